@@ -159,6 +159,8 @@ class Stager:
                 if isinstance(exc, CallerError)
                 else Evidence.STAGING_TRANSIENT
             )
+            if Evidence.INPUT in exc.metadata:
+                evidence = Evidence.INPUT
             message = mask_text(str(exc), secrets.values())
             return StagingFailed(key=request.key, message=message, evidence=evidence)
         if prepared != Prepared():

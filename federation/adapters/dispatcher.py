@@ -10,6 +10,7 @@ from federation.domain.effects import (
     FederationAlarm,
     PublishMark,
     ReadGrant,
+    ReadProducers,
     ScanEndedTasks,
     Send,
     SendAssignment,
@@ -54,7 +55,7 @@ class EffectDispatcher:
         disconnect: Callable[[CloseSession], None],
         metrics: Metrics,
         save_mark: Callable[[HighWater], None],
-        scan: Callable[[ScanEndedTasks], None] = lambda _: None,
+        scan: Callable[[ScanEndedTasks | ReadProducers], None] = lambda _: None,
     ) -> None:
         self._send = send
         self._read_grant = read_grant
@@ -82,7 +83,7 @@ class EffectDispatcher:
                         self._send(effect.task.region, assign, effect.session)
                 case ReadGrant():
                     self._read_grant(effect)
-                case ScanEndedTasks():
+                case ScanEndedTasks() | ReadProducers():
                     self._scan(effect)
                 case CloseSession():
                     self._disconnect(effect)

@@ -68,10 +68,10 @@ from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.explain import Explainer
-from federation.domain.tasks.fence import FenceCheck
+from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.link_controller import LinkController
 from federation.domain.tasks.links import TaskLinks
-from federation.domain.tasks.purge import purge_decisions, purge_tasks
+from federation.domain.tasks.purge import purge_decisions, purge_tasks, without_inputs
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.spread import RegionSpread
@@ -199,7 +199,7 @@ class FederationCore:
         self.activity = ActivityTracker()
         self.accounts = Accounts(effects, self.router, self.registry.records, projects.records)
         self.funds = Funds(effects, self.accounts, projects.get)
-        self.ledger = ReservationLedger(effects, timing.grant_ahead_ms, self.funds)
+        self.ledger = ReservationLedger(effects, timing.grant_ahead_ms, self.funds, self.quotas)
 
     def _init_links(self) -> None:
         """Create the components for groups of tasks that connect to each other."""
@@ -247,6 +247,7 @@ class FederationCore:
             self.arrays.awaits_turn,
             self._links,
             self._spread,
+            self.copies.inputs,
         )
         self._assigner = assigner = Assigner(
             effects,
@@ -403,12 +404,15 @@ class FederationCore:
         self.explainer = Explainer(
             effects, fleet, registry, tasks, self.arrays, self.queue, router, self.projects
         )
-        fence_check = FenceCheck(timing, fleet, self._inventory.is_missing)
+        fences = RunFences(
+            effects, timing, fleet, registry, tasks, self.ledger, self._inventory.is_missing
+        )
+        registry.watch(fences.on_region_change)
         self._requests = TaskRequests(
             effects,
             tasks,
             self.admission,
-            fence_check,
+            fences,
             self.generations,
             router,
             self.arrays,
@@ -429,12 +433,14 @@ class FederationCore:
         tasks = self.tasks
         registry = self.registry
         enqueuer = self._enqueuer
+        self.copies.inputs.requeue = enqueuer.requeue
         tasks.watch(self.projects.on_task_change)
         tasks.watch(self.quotas.on_task_change)
         tasks.watch(self.activity.on_task_change)
         tasks.watch(self.ledger.on_task_change)
         tasks.watch(self._unreachable.on_task_change)
         tasks.watch(self.blob_usage.on_task_change)
+        tasks.watch(self.copies.inputs.on_task_change)
         tasks.watch(self.arrays.on_task_change)
         tasks.watch(self._dependencies.on_task_change)
         tasks.watch(self._links.on_task_change)
@@ -568,6 +574,8 @@ class FederationCore:
                 self._assigner.on_grant_read(event)
             case events.EndedTasksRead():
                 self.copies.departures.on_tasks_read(event)
+            case events.ProducersRead():
+                self.copies.inputs.on_read(event)
             case events.PurgeTasks() | events.DeleteTasks():
                 self._remove_tasks(event)
             case events.PurgeDecisions():
@@ -595,11 +603,7 @@ class FederationCore:
             case events.AcknowledgeCircuitBreaker():
                 self.circuit_breaker.acknowledge(event)
             case events.PolicyChanged():
-                self.router.policy = event.policy
-                self.services.on_policy_change()
-                self._enqueuer.on_policy_change()
-                self.copies.review()
-                self.queue.wake(self.effects.now.boot_ns)
+                self._change_policy(event)
             case events.WeightsChanged():
                 self.router.weights = event.weights
                 self.queue.wake(self.effects.now.boot_ns)
@@ -616,8 +620,16 @@ class FederationCore:
             case _:
                 assert_never(event)
 
+    def _change_policy(self, event: events.PolicyChanged) -> None:
+        self.router.policy = event.policy
+        self.services.on_policy_change()
+        self._enqueuer.on_policy_change()
+        self.copies.review()
+        self.queue.wake(self.effects.now.boot_ns)
+
     def _remove_tasks(self, event: events.PurgeTasks | events.DeleteTasks) -> None:
         if isinstance(event, events.PurgeTasks):
+            event = without_inputs(event, self.copies.inputs.is_read)
             self.copies.on_tasks_deleted(event.tasks)
             purge_tasks(event, self.tasks, self.ledger, self.effects)
         else:
@@ -705,6 +717,7 @@ class FederationCore:
 
     def _on_session_open(self, hello: protocol.RegionHello) -> None:
         self._unreachable.remove(hello.region)
+        self.copies.on_session_change(hello.region)
         self._runs.on_session_open(hello.region)
         self._resync.on_session_open(hello)
         self._enqueuer.review_blocked(hello.region)
@@ -713,6 +726,7 @@ class FederationCore:
 
     def _on_session_close(self, region: str) -> None:
         self._unreachable.add(region)
+        self.copies.on_session_change(region)
         self.copies.review()
         self.services.on_load(region, None)
         self.offers.on_session_close(region)

@@ -78,6 +78,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             checkpoint=task.checkpoint,
             checkpoint_origin=task.checkpoint_origin if task.checkpoint else None,
             has_other_copy=self.has_other_copy,
+            fenced_runs=tuple(each.n for each in task.runs if each.may_be_alive),
             places=self.places,
             relays=task.relays,
             deadline_ms=self.deadline_ms,
@@ -101,6 +102,14 @@ class ScanEndedTasks(Value, frozen=True, kw_only=True):
 
     id: int
     regions: tuple[str, ...]
+
+
+class ReadProducers(Value, frozen=True, kw_only=True):
+    """Send `ProducersRead` with the final task `upstream`, and the final members of that array."""
+
+    id: int
+    project: str
+    upstream: str
 
 
 class CloseSession(Value, frozen=True, gc=True, kw_only=True):
@@ -129,6 +138,7 @@ ExternalEffect = (
     | SendAssignment
     | ReadGrant
     | ScanEndedTasks
+    | ReadProducers
     | CloseSession
     | FederationAlarm
     | PublishMark

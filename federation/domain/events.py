@@ -96,7 +96,12 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
 
 
 class FenceRun(TaskRequest, frozen=True, kw_only=True):
-    """`actor` attests that no process of the task's primary run is alive; `reason` is the proof."""
+    """`actor` attests that no process of the task's primary run is alive; `reason` is the proof.
+
+    A request `by_user` proves nothing. The user only accepts that the task may run twice.
+    """
+
+    by_user: bool = False
 
 
 class PlanTask(Value, frozen=True, kw_only=True):
@@ -123,6 +128,16 @@ class EndedTasksRead(Value, frozen=True, kw_only=True):
     scan: int
     tasks: tuple[Task, ...]
     is_last: bool
+
+
+class ProducersRead(Value, frozen=True, kw_only=True):
+    """A page of the result of `ReadProducers`. The reply is whether more pages are needed."""
+
+    correlation_id: int = 0
+    id: int
+    upstream: str
+    tasks: tuple[Task, ...]
+    is_last: bool = True
 
 
 class PurgeTasks(Value, frozen=True, kw_only=True):
@@ -368,6 +383,7 @@ Event = (
     | PlanTask
     | GrantRead
     | EndedTasksRead
+    | ProducersRead
     | PurgeTasks
     | PurgeDecisions
     | ChangeSecrets

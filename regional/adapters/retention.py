@@ -29,7 +29,7 @@ BATCH_SIZE = 500
 PAUSE_S = 0.05
 
 NeededCheckpoints = Callable[[Collection[tuple[str, int]]], Awaitable[set[tuple[str, int]]]]
-"""Returns the runs, by task name and number, whose checkpoint an unfinished task needs."""
+"""Returns the runs, by task name and number, whose checkpoint or outputs a live task needs."""
 
 _log = logger(__name__)
 _decode = decoder(RegionRun)
@@ -39,7 +39,7 @@ class RunRetention:
     """Purges runs that ended more than `retention_ms` ago, which releases their logs and outputs.
 
     Rows are scanned in order of task creation, up to the cutoff. Usage stays in the metering log.
-    A run stays for as long as an unfinished task, such as a held one, needs its checkpoint.
+    A run stays for as long as an unfinished task needs its checkpoint or reads its outputs.
     """
 
     def __init__(
@@ -74,7 +74,8 @@ class RunRetention:
         kept = {
             (run.task, run.token.epoch.n)
             for run in runs
-            if not run.native and (run.checkpoint or run.passed_over or run.resources.nodes > 1)
+            if not run.native
+            and (run.checkpoint or run.passed_over or run.result.outputs or run.resources.nodes > 1)
         }
         try:
             kept = await self._needed(kept) if kept else kept

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Protocol
@@ -109,7 +109,20 @@ class InputServicer(InputServiceServicer):
         run = next((r for r in self._ranks(request.task, request.run) if r.node == node), None)
         if run is None:
             raise error(Reason.NOT_FOUND, f"Node {node} holds no such run.")
-        upstream, path = split_task_uri(request.uri)
+        try:
+            async with aclosing(self._list_files(run, request.uri)) as responses:
+                async for response in responses:
+                    yield response
+        except IntertieError as exc:
+            if exc.entry.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
+                raise
+            # The node must tell an outage of the source from one of its own region.
+            raise error(Reason.REGION_UNREACHABLE, exc.message) from exc
+
+    async def _list_files(
+        self, run: RegionRun, uri: str
+    ) -> AsyncGenerator[pb.ListInputFilesResponse, None]:
+        upstream, path = split_task_uri(uri)
         count = ready_bytes = 0
         async for producer, is_array in self._producers(run, without_consumer(upstream)):
             root = f"{INPUT_ROOT}/{producer.index}/{path}".rstrip("/") if is_array else INPUT_ROOT
@@ -126,7 +139,7 @@ class InputServicer(InputServiceServicer):
                     async with aclosing(progress_of(copy)) as offsets:
                         async for offset in offsets:
                             yield pb.ListInputFilesResponse(ready_bytes=ready_bytes + offset)
-                    self._grant(node, [entry.stored.sha256])
+                    self._grant(run.node, [entry.stored.sha256])
                 ready_bytes += entry.stored.size
                 yield pb.ListInputFilesResponse(ready_bytes=ready_bytes, chunk_lists=lists)
             bundles = filter(is_bundle, (_file_ref(entry.stored) for entry in blobs.values()))

@@ -14,7 +14,15 @@ import pytest
 
 from devcluster.plan import read_plan
 from intertie.base.values import changed
-from intertie.model.spec import CheckpointSpec, DataItem, Placement, Residency
+from intertie.formats.specwriter import format_spec
+from intertie.model.spec import (
+    CheckpointSpec,
+    DataItem,
+    Kind,
+    Placement,
+    Residency,
+    ServiceSpec,
+)
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
@@ -99,7 +107,7 @@ def held(task: Task) -> dict[str, int]:
 
 
 async def cli(cluster: RealCluster, *arguments: str | Path) -> str:
-    context = "dev-admin" if arguments[0] == "region" or "fence" in arguments else "dev"
+    context = "dev-admin" if arguments[0] == "region" else "dev"
     result = await asyncio.to_thread(cluster.cli, "--context", context, *arguments)
     assert result.returncode == 0, result.stderr
     return result.stdout + result.stderr
@@ -283,8 +291,8 @@ async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() ->
         await wait_for_event(cluster, task, "intertie task fence")
         shown = await cli(cluster, "task", "show", task.id)
         assert re.search(r"resumes from snapshot \d+ in east", " ".join(shown.split()))
-        (advice,) = re.findall("`intertie (task fence [^`]+) REASON`", shown)
-        await cli(cluster, *advice.split(), "the site has no power")
+        (advice,) = re.findall("`intertie (task fence [^`]+)`", shown)
+        await cli(cluster, *advice.split(), "--yes")
         ended = await user.wait(task, 400)
         assert ended.state is TaskState.SUCCEEDED, await user.logs(task, "stderr")
         words = (await user.logs(task)).decode().split()
@@ -316,3 +324,90 @@ async def test_task_with_a_damaged_copy_waits_for_the_intact_holder() -> None:
         await asyncio.to_thread(cluster.start_region, "west")
         assert (await user.wait(task, 120)).state is TaskState.SUCCEEDED
         assert await user.logs(task) == b"resumed newer\n"
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(900)
+async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: Path) -> None:
+    async with federation(WEST, EAST) as (cluster, user):
+        task = await user.submit(SAVE_ONCE, "7", name="train", placement=IN_WEST, checkpoint=OFTEN)
+        script = "[ -e notes ] && echo restored || head -c 99999 /dev/zero > notes; sleep 900"
+        often = changed(OFTEN, settle=0)
+        spec = user.spec(f"cd; {script}", name="lab", placement=IN_WEST, checkpoint=often)
+        lab = (await user.client.create_workspace(spec)).task
+
+        def is_home_copied(lab: Task) -> bool:
+            ref = lab.checkpoint
+            return ref is not None and ref.size >= 99_999 and held(lab) == {"east": ref.step}
+
+        await user.wait_until(lab, is_home_copied, "a copy of the home")
+        await user.wait_until(task, lambda t: held(t) == {"east": 1}, "a copy")
+        await asyncio.to_thread(destroy, cluster, "west")
+        await user.wait_until(task, lambda t: t.is_stranded, "the loss")
+
+        async def refused(command: str) -> str:
+            result = await asyncio.to_thread(cluster.cli, *command.split())
+            assert result.returncode != 0, result.stdout
+            return " ".join(result.stderr.split())
+
+        advice = f"intertie task fence {task.id}"
+        assert advice in await cli(cluster, "task", "show", "train")
+        assert advice in await refused("task retry train")
+        file = tmp_path / "task.yaml"
+        file.write_text(format_spec(user.spec(SAVE_ONCE, name="again")))
+        resumed = await cli(cluster, "submit", file, "--resume-from", "train", "--follow")
+        assert "resumed 7" in resumed
+        assert advice in resumed
+        assert "runs twice" in await refused("task fence train")
+        await cli(cluster, "task", "fence", "train", "--yes")
+        assert (await user.wait(task, 120)).state is TaskState.SUCCEEDED
+        assert await user.logs(task) == b"resumed 7\n"
+
+        assert f"task fence {lab.id}" in await refused("workspace start lab --timeout 10")
+        await user.client.stop_workspace("lab")
+        assert f"task fence {lab.id}" in await refused("workspace start lab --timeout 10")
+        assert "workspace start lab" in await cli(cluster, "task", "fence", "lab", "--yes")
+        await cli(cluster, "workspace", "start", "lab")
+        await user.wait_for_log(lab, b"restored")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(900)
+async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_path: Path) -> None:
+    async with federation(WEST, EAST) as (cluster, user):
+        write = "cd $INTERTIE_OUTPUT_DIR; echo $1 > model; seq 600 | xargs touch"
+        source = await user.submit(write, "weights", placement=IN_WEST, residency=IN_GERMANY)
+        sweep = await user.submit(write, "member", placement=IN_WEST, array=1)
+        uncopied = await user.submit(write, "other", placement=Placement(never=("east",)))
+        await user.wait_all([source, sweep, uncopied], 300)
+
+        def reading(task: Task) -> tuple[DataItem]:
+            return (DataItem(name="model", uri=f"task:{task.id}/model", path="model"),)
+
+        in_east = {"placement": Placement(only=("east",)), "large": True}
+        blocker = await user.submit("sleep 900", **in_east)
+        await user.wait_running(blocker)
+        queued = await user.submit("cat model", data=reading(uncopied), **in_east)
+        await user.wait_until(queued, lambda t: t.state is TaskState.ASSIGNED, "a queued run")
+        for region in ("west", "east"):
+            await cli(cluster, "region", "cordon", region, "--reason", "as if it were busy")
+        serve = "grep weights model && exec /usr/bin/python3 -m http.server $PORT"
+        fields = {"kind": Kind.SERVICE, "service": ServiceSpec(), "residency": IN_GERMANY}
+        service = await user.submit(serve, name="api", model_weights=reading(source), **fields)
+        reader = await user.submit("cat model/0/model", data=reading(sweep))
+        for producer in (source, await user.client.find_task(f"{sweep.id}[0]")):
+            await user.wait_until(producer, lambda t: t.runs[0].copied_to == ("east",), "a copy")
+
+        await asyncio.to_thread(destroy, cluster, "west")
+        await cli(cluster, "region", "uncordon", "east", "--reason", "free again")
+        await user.client.cancel_task(str(blocker.name), "done")
+        stuck = await user.submit("cat model", data=reading(uncopied))
+        assert (await user.wait(reader, 120)).state is TaskState.SUCCEEDED
+        assert await user.logs(reader) == b"member\n"
+        await user.client.wait_for_service("api", service.id)
+        await cli(cluster, "task", "outputs", source.id, "--download", tmp_path / "outputs")
+        assert (tmp_path / "outputs/model").read_text() == "weights\n"
+        assert "in west, which is unreachable" in await cli(cluster, "task", "show", stuck.id)
+        assert (await user.client.get_task(str(stuck.name))).runs == ()
+        queued = await user.wait_until(queued, lambda t: t.state is TaskState.PENDING, "its return")
+        assert (queued.attempts, [run.outcome for run in queued.runs]) == (0, [Outcome.EVICTED])

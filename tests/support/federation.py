@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from federation.domain.core import FederationCore
-from federation.domain.effects import ReadGrant, ScanEndedTasks, Send, SendAssignment
+from federation.domain.effects import ReadGrant, ReadProducers, ScanEndedTasks, Send, SendAssignment
 from federation.domain.events import (
     CancelTask,
     CreateTask,
@@ -15,6 +15,7 @@ from federation.domain.events import (
     Event,
     GrantRead,
     MessageReceived,
+    ProducersRead,
     RetryTask,
     SessionClosed,
     SessionOpened,
@@ -163,6 +164,10 @@ class CoreHarness:
         self.effects += effects
         for request in all_of(effects, ReadGrant):
             effects += self.handle(self.read_grant(request))
+        for read in all_of(effects, ReadProducers):
+            final = [self.read(key) for kind, key in self.rows if kind == DONE]
+            found = tuple(task for task in final if read.upstream in (task.id, task.group))
+            self.handle(ProducersRead(id=read.id, upstream=read.upstream, tasks=found))
         for scan in all_of(effects, ScanEndedTasks):
             rows = (task for (kind, _), task in self.rows.items() if kind == DONE)
             ended = tuple(task for task in rows if isinstance(task, Task) and task.spec)

@@ -166,7 +166,12 @@ def start(
         target = await _name_or_default(client, name)
         workspace = await client.get_workspace(target)
         new = _changes_of(workspace.spec, parse_changes(fields)) if fields else None
-        workspace = await client.start_workspace(target, new)
+        try:
+            async with asyncio.timeout(timeout):
+                workspace = await client.start_workspace(target, new)
+        except TimeoutError:
+            print_notice(f"{target} may still be stopping. Start it again later.")
+            raise typer.Exit(Exit.TASK_TIMED_OUT) from None
         return await _wait_until_running(client, workspace, timeout) if wait else workspace
 
     _print(call_api(open_client(ctx, project), call), output)

@@ -32,6 +32,7 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
 STEP_TEXTS: Mapping[ProgressStep, str] = {
     ProgressStep.RESOLVING: "looking it up",
     ProgressStep.WAITING_FOR_REGION: "waiting for the region",
+    ProgressStep.WAITING_FOR_INPUT: "the region that has it is unreachable",
     ProgressStep.WAITING_FOR_CACHE: "waiting for another run that prepares it",
     ProgressStep.FETCHING: "fetching into the region",
     ProgressStep.DOWNLOADING: "downloading",
@@ -88,7 +89,8 @@ def format_workspace(workspace: Workspace, _: Translate = str) -> str:
     run = task.live_run
     status = format_status(run.conditions, run.progress, _) if run else ""
     if task.wait is not None:
-        return "; ".join(filter(None, (status, task.wait.detail)))
+        advice = task.wait.next if task.is_stranded else ""
+        return "; ".join(filter(None, (status, task.wait.detail, advice)))
     return (status or _earlier_loss(task, _)) if run else ""
 
 

@@ -12,7 +12,7 @@ RESULTS_COPY = "results-copy"
 COPY_CONSUMERS = (CHECKPOINT_COPY, RESULTS_COPY)
 """The `consumer` with which a region reads data that the federation has asked it to copy."""
 COPY_MISSING = "COPY_MISSING"
-"""The `CopyStatus.error` of a region that no longer has the snapshot that it was to keep."""
+"""The `CopyStatus.error` of a region that no longer has the data that it was to keep."""
 
 
 class CopyRequest(Value, frozen=True, kw_only=True):
@@ -30,6 +30,7 @@ class CopyRequest(Value, frozen=True, kw_only=True):
     since_ms: int = 0
     proof_for: str = ""
     proof_only: bool = False
+    check_only: bool = False
 
 
 class ReleaseCopy(Value, frozen=True, kw_only=True):

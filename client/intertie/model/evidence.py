@@ -19,6 +19,7 @@ class Evidence(StrEnum):
     STAGING_TRANSIENT = "staging_transient"  # A source is down, or a cache is full.
     CONTAINER = "container"  # The runtime could not create the container of its image.
     CHECKPOINT = "checkpoint"  # No snapshot could be restored.
+    INPUT = "input"  # The outputs of another task are unreachable.
     ERRNO = "errno"  # The value is the error of exec, such as ENOENT.
     EXEC = "exec"
 

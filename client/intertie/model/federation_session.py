@@ -338,6 +338,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     last_seen: LastSeenRun | None = None
     checkpoint_origin: CheckpointOrigin | None = None
     has_other_copy: bool = False
+    fenced_runs: tuple[int, ...] = ()
     image_digests: Mapping[int, str] = field(default_factory=dict)
     relays: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()

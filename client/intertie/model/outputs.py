@@ -198,6 +198,14 @@ def continued_runs(runs: Sequence[Run]) -> set[int]:
     return continued
 
 
+def runs_with_outputs(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs that a reader of a task's outputs needs. The others' regions may be lost."""
+    continued = continued_runs(runs)
+    return [
+        run for run in runs if any(not f.is_saved or run.n not in continued for f in run.outputs)
+    ]
+
+
 class _RunOutput(Protocol):
     """An entry of the outputs of one run and rank."""
 

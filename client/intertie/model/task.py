@@ -221,6 +221,10 @@ class Run(Value, frozen=True, kw_only=True):
     holders: tuple[str, ...] = ()
     checkpoint_from: str = ""
     """The region that had to deliver the checkpoint with which the run was assigned."""
+    copied_to: tuple[str, ...] = ()
+    """The regions that got a copy of the logs and outputs, because another task reads them."""
+    may_be_alive: bool = False
+    """Whether a user has fenced the run. Nobody has then verified that it stopped."""
     move_to: str = ""
     """The cheaper or greener region for which the federation has asked to stop the run."""
     move_reason: str = ""
@@ -385,6 +389,13 @@ class Task(Value, frozen=True, kw_only=True):
     def live_run(self) -> Run | None:
         """The current run, unless it has ended."""
         return self.run if self.run is not None and self.run.state is not RunState.ENDED else None
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether the current run is unreachable, and only its return or a fence ends the wait."""
+        wait = self.wait
+        is_unreachable = wait is not None and wait.reason is WaitReason.STALE and not wait.next_ms
+        return is_unreachable and self.live_run is not None and self.duplicate_run is None
 
     @property
     def duplicate_run(self) -> Run | None:

@@ -72,6 +72,8 @@ class Workspace(Value, frozen=True):
             return WorkspaceState.UNKNOWN
         if task.state is TaskState.CANCELLING or (task.run and task.run.state is RunState.STOPPING):
             return WorkspaceState.STOPPING
+        if task.is_stranded:
+            return WorkspaceState.UNKNOWN
         if task.state is TaskState.RUNNING:
             return WorkspaceState.RUNNING
         return WorkspaceState.STARTING

@@ -558,16 +558,17 @@ class Client(WorkspaceCalls, ServiceCalls):
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "RetryTask", request))
 
-    async def fence_run(self, name: str, attestation: str, *, etag: str = "") -> Task:
+    async def fence_run(self, name: str, attestation: str = "", *, etag: str = "") -> Task:
         """Force-fence a task's newest run, so that the task can be rescheduled, and return the
         task.
 
-        The caller, an administrator, attests that no process of the run is alive. The federation
-        refuses while it has evidence that the run may be alive, unless the task is cancelled.
+        The run's region or node must be unreachable. If the run is alive, the task runs twice.
+        After a user's call, the run stays billable and counts against budgets and the device quota
+        until its end is known. An administrator attests that it is dead, which ends its billing.
 
         Args:
             name: Full name of the task.
-            attestation: How the caller verified that the run has stopped.
+            attestation: How the caller verified that the run has stopped. Optional for users.
             etag: If set, fail with ETAG_MISMATCH unless the task still has this etag.
         """
         request = pb.FenceRunRequest(

@@ -198,7 +198,7 @@ class SyncMethods:
             )
         )
 
-    def fence_run(self, name: str, attestation: str, *, etag: str = "") -> Task:
+    def fence_run(self, name: str, attestation: str = "", *, etag: str = "") -> Task:
         """Force-fence a task's newest run, so that the task can be rescheduled, and return the"""
         return self._loop.run(self._client.fence_run(name, attestation, etag=etag))
 

@@ -1,4 +1,4 @@
-"""Keep enough copies of each checkpoint, and hand over the data of regions that leave.
+"""Keep enough copies of checkpoints and inputs, and hand over the data of regions that leave.
 
 `_reconcile` compares one task with what it should have. A holder is recorded in the task before it
 is asked, so that a deletion reaches it. Its snapshot is recorded when it is complete, and only then
@@ -13,6 +13,7 @@ from federation.domain.copies.departures import MAX_ENDED, Departures
 from federation.domain.copies.fallback import CopyFallback
 from federation.domain.copies.holders import GRACE_NS, NO_HOLDER, CopyHolders, data_classes_of
 from federation.domain.copies.holdings import (
+    DEFAULT_COPIES,
     Holding,
     copy_at,
     holdings_of,
@@ -21,7 +22,9 @@ from federation.domain.copies.holdings import (
     wanted_copies,
     with_copy,
     with_primary,
+    with_results_copy,
 )
+from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.transfers import BAD_DATA, MAX_STALL_NS, CopyTransfer, CopyTransfers
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
@@ -34,9 +37,10 @@ from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
+from intertie.model.outputs import runs_with_outputs
 from intertie.model.pool import Summary
 from intertie.model.states import FailureClass, TaskState
-from intertie.model.task import CheckpointCopy, CheckpointOrigin, Task
+from intertie.model.task import CheckpointCopy, CheckpointOrigin, Run, Task
 from intertie.model.units import format_millis
 from serverlib.runtime.timers import earliest
 
@@ -55,6 +59,8 @@ class _CopyState:
     backoff_ns: dict[str, int] = field(default_factory=dict)
     confirmed: dict[str, str] = field(default_factory=dict)
     """The incarnation of each holder that last confirmed its copy."""
+    confirmed_results: dict[tuple[str, int], str] = field(default_factory=dict)
+    """The same for the results of a run, by holder and run number."""
     failed_run: int = 0
     """A run that could not fetch or restore the checkpoint from its current primary region."""
     bad_snapshot: Holding | None = None
@@ -82,6 +88,7 @@ class CopyController:
         self.transfers = transfers = CopyTransfers(effects, fleet)
         self.departures = Departures(effects, registry, tasks, holders, transfers, self._mark)
         self.fallback = CopyFallback(effects, timing, fleet, tasks, holders)
+        self.inputs = TaskInputs(effects, tasks, holders, self._mark)
         self._states: dict[str, _CopyState] = {}
         self._dirty: dict[str, None] = {}
         self._queued: dict[tuple[str, str], dict[str, None]] = {}
@@ -126,6 +133,7 @@ class CopyController:
     def on_tasks_deleted(self, ids: Iterable[str]) -> None:
         """Stop copying the data of final tasks."""
         for task_id in ids:
+            self.inputs.on_deleted(task_id)
             if task_id not in self._tasks.live:
                 self.departures.forget(task_id)
             if self._ended.pop(task_id, None) is not None:
@@ -146,6 +154,12 @@ class CopyController:
             for state in self._states.values():
                 state.backoff_ns.pop(summary.region, None)
             self.review()
+
+    def on_session_change(self, region: str) -> None:
+        """Check at once which inputs can be reached, before their readers are routed."""
+        for task in self.inputs.producers.values():
+            if any(region in (run.stored_at, *run.copied_to) for run in task.runs):
+                self._mark(task.id)
 
     def review(self) -> None:
         """Reconcile all tasks soon. The delay combines the changes of many regions."""
@@ -180,12 +194,13 @@ class CopyController:
         elif isinstance(transfer.request, ReleaseCopy):
             self._save(task, with_copy(task, region, None))
         elif transfer.request.run:
-            self._on_results_copied(task, transfer.holder, transfer.request.run)
+            self._on_results_copied(task, transfer)
         else:
             self._on_checkpoint_copied(task, transfer, status)
 
     def reconcile(self) -> None:
         """Reconcile the noted tasks. Those that have waited for a holder go first."""
+        self.inputs.request_reads()
         for key, queue in list(self._queued.items()):
             while queue and self.transfers.has_capacity(*key):
                 task_id = next(iter(queue))
@@ -210,6 +225,7 @@ class CopyController:
             self.departures.problems.pop(task_id, None)
             return
         self._states.setdefault(task_id, _CopyState())
+        self._check_reachable(task)
         if not (self._terms or self.holders.leaving or task.copies):
             return
         # Each step may store a new version, and may finish the handover of a final task.
@@ -218,6 +234,7 @@ class CopyController:
             self._fall_back,
             self._copy_checkpoint,
             self._hand_over_results,
+            self._copy_outputs,
             self._check_copies,
             self._check_last_copy,
         ):
@@ -326,6 +343,49 @@ class CopyController:
                     self.transfers.start(task.id, holder, request)
                 return
 
+    def _check_reachable(self, task: Task) -> None:
+        """Make the readers of a producer wait while no connected region has its outputs."""
+        confirmed = self._states[task.id].confirmed_results
+        if task.id not in self.inputs.producers:
+            confirmed.clear()  # Its holders may delete their copies from now on.
+            return
+        unreachable = ""
+        for run in runs_with_outputs(task.runs):
+            copies = [region for region in run.copied_to if (region, run.n) in confirmed]
+            if not any(map(self.holders.is_connected, (run.stored_at, *copies))):
+                unreachable = run.stored_at
+        self.inputs.set_unreachable(task.id, unreachable)
+
+    def _copy_outputs(self, task: Task) -> None:
+        """Keep the outputs that live tasks read in two regions. One run is copied at a time."""
+        for run in runs_with_outputs(task.runs)[::-1] if task.id in self.inputs.producers else ():
+            if any(transfer.request.run for transfer in self.transfers.of_task(task.id)):
+                return
+            self._copy_outputs_of(task, run)
+
+    def _copy_outputs_of(self, task: Task, run: Run) -> None:
+        def request(source: str) -> CopyRequest:
+            origin = CheckpointOrigin(task=str(task.name), run=run.n, region=source)
+            return changed(self._request(task, origin, task.ended_ms), run=run.n)
+
+        have = {r for r in (run.stored_at, *run.copied_to) if self._is_safe(task, r)}
+        confirmed = self._states[task.id].confirmed_results
+        for region in filter(self.holders.is_connected, run.copied_to):
+            incarnation = self._fleet.members[region].hello.incarnation
+            is_due = region in have and confirmed.get((region, run.n)) != incarnation
+            if is_due and not self._is_backing_off(task, region):
+                if self._has_capacity(task, region):
+                    self.transfers.start(task.id, region, changed(request(region), check_only=True))
+                return
+        if len(have) >= min(DEFAULT_COPIES, len(self._terms)):
+            return
+        source = self.holders.readable_run(run).stored_at
+        is_handed_over = source == run.stored_at and source in self.holders.leaving
+        if self.holders.is_connected(source) and not is_handed_over:
+            size = sum(file.size for file in run.outputs)
+            if holder := self._choose(task, source, size, have - {source}, run.n):
+                self.transfers.start(task.id, holder, request(source))
+
     def _check_copies(self, task: Task) -> None:
         """Release a copy that is no longer needed, or have a restarted holder confirm its own."""
         busy = {t.holder for t in self.transfers.of_task(task.id) if not t.request.run}
@@ -381,14 +441,18 @@ class CopyController:
         for region in sorted(regions, key=lambda region: region not in earlier):
             if self._is_backing_off(task, region):
                 continue
-            if region in releasing:
-                return ""
-            if not self.transfers.has_capacity(region, task.project):
-                self._queued.setdefault((region, task.project), {})[task.id] = None
+            if region in releasing or not self._has_capacity(task, region):
                 return ""
             self.departures.problems.pop(task.id, None)
             return region
         return ""
+
+    def _has_capacity(self, task: Task, holder: str) -> bool:
+        """Return whether a holder takes another request now. If not, queue the task for it."""
+        has_capacity = self.transfers.has_capacity(holder, task.project)
+        if not has_capacity:
+            self._queued.setdefault((holder, task.project), {})[task.id] = None
+        return has_capacity
 
     def _request(self, task: Task, source: CheckpointOrigin, since_ms: int) -> CopyRequest:
         return CopyRequest(
@@ -430,15 +494,32 @@ class CopyController:
         message = f"{holder} has a copy of snapshot {held.step}"
         self._save(task, after, "CHECKPOINT_COPIED" if is_first else "", message)
 
-    def _on_results_copied(self, task: Task, holder: str, n: int) -> None:
-        runs = tuple(changed(r, holders=(*r.holders, holder)) if r.n == n else r for r in task.runs)
+    def _on_results_copied(self, task: Task, transfer: CopyTransfer) -> None:
+        holder = transfer.holder
+        n = transfer.request.run
+        if not transfer.is_handover:
+            incarnation = self._fleet.members[holder].hello.incarnation
+            self._states[task.id].confirmed_results[holder, n] = incarnation
+            if not _has_results(task, holder, n):
+                after = with_results_copy(task, n, holder, exists=True)
+                message = f"{holder} has a copy of the outputs of run {n}"
+                self._save(task, after, "OUTPUTS_COPIED", message)
+            return
+        runs = with_results_copy(task, n, holder, exists=False).runs  # It is no second copy now.
+        runs = tuple(changed(r, holders=(*r.holders, holder)) if r.n == n else r for r in runs)
         message = f"{holder} now keeps the logs and outputs of run {n}"
         self._save(task, changed(task, runs=runs), "RESULTS_HANDED_OVER", message)
 
     def _on_failure(self, task: Task, transfer: CopyTransfer, code: str, text: str) -> None:
         holder, source = transfer.holder, transfer.source
         request = transfer.request
-        old = copy_at(task, holder)
+        is_recorded = _has_results(task, holder, request.run)
+        if code == COPY_MISSING and is_recorded:
+            after = with_results_copy(task, request.run, holder, exists=False)
+            message = f"{holder} no longer has its copy of the outputs of run {request.run}"
+            self._save(task, after, "COPY_LOST", message)
+            return
+        old = None if request.run else copy_at(task, holder)
         if code == COPY_MISSING and old is not None and old.checkpoint is not None:
             message = f"{holder} no longer has its copy of snapshot {old.checkpoint.step}"
             after = with_copy(task, holder, CheckpointCopy(origin=old.origin))
@@ -457,7 +538,7 @@ class CopyController:
             state.bad_snapshot = source
         if not is_skipped:  # Otherwise the holder goes on with what else the source has.
             state.backoff_ns[holder] = self._effects.now.boot_ns + BACKOFF_NS
-        if request.run and transfer.claim is not None:
+        if request.run and transfer.claim is not None and not is_recorded:
             self._effects.send(holder, ReleaseCopy(task=request.task, run=request.run))
         if source is not None or request.run:
             what = f"snapshot {source.checkpoint.step}" if source else f"run {request.run}"
@@ -470,7 +551,7 @@ class CopyController:
 
     def _find(self, task_id: str) -> Task | None:
         task = self._tasks.live.get(task_id) or self._ended.get(task_id)
-        return task or self.departures.ended.get(task_id)
+        return task or self.inputs.producers.get(task_id) or self.departures.ended.get(task_id)
 
     def _mark(self, task_id: str) -> None:
         self._dirty[task_id] = None
@@ -497,7 +578,11 @@ class CopyController:
     def _cancel(self, transfer: CopyTransfer) -> None:
         self.transfers.remove(transfer)
         request = transfer.request
-        if request.run:  # The task does not name this holder, so no deletion would reach it.
+        task = self._find(transfer.task)
+        is_check = isinstance(request, CopyRequest) and request.check_only
+        is_recorded = task is not None and _has_results(task, transfer.holder, request.run)
+        # Unless the task names this holder, no deletion would reach it.
+        if request.run and not is_check and not is_recorded:
             self._effects.send(transfer.holder, ReleaseCopy(task=request.task, run=request.run))
 
     def _report(self, task: Task, holder: str, code: str, message: str) -> None:
@@ -510,6 +595,7 @@ class CopyController:
         after = changed(after, version=task.version + 1)
         if task.is_final:
             self._tasks.update_final(after)
+            self.inputs.keep(after)
             if task.id in self._ended:
                 self._ended[task.id] = after
             self.departures.on_task_change(task, after)
@@ -517,3 +603,7 @@ class CopyController:
             self._tasks.update(task, after, reason)
         if reason:
             self._tasks.record_event(task, after, reason, message)
+
+
+def _has_results(task: Task, region: str, n: int) -> bool:
+    return any(run.n == n and region in run.copied_to for run in task.runs)

@@ -170,7 +170,8 @@ class Departures:
 
     def _report_loss(self, task: Task) -> None:
         for region in self._unreported:
-            parts = [f"the logs and outputs of run {run.n}" for run in results_at(task, region)]
+            runs = map(self._holders.readable_run, results_at(task, region))
+            parts = [f"the logs and outputs of run {r.n}" for r in runs if r.stored_at == region]
             if (holding := self.only_holding(task, region)) is not None:
                 parts.insert(0, f"snapshot {holding.checkpoint.step}")
             payload = task.spec.payload if task.spec and not task.is_final else None

@@ -30,6 +30,8 @@ from intertie.model.units import format_millis
 MAX_WAIT_MS = 600_000
 """The longest wait if the copy lacks only the newest snapshot. The task may have been idle between
 the two, so their times can overstate the work."""
+_STALLED = (TaskState.HELD, TaskState.UNKNOWN, TaskState.CANCELLING)
+"""In these states a live task gets no new run, so `reconcile` may not switch to a copy."""
 
 
 class CopyFallback:
@@ -91,9 +93,9 @@ class CopyFallback:
         return is_usable and is_proven_at(task, region)
 
     def readable(self, task: Task) -> Task:
-        """Return a held or final task with the checkpoint that downloads and new tasks get now."""
+        """Return a task with the checkpoint that downloads and new tasks get now."""
         ref, origin = task.checkpoint, task.checkpoint_origin
-        if ref is None or not task.copies or not (task.is_final or task.state is TaskState.HELD):
+        if ref is None or not task.copies or not (task.is_final or task.state in _STALLED):
             return task
         best = best_holding(task, self._holders.is_connected)
         if best is None or best.origin == origin:

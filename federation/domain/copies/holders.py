@@ -8,9 +8,10 @@ from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.router import Router
 from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RegionState
-from intertie.model.task import Plan
+from intertie.model.task import Plan, Run
 from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.rules.residency import Hop, check_egress, constraints_of, day_of
@@ -55,6 +56,13 @@ class CopyHolders:
             return False
         since_ns = self._fleet.unreachable_since(region)
         return since_ns is None or self._effects.now.boot_ns < since_ns + GRACE_NS
+
+    def readable_run(self, run: Run) -> Run:
+        """Return a run whose `stored_at` is a connected region, if one has its results."""
+        if run.copied_to and not self.is_connected(run.stored_at):
+            for region in filter(self.is_connected, run.copied_to):
+                return changed(run, holders=(*run.holders, region))
+        return run
 
     def jurisdiction_of(self, region: str) -> str:
         """Return a region's jurisdiction path, or "" if it is unknown."""

@@ -150,3 +150,13 @@ def results_at(task: Task, region: str) -> list[Run]:
         and run.state is RunState.ENDED
         and (run.started_ms or run.logs or run.outputs)
     ]
+
+
+def with_results_copy(task: Task, n: int, region: str, *, exists: bool) -> Task:
+    """Record whether a region has a second copy of the logs and outputs of run `n`."""
+
+    def updated(run: Run) -> Run:
+        others = tuple(each for each in run.copied_to if each != region)
+        return changed(run, copied_to=(*others, region) if exists else others)
+
+    return changed(task, runs=tuple(updated(run) if run.n == n else run for run in task.runs))

@@ -109,7 +109,9 @@ class InventoryReconciler:
         entries = self._partial.get(region)
         if entries is None or page.id != self._fleet.members[region].inventory_id:
             return
-        entries.update((entry.task, entry) for entry in page.entries)
+        for entry in page.entries:  # A fenced run can be open beside a newer run of its task.
+            if entry.token >= entries.get(entry.task, entry).token:
+                entries[entry.task] = entry
         if len(entries) > len(self._tasks.at_region.get(region, ())) + MAX_STALE_RUNS:
             del self._partial[region]
             message = f"The inventory has over {MAX_STALE_RUNS} runs that the region was not given."

@@ -252,14 +252,18 @@ class RunTracker:
         if reservation is None:
             return 0
         now = self._effects.now
-        self._ledger.settle(reservation, now, run_ms=update.run_ms, retroactive=is_current)
+        retroactive = is_current or reservation.fenced is not None
+        self._ledger.settle(reservation, now, run_ms=update.run_ms, retroactive=retroactive)
         return reservation.hourly_nanos
 
     def reconcile_grants(self, region: str, inventory: Mapping[str, InventoryEntry]) -> None:
         """Renew the grants of live runs, and settle those of runs that neither side has."""
         now = self._effects.now
         listed = {(name.rpartition("/")[2], entry.token.epoch) for name, entry in inventory.items()}
+        listed_tasks = {task_id for task_id, _ in listed}
         for reservation in self._ledger.open_at(region):
+            if reservation.fenced is not None and reservation.task in listed_tasks:
+                continue  # The inventory has only the newest run of each task.
             task = self._tasks.live.get(reservation.task)
             run = task.run_at(region) if task is not None else None
             is_current = run is not None and run.token.epoch == reservation.epoch

@@ -2,7 +2,7 @@
 
 After `unknown_after_ms` their tasks become UNKNOWN. What follows depends on `on_disconnect`:
 
-    stay        nothing, until the region reconnects or an administrator fences the run
+    stay        nothing, until the region reconnects or the run is fenced
     move        reschedule, once `move_after` has passed and every lease of the region has expired
     duplicate   start a second run in another region
 
@@ -12,12 +12,12 @@ The circuit breaker can delay both kinds of rescheduling. A move can also wait f
 
 from collections.abc import Callable
 
-from federation.domain.copies.holdings import best_holding
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.enqueuer import Enqueuer
+from federation.domain.tasks.fence import fence_advice
 from federation.domain.tasks.lifecycle import is_movable
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
@@ -153,19 +153,6 @@ class UnreachableRegions:
 
     def _tasks_at(self, region: str) -> list[Task]:
         return [self._tasks.live[task_id] for task_id in self._tasks.at_region.get(region, ())]
-
-
-def fence_advice(task: Task) -> str:
-    """Say how to free a task from a lost region, and which snapshot it would resume from."""
-    command = f"intertie task fence {task.id} --project {task.project} --attest REASON"
-    advice = f"If the run is dead, ask an administrator to run `{command}`"
-    origin = task.checkpoint_origin
-    if origin is None or origin.in_s3 or task.state is TaskState.CANCELLING:
-        return advice
-    copy = best_holding(task, lambda region: region != task.region)
-    if copy is None:
-        return f"{advice}; no other region has the task's checkpoint"
-    return f"{advice}; the task then resumes from snapshot {copy.checkpoint.step} in {copy.region}"
 
 
 def reschedule_at_ns(task: Task, fleet: Fleet, now_ns: int) -> int:

@@ -35,6 +35,7 @@ _USER_FAILURES = frozenset(
         FailureClass.TIME_LIMIT,
         FailureClass.INTERNAL,
         FailureClass.CHECKPOINT,
+        FailureClass.UPSTREAM,
     }
 )
 _FAILED = frozenset({Outcome.FAILED, Outcome.LOST, Outcome.EVICTED, Outcome.RECLAIMED})

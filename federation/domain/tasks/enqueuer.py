@@ -3,7 +3,7 @@
 A PENDING task is queued at once, after a backoff if it came back from a region, or after the resync
 if the store was restored. It first waits for its upstream tasks and for its turn in its array, and
 while its checkpoint is unavailable (see `checkpoint_waits.py`) or a task that it connects to is not
-running (see `links.py`).
+running (see `links.py`). It also waits while an input is unreachable (see `copies/inputs.py`).
 A task with `on_disconnect: duplicate` is also queued while its only run is unreachable
 (see `duplicates.py`).
 """
@@ -11,6 +11,7 @@ A task with `on_disconnect: duplicate` is also queued while its only run is unre
 import random
 from collections.abc import Callable
 
+from federation.domain.copies.inputs import TaskInputs
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.resync_tracker import ResyncTracker
@@ -26,10 +27,12 @@ from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.inputs import items_of
-from intertie.model.states import TaskState, WaitReason
+from intertie.model.states import FailureClass, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
 _BACKOFF_MS, _MAX_BACKOFF_MS, _MAX_DOUBLINGS = 100, 60_000, 10
+_INPUT_BACKOFF_MS = 2_500
+"""Grows to 43 minutes, because a run holds devices for free while it tries to reach an input."""
 
 
 class Enqueuer:
@@ -53,6 +56,7 @@ class Enqueuer:
         awaits_turn: Callable[[Task], bool],
         links: TaskLinks,
         spread: RegionSpread,
+        inputs: TaskInputs,
     ) -> None:
         self._effects = effects
         self._rng = rng
@@ -66,6 +70,7 @@ class Enqueuer:
         self._awaits_turn = awaits_turn
         self._links = links
         self._spread = spread
+        self._inputs = inputs
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Queue a task that now needs a region, and remove one that no longer does."""
@@ -148,7 +153,7 @@ class Enqueuer:
     def _enqueue(self, task: Task, scheduling_class: SchedulingClass) -> None:
         if self._resync.blocks(task):
             self._queue.add_delayed(task.id, self._resync.block(task, scheduling_class))
-        elif (wait := self._links.wait_of(task)) is not None:
+        elif (wait := self._links.wait_of(task) or self._inputs.wait_of(task)) is not None:
             self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
         elif (waiting := self._checkpoints.on_enqueue(task)) is not None:
             delayed = DelayedTask(scheduling_class, waiting.route_ns, waiting.wait)
@@ -161,6 +166,8 @@ class Enqueuer:
     def _backoff(self, task: Task, scheduling_class: SchedulingClass) -> DelayedTask:
         """Delay a task that came back from a region. The delay doubles with each return."""
         delay_ms = min(_BACKOFF_MS << min(task.backoff, _MAX_DOUBLINGS), _MAX_BACKOFF_MS)
+        if task.run is not None and task.run.failure_class is FailureClass.UPSTREAM:
+            delay_ms = _INPUT_BACKOFF_MS << min(task.backoff, _MAX_DOUBLINGS)
         delay_ms = int(delay_ms * (0.5 + self._rng.random()))
         run, now = task.run, self._effects.now
         wait = Wait(

@@ -3,7 +3,7 @@
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry, membership_error
-from federation.domain.regions.unreachable import fence_advice, reschedule_at_ns
+from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.decisions import changed_inputs, replay_differences
 from federation.domain.routing.remedies import remedy_for
@@ -13,6 +13,7 @@ from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.dependencies import dependency_wait
 from federation.domain.tasks.destinations import MoveDestinations
+from federation.domain.tasks.fence import fence_advice, is_run_unreachable
 from federation.domain.tasks.lifecycle import is_movable, spec_of
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.store import TaskStore
@@ -73,6 +74,12 @@ class Explainer:
         if wait is None or not is_queued:
             return wait
         notes = [wait.detail]
+        is_limited = wait.reason in (WaitReason.BUDGET, WaitReason.QUOTA)
+        if is_limited and any(run.may_be_alive for run in task.runs):
+            notes.append(
+                "a fenced run counts until its end is reported, so raise the limit (for a budget: "
+                "`intertie task retry --set`), or ask an administrator to fence the task too"
+            )
         if (variant := required_variant(task)) is not None:
             notes.append(
                 f"only run.variants[{variant}] can resume, because checkpoint.portable is not set"
@@ -96,7 +103,7 @@ class Explainer:
         if run is not None and (task.duplicate_run is not None or task.id in self._queue):
             return self._duplicate_wait(task, run)
         if run is not None and run.wait is not None and task.state in _ACTIVE:
-            return run.wait
+            return _with_fence_advice(task, run.wait)
         if run is not None and task.state in _ACTIVE and run.state is RunState.STOPPING:
             return _stopping_wait(task, run)
         if task.state is TaskState.ASSIGNED and run is not None:
@@ -204,17 +211,18 @@ class Explainer:
                 reason=WaitReason.STALE,
                 detail=f"{task.region} is unreachable; it gets the cancellation when it reconnects",
                 since_ms=task.updated_ms,
-                next="waits until the region reconnects",
+                next=f"waits until the region reconnects. {fence_advice(task)}",
             )
         if any(condition.kind in _MAY_STILL_RUN for condition in run.conditions):
-            return Wait(
+            wait = Wait(
                 reason=WaitReason.STALE,
                 detail=f"the end of run {run.n} on {run.node_names} is not confirmed",
                 since_ms=task.updated_ms,
                 next="waits until the node reconnects or is confirmed dead",
             )
+            return _with_fence_advice(task, wait)
         if run.wait is not None and run.wait.reason is WaitReason.STALE:
-            return run.wait
+            return _with_fence_advice(task, run.wait)
         return _stopping_wait(task, run)
 
     def _unknown_wait(self, task: Task, now: Now) -> Wait:
@@ -253,6 +261,12 @@ class Explainer:
         """Return whether the run's region has left and no lease will stop the run."""
         record = self._registry.records.get(task.region)
         return not is_movable(task) and membership_error(record) is not None
+
+
+def _with_fence_advice(task: Task, wait: Wait) -> Wait:
+    if not is_run_unreachable(task) or wait.next_ms:
+        return wait
+    return changed(wait, next=f"{wait.next}. {fence_advice(task)}")
 
 
 def _stranded_wait(task: Task) -> Wait:

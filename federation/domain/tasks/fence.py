@@ -1,30 +1,92 @@
-"""Decide whether an administrator may force-fence a run (docs/internals/guarantees.md).
+"""Force-fence a run that is unreachable, so that its task continues (docs/internals/guarantees.md).
 
 A run with `on_disconnect: stay` is never rescheduled because of a timeout. If its region does not
-come back, an administrator can attest that the run is dead. The request is rejected while there is
-evidence that the run may be alive: a connected region stops or fences its runs itself. A cancelled
-task is the exception, because it never runs again and its region may be ignoring the cancellation.
+come back, an administrator can attest that the run is dead, which ends its billing. The request is
+rejected while the region is connected, because it stops or fences its runs itself. A cancelled task
+is the exception: it never runs again, and its region may be ignoring the cancellation.
+
+A user can fence a run whose region or node is unreachable. That proves nothing, so the run keeps
+its money and its part of the device quota until its end is reported or attested.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
+from federation.domain.copies.holders import GONE
+from federation.domain.copies.holdings import best_holding
+from federation.domain.effects import EffectBuffer
+from federation.domain.events import FenceRun
 from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.registry import RegionRecord, RegionRegistry
+from federation.domain.tasks import lifecycle
+from federation.domain.tasks.billing.ledger import ReservationLedger
+from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
-from intertie.base.interfaces import NS_PER_MS, Now
+from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.states import RunState, TaskState
+from intertie.model.failure import Attestation
+from intertie.model.federation_session import CancelRun
+from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Task
 
 
-class FenceCheck:
-    """Validates fence requests. `is_missing` returns whether a task's region has lost its run."""
+@dataclass(eq=False)
+class RunFences:
+    """Applies fence requests. `is_missing` returns whether a task's region has lost its run."""
 
-    def __init__(self, timing: Timing, fleet: Fleet, is_missing: Callable[[Task], bool]) -> None:
-        self._timing = timing
-        self._fleet = fleet
-        self._is_missing = is_missing
+    effects: EffectBuffer
+    timing: Timing
+    fleet: Fleet
+    registry: RegionRegistry
+    tasks: TaskStore
+    ledger: ReservationLedger
+    is_missing: Callable[[Task], bool]
 
-    def check(self, task: Task, now: Now) -> IntertieError | None:
+    def on_region_change(self, _before: RegionRecord | None, record: RegionRecord) -> None:
+        """Settle the fenced runs of a region that is gone, and so will never report them."""
+        if record.state in GONE:
+            self.ledger.settle_fenced(record.id)
+
+    def fence(self, task: Task, event: FenceRun) -> Task:
+        """End the primary run as lost, and return the task. Raises WRONG_STATE.
+
+        An administrator's request also settles the runs of the task that a user has fenced.
+        """
+        regions = [run.region for run in task.runs if run.may_be_alive and not event.by_user]
+        settled = [region for region in regions if self.ledger.settle_fenced(region, task.id)]
+        rejection = self._check(task, by_user=event.by_user)
+        if rejection is not None and not settled:
+            raise rejection
+        if rejection is not None:
+            self.tasks.record_event(task, task, "FENCED", event.reason, actor=event.actor)
+            return task
+        now_ms = self.effects.now.utc_ms
+        attestation = Attestation(by=event.actor, at_ms=now_ms, reason=event.reason)
+        if event.by_user:
+            after = self._give_up(task, attestation)
+        else:
+            message = f"{event.actor} attests that it is dead: {event.reason}"
+            after = lifecycle.lose_run(task, now_ms, message, attestation)
+        assert any(run.attestation == attestation for run in after.runs), "attestation was dropped"
+        assert after.is_final or after.region != task.region, "a lost run must release its region"
+        self.tasks.update(task, after, "FENCED", event.reason, actor=event.actor)
+        if (record := self.registry.records.get(task.region)) is not None:
+            self.on_region_change(None, record)
+        return after
+
+    def _give_up(self, task: Task, attestation: Attestation) -> Task:
+        run = changed(task.runs[-1], may_be_alive=True)
+        marked = changed(task, runs=(*task.runs[:-1], run))
+        message = f"{attestation.by} fenced it: {attestation.reason}"
+        after = lifecycle.lose_run(marked, attestation.at_ms, message, attestation)
+        cancel = CancelRun(task=str(task.name), epoch=run.token.epoch, reason="a user fenced it")
+        self.effects.send(run.region, changed(cancel, superseded=True))
+        if after.state is TaskState.HELD and task.state is not TaskState.CANCELLING:
+            return lifecycle.retry(after, attestation.at_ms)  # The user has asked to continue.
+        return after
+
+    def _check(self, task: Task, *, by_user: bool) -> IntertieError | None:
         """Return why the task's primary run may not be fenced, or None."""
         run = task.run
         if not task.region or run is None or run.state is RunState.ENDED:
@@ -34,21 +96,23 @@ class FenceCheck:
                 remedy="There is nothing to fence.",
                 metadata={"resource": str(task.name), "state": task.state.value},
             )
-        if self._is_missing(task):
+        if self.is_missing(task):
             return None  # The region cannot stop or fence a run of which it has no record.
-        if task.state is TaskState.CANCELLING:
+        if by_user and _is_node_unreachable(task):
             return None
-        since_ns = self._fleet.unreachable_since(task.region)
+        if not by_user and task.state is TaskState.CANCELLING:
+            return None
+        since_ns = self.fleet.unreachable_since(task.region)
         if since_ns is None:
             return error(
                 Reason.WRONG_STATE,
                 f"{task.region} is connected, so it can check and stop run {run.n} itself.",
-                remedy="Cancel the task, or have the region's operator fence the run there "
-                "(intertie pool run fence).",
+                remedy="Cancel the task. Once its node is reported as unreachable, its user can "
+                "fence the run, and so can the region's operator (intertie pool run fence).",
                 metadata={"resource": str(task.name), "region": task.region},
             )
-        unreachable_ms = (now.boot_ns - since_ns) // NS_PER_MS
-        if unreachable_ms < self._timing.unknown_after_ms:
+        unreachable_ms = (self.effects.now.boot_ns - since_ns) // NS_PER_MS
+        if unreachable_ms < self.timing.unknown_after_ms:
             return error(
                 Reason.WRONG_STATE,
                 f"{task.region} was last seen {unreachable_ms / 1000:.0f} s ago, "
@@ -57,3 +121,26 @@ class FenceCheck:
                 metadata={"resource": str(task.name), "region": task.region},
             )
         return None
+
+
+def is_run_unreachable(task: Task) -> bool:
+    """Return whether the region or a node of the primary run is unreachable."""
+    return task.state is TaskState.UNKNOWN or _is_node_unreachable(task)
+
+
+def _is_node_unreachable(task: Task) -> bool:
+    run = task.live_run
+    return run is not None and run.wait is not None and run.wait.reason is WaitReason.STALE
+
+
+def fence_advice(task: Task) -> str:
+    """Say how to free a task from a lost region or node, and where it would resume."""
+    advice = f"To stop waiting, run `intertie task fence {task.id} --project {task.project}`"
+    origin = task.checkpoint_origin
+    if origin is None or origin.in_s3 or task.state is TaskState.CANCELLING:
+        return advice
+    lost = task.region if task.state is TaskState.UNKNOWN else ""
+    copy = best_holding(task, lambda region: region != lost)
+    if copy is None:
+        return f"{advice}; no other region has the task's checkpoint"
+    return f"{advice}; the task then resumes from snapshot {copy.checkpoint.step} in {copy.region}"

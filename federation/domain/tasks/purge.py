@@ -4,12 +4,16 @@ The shared spec of an array is deleted with its last member. A task's events sta
 and its grants stay until they are archived.
 """
 
+from collections.abc import Callable
+from itertools import filterfalse
+
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PurgeDecisions, PurgeTasks
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, INDEX, SPEC
 from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.store import TaskStore
+from intertie.base.values import changed
 from intertie.model.names import order_of_id
 from serverlib.runtime.effects import Erase
 
@@ -19,6 +23,12 @@ _UUID_MS_DIGITS = 12
 def created_ms_of(key: str) -> int:
     """Return the creation time (UTC ms) in the UUIDv7 of the task ID that starts `key`."""
     return int(order_of_id(key).replace("-", "")[:_UUID_MS_DIGITS], 16)
+
+
+def without_inputs(event: PurgeTasks, is_read: Callable[[str], bool]) -> PurgeTasks:
+    """Leave out the tasks whose outputs a live task reads. `is_read` takes a task ID."""
+    keys = tuple(key for key in event.index_keys if not is_read(key.partition("/")[0]))
+    return changed(event, tasks=tuple(filterfalse(is_read, event.tasks)), index_keys=keys)
 
 
 def purge_tasks(

@@ -15,7 +15,7 @@ from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import send_cancel
 from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
-from federation.domain.tasks.fence import FenceCheck
+from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import apply_retry, retry_array, retry_member
 from federation.domain.tasks.store import TaskStore
@@ -23,7 +23,6 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.arrays import new_array_id
 from intertie.model.dependencies import upstreams_of
-from intertie.model.failure import Attestation
 from intertie.model.federation_session import CancelRun
 from intertie.model.names import shard_of_id
 from intertie.model.states import TaskState
@@ -41,7 +40,7 @@ class TaskRequests:
         effects: EffectBuffer,
         tasks: TaskStore,
         admission: Admission,
-        fence_check: FenceCheck,
+        fences: RunFences,
         generations: Generations,
         router: Router,
         arrays: Arrays,
@@ -50,7 +49,7 @@ class TaskRequests:
         self._effects = effects
         self._tasks = tasks
         self._admission = admission
-        self._fence_check = fence_check
+        self._fences = fences
         self._generations = generations
         self._router = router
         self._arrays = arrays
@@ -187,21 +186,16 @@ class TaskRequests:
             self._arrays.on_member_reopened(task)
 
     def fence(self, event: FenceRun) -> None:
-        """Mark the primary run as lost on an administrator's attestation, which the run keeps."""
-        task, now = self._find_or_fail(event), self._effects.now
+        """Give up the unreachable run of a task."""
+        task = self._find_or_fail(event)
         if task is None:
             return
-        rejection = self._fence_check.check(task, now)
-        if rejection is not None:
+        try:
+            after = self._fences.fence(task, event)
+        except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return
         self._reserve_request_id(event, task)
-        attestation = Attestation(by=event.actor, at_ms=now.utc_ms, reason=event.reason)
-        message = f"{event.actor} attests that it is dead: {event.reason}"
-        after = lifecycle.lose_run(task, now.utc_ms, message, attestation)
-        assert any(run.attestation == attestation for run in after.runs), "attestation was dropped"
-        assert after.is_final or after.region != task.region, "a lost run must release its region"
-        self._tasks.update(task, after, "FENCED", event.reason, actor=event.actor)
         self._effects.reply(event.correlation_id, after)
 
     def _find_or_fail(self, event: TaskRequest, final: Task | None = None) -> Task | None:

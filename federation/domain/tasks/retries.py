@@ -8,6 +8,7 @@ request says otherwise, its checkpoint.
 
 from federation.domain.events import RetryTask
 from federation.domain.tasks import lifecycle
+from federation.domain.tasks.fence import fence_advice, is_run_unreachable
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -23,9 +24,10 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
     Raises:
         IntertieError: The task cannot be retried in its state, or the request is invalid.
     """
+    was_fenced = any(run.may_be_alive for run in task.runs)  # It may need a larger budget.
     if task.state in (TaskState.HELD, TaskState.FAILED):
         after = lifecycle.retry(task, now_ms)
-    elif task.state is TaskState.PENDING and (task.excluded or task.checkpoint):
+    elif task.state is TaskState.PENDING and (task.excluded or task.checkpoint or was_fenced):
         after = lifecycle.clear_exclusions(task, now_ms)
     elif event.from_start and is_fetching_checkpoint(task):
         after = task
@@ -84,10 +86,13 @@ def _roll_back_checkpoint(task: Task) -> Task:
 
 
 def _not_retryable(task: Task) -> IntertieError:
+    remedy = "It needs no retry, because it is still in progress."
+    if is_run_unreachable(task):
+        remedy = f"Its run is unreachable. {fence_advice(task)}."
     return error(
         Reason.WRONG_STATE,
         f"{task.name} is {task.state.value}; only a failed or held task can be retried, or a "
         "pending one that is excluded from a region or has a checkpoint.",
-        remedy="It needs no retry, because it is still in progress.",
+        remedy=remedy,
         metadata={"resource": str(task.name), "state": task.state.value},
     )

@@ -86,7 +86,7 @@ class FileReader:
         if caller().role is Role.SCHEDULER and stream != REPORT and not for_copy:
             raise denied("A region may read only the stream `report`.")
         await self._tasks.get_for(name, caller(), request.consumer)
-        run = await self._find_run(name, request)
+        run = self._tasks.readable(await self._find_run(name, request))
         relay, reader = await self._check_residency(name, run)
         # Only the region knows the size of the log, so a negative offset counts from the end.
         offset = -request.tail_bytes or request.offset
@@ -117,6 +117,7 @@ class FileReader:
         if request.offset < 0:
             raise invalid("offset", "must not be negative")
         run = run_of(task, request.run) if request.run else _run_of_output(task, request)
+        run = self._tasks.readable(run)
         relay, reader = await self._check_residency(name, run)
         read = _read_request(name, run, request.offset, path=request.path, rank=request.rank)
         read = changed(read, relay=relay, reader=reader)

@@ -7,7 +7,7 @@ from intertie.errors import Reason, error
 from intertie.identity.identity import Identity
 from intertie.model.listings import recorded_digest
 from intertie.model.names import TaskName
-from intertie.model.outputs import continued_runs
+from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.states import TaskState
 from intertie.model.task import Producer, Run, Task
 from intertie.model.validate.requests import max_written_bytes
@@ -24,14 +24,14 @@ async def list_producers(
     if partial is None and task.state is not TaskState.SUCCEEDED:
         raise error(Reason.WRONG_STATE, f"The upstream task {task.name} is {task.state}.")
     if task.members is None:
-        return pb.ListProducersResponse(producers=[_producer(task)])
+        return pb.ListProducersResponse(producers=[_producer(tasks, task)])
     page = await tasks.page(scope_of(task.project, task.id), request.page_token, PAGE)
     members = [member for _, member in page if member.state is TaskState.SUCCEEDED]
     if partial is not None and task.ended_ms != partial.ended_ms:
         # The array was retried. All ranks and attempts of the consumer must read the same members.
         members = [member for member in members if member.ended_ms <= partial.ended_ms]
     return pb.ListProducersResponse(
-        producers=map(_producer, members),
+        producers=[_producer(tasks, member) for member in members],
         array_size=partial.succeeded if partial else task.members.size,
         next_page_token=page[-1][0] if len(page) == PAGE else "",
     )
@@ -45,13 +45,13 @@ async def _partial_array(tasks: TaskReader, upstream: Task, consumer: str) -> Pr
     return next((each for each in producers if each.task == upstream.id and each.succeeded), None)
 
 
-def _producer(task: Task) -> pb.ProducerRuns:
+def _producer(tasks: TaskReader, task: Task) -> pb.ProducerRuns:
     continued = continued_runs(task.runs)
     return pb.ProducerRuns(
         task=str(task.name),
         display_name=task.display_name,
         index=task.index,
-        runs=[_location(run, continued) for run in task.runs if run.outputs],
+        runs=[_location(tasks.readable(run), continued) for run in runs_with_outputs(task.runs)],
         max_run_bytes=max_written_bytes(task.spec) if task.spec else 0,
     )
 

@@ -25,7 +25,7 @@ from intertie.model.names import PROJECT, TaskName, shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TASK_FINAL, TaskState
 from intertie.model.tags import suggestion
-from intertie.model.task import Task
+from intertie.model.task import Run, Task
 from intertie.wire.tasks import task_to_pb
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
@@ -149,7 +149,14 @@ class TaskReader:
             task = changed(task, wait=core.explainer.wait_of(task, self._clock.now()))
         if task.copies and isinstance(core, FederationCore):
             task = core.copies.fallback.readable(task)
+        if any(run.copied_to for run in task.runs):
+            task = changed(task, runs=tuple(map(self.readable, task.runs)))
         return task_to_pb(abridged(task))
+
+    def readable(self, run: Run) -> Run:
+        """Return a run whose `stored_at` is the region to read its results from now."""
+        is_copied = run.copied_to and self._commit_loop.is_loaded
+        return self.core.copies.holders.readable_run(run) if is_copied else run
 
     async def page(self, scope: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
         """Return a page of a scope's live and finished tasks with their sort keys, newest first."""

@@ -1,4 +1,4 @@
-"""Manual recovery: retry a task, or force-fence a run that is known to be dead.
+"""Manual recovery: retry a task, or force-fence a run that is unreachable.
 
 This module validates the request. Checks that depend on state are in the core.
 """
@@ -178,15 +178,18 @@ class ManualRecovery:
         return task
 
     async def fence(self, request: pb.FenceRunRequest, caller: Identity) -> Task:
-        """Attest that all processes of a task's latest run are dead."""
+        """Give up a task's latest run. An administrator attests that its processes are dead."""
         name = TaskName.parse(request.name)
         check_request_id(request.request_id)
         attestation = request.attestation.strip()
+        by_user = caller.role is Role.PROJECT
+        if by_user and not attestation:
+            attestation = "the user accepts that it may still be running"
         if not MIN_ATTESTATION <= len(attestation) <= MAX_REASON:
             raise invalid(
                 "attestation",
                 f"has {len(attestation)} characters; {MIN_ATTESTATION} to {MAX_REASON} are allowed",
-                remedy="Explain how you confirmed that all processes of the run are dead.",
+                remedy="Say in --attest how you confirmed that the run's processes are dead.",
             )
         digest = request_digest(request)
 
@@ -196,6 +199,7 @@ class ManualRecovery:
                 id=name.id,
                 project=name.project,
                 reason=attestation,
+                by_user=by_user,
                 actor=str(caller),
                 request_id=request.request_id,
                 request_digest=digest,

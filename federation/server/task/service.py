@@ -160,8 +160,13 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def CheckCheckpoints(
         self, request: pb.CheckCheckpointsRequest, context: Context
     ) -> pb.CheckCheckpointsResponse:
-        checkpoints = self._tasks.core.checkpoints
-        needed = [each for each in request.runs if checkpoints.is_needed(each.task, each.run)]
+        core = self._tasks.core
+        needed = [
+            each
+            for each in request.runs
+            if core.checkpoints.is_needed(each.task, each.run)
+            or core.copies.inputs.is_read(each.task.rpartition("/")[2])
+        ]
         return pb.CheckCheckpointsResponse(needed=needed)
 
     async def GetTask(self, request: pb.GetTaskRequest, context: Context) -> task_pb2.Task:

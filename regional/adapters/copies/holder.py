@@ -169,8 +169,9 @@ class CopyHolder:
         old, keep = await self.space.get(copy.key), request.keep
         if keep is not None and (old is None or keep not in old.snapshots):
             return changed(done, error=COPY_MISSING)
-        if old is not None and keep is not None and not request.snapshots:
-            if not await self._is_complete(changed(old, snapshots=(keep,)), progress):
+        if request.check_only or (keep is not None and not request.snapshots):
+            needed = () if keep is None else (keep,)
+            if old is None or not await self._is_complete(changed(old, snapshots=needed), progress):
                 return changed(done, error=COPY_MISSING)
             await self.space.put(changed(old, since_ms=request.since_ms, is_spare=False))
             return done

@@ -168,7 +168,7 @@ class CopySpace:
         before_ms = self._clock.now().utc_ms - retention_ms
         count = 0
         for copy in [copy async for copy in self._scan() if copy.since_ms < before_ms]:
-            if not copy.run and await needed([(copy.source_task, copy.source_run)]):
+            if await needed([(copy.source_task, copy.source_run)]):
                 continue
             async with self._lock:
                 if await self.get(copy.key) == copy:

@@ -86,7 +86,9 @@ class Assignments:
             request = StopIntent(
                 outcome=Outcome.SUPERSEDED, reason="a newer run exists", cause=Party.FEDERATION
             )
-            if self.controller.stop(older, request).is_live:
+            # A fenced run stays open, so that its usage is metered if its node returns.
+            is_fenced = older.token.epoch.n in assignment.fenced_runs
+            if self.controller.stop(older, request).is_live and not is_fenced:
                 # Two runs of a task must not overlap. The federation assigns it again later.
                 self._ack(assignment, "WRONG_STATE", "an older run of the task is being stopped")
                 return

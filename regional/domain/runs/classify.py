@@ -128,6 +128,7 @@ _TRANSFER_FAILURES: Mapping[Evidence, tuple[FailureClass, Party]] = {
     Evidence.STAGING_USER: (FailureClass.USER, Party.TASK),
     Evidence.STAGING_TRANSIENT: (FailureClass.ENVIRONMENT, Party.TASK),
     Evidence.CHECKPOINT: (FailureClass.CHECKPOINT, Party.REGION),
+    Evidence.INPUT: (FailureClass.UPSTREAM, Party.REGION),
     Evidence.OUTPUT: (FailureClass.USER, Party.TASK),
 }
 _EVIDENCE_CAUSES: Mapping[Evidence, Cause] = {
@@ -168,7 +169,7 @@ _UNKILLABLE = Cause(
 
 
 def _transfer_cause(failure_class: FailureClass, party: Party, message: str) -> Cause:
-    if failure_class is FailureClass.CHECKPOINT:
+    if failure_class in (FailureClass.CHECKPOINT, FailureClass.UPSTREAM):
         # It is no attempt of the task, and no fault of the node. A task can damage its own S3
         # objects, so it earns no credit.
         return Cause(Outcome.EVICTED, failure_class, party, "", detail=message, credit_percent=0)

@@ -13,6 +13,7 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import split_intervals
 from intertie.model.agent_session import UsageSample
+from intertie.model.run_conditions import ProgressStep
 from intertie.model.states import RunState
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer
@@ -119,11 +120,14 @@ class OverheadMeter:
         timer.counted = now
 
     def _waits_for_region(self, run: RegionRun) -> bool:
-        """Return whether a restore, a missing lease or another rank's node holds the rank up."""
+        """Return whether a restore, a lease, or an unreachable node or input holds the rank up."""
         if self.restore.in_progress or self.restore.is_held(run):
             return True
         if run.has_started:
             return False
+        steps = [rank.progress.step for rank in self.runs.ranks(run) if rank.progress]
+        if ProgressStep.WAITING_FOR_INPUT in steps:
+            return True
         is_peer_down = any(rank.node in self.pool.unreachable for rank in self.runs.ranks(run))
         return is_peer_down or not self.session.may_start(run)
 

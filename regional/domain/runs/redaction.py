@@ -35,11 +35,13 @@ def redacted_update(ranks: Sequence[RegionRun]) -> RunUpdate:
     update = build_update([_without_details(rank) for rank in ranks])
     size = sum(file.size for file in update.outputs)
     digest = listing_digest(update.outputs, proof_salt(ranks[0]))
+    is_saved = all(file.is_saved for file in update.outputs)
+    summary = StoredFile(path="", sha256=digest, size=size, is_saved=is_saved)
     return changed(
         update,
         is_redacted=update != complete,
         image_digest=mask_image_digest(spec, update.image_digest),
-        outputs=(StoredFile(path="", sha256=digest, size=size),) if update.outputs else (),
+        outputs=(summary,) if update.outputs else (),
         logs=(),
         failures=tuple(changed(each, signature=keyed(each.signature)) for each in update.failures),
     )

@@ -69,7 +69,7 @@ def replace_id(request: pb.RetryTaskRequest, id_: str) -> pb.RetryTaskRequest:
 
 
 @pytest.mark.short_leases
-async def test_force_fence_requires_an_admin_and_an_unreachable_region(
+async def test_force_fence_requires_an_unreachable_region(
     harness: FederationHarness, replica: Application, tasks: TaskServiceStub, eu: FakeRegion
 ) -> None:
     created = await tasks.CreateTask(make_create())
@@ -78,7 +78,10 @@ async def test_force_fence_requires_an_admin_and_an_unreachable_region(
     attestation = pb.FenceRunRequest(
         name=created.name, attestation="the site burned down", request_id=make_request_id(9)
     )
-    assert (await refusal_of(tasks.FenceRun(attestation))).reason is Reason.PERMISSION_DENIED
+    assert (await refusal_of(tasks.FenceRun(attestation))).reason is Reason.WRONG_STATE
+    stranger = harness.tasks(replica.address, "project/other/eve")
+    refusal = await refusal_of(stranger.FenceRun(attestation))
+    assert refusal.reason in (Reason.PERMISSION_DENIED, Reason.NOT_FOUND)
     admin = harness.tasks(replica.address, ADMIN)
     assert (await refusal_of(admin.FenceRun(attestation))).reason is Reason.WRONG_STATE
     await eu.detach()

@@ -7,10 +7,11 @@
                                        gang, devices, priority, attempts, deadline, exit, term,
                                        if_unavailable, write_time. mode=default leaves
                                        on_disconnect and move_after unset.
+    submit a output=model              Submit a task with an output. `input=a` reads it.
     submit b native=suzhou             Submit a native task to a region.
     cancel a                           Cancel a task.
     retry a                            Retry a task manually.
-    fence a                            Force-fence the run of a task.
+    fence a                            Force-fence the run of a task. Also: by=user.
     reclaim suzhou within=5s           Reclaim resources for the pool's owner.
     drain suzhou                       Drain a region.
     region cordon suzhou               Change a region: cordon, open, remove, admit, drain, leave.
@@ -29,14 +30,18 @@ depend on random delays. Only the order matters.
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from federation.domain.events import CancelTask, FenceRun, RetryTask
+from intertie.base.values import changed
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
+    DataItem,
     Gang,
     IfUnavailable,
+    OutputSpec,
     Priority,
     Residency,
     Resources,
@@ -178,6 +183,11 @@ class ScenarioRunner:
                 deadline=_ms(options.get("deadline", "0s")),
             ),
         )
+        if "output" in options:
+            spec = changed(spec, outputs=(OutputSpec(path=options["output"]),))
+        if "input" in options:
+            item = DataItem(name="input", uri=f"task:{self._id(options['input'])}")
+            spec = changed(spec, data=(item,))
         self._waiting.append(name)
         region = options.get("native", "")
         self._client_request(
@@ -190,10 +200,10 @@ class ScenarioRunner:
     def _do_retry(self, positional: list[str], _: Options) -> None:
         self._task_request(RetryTask, positional[0])
 
-    def _do_fence(self, positional: list[str], _: Options) -> None:
-        self._task_request(FenceRun, positional[0])
+    def _do_fence(self, positional: list[str], options: Options) -> None:
+        self._task_request(partial(FenceRun, by_user=options.get("by") == "user"), positional[0])
 
-    def _task_request(self, kind: type[CancelTask | RetryTask | FenceRun], name: str) -> None:
+    def _task_request(self, kind: Callable[..., object], name: str) -> None:
         id_, request = self._id(name), f"request{self._request_count}"
         self._admin_request(
             lambda correlation_id: kind(

@@ -40,6 +40,7 @@ from intertie.model.agent_session import AgentHello, AgentRun, AgentWelcome, Fro
 from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
+from intertie.model.task import StoredFile
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import MessageSent
 from tests.simulator.engine.host import Host
@@ -287,4 +288,8 @@ class AgentService:
         saved = self.supervisor.kernel.newest_checkpoint(collect.key, collect.snapshot.above_step)
         process = self.supervisor.kernel.processes.get(collect.key)
         diagnosis = process.behaviour.diagnosis if process and not process.signal else None
-        self.host.push(Collected(key=collect.key, saved=saved, diagnosis=diagnosis))
+        paths = process.command.outputs if process else ()
+        outputs = tuple(StoredFile(path=path, sha256="a" * 64, size=1) for path in paths)
+        self.host.push(
+            Collected(key=collect.key, outputs=outputs, saved=saved, diagnosis=diagnosis)
+        )

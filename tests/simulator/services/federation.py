@@ -14,6 +14,7 @@ from federation.domain.effects import (
     FederationAlarm,
     PublishMark,
     ReadGrant,
+    ReadProducers,
     ScanEndedTasks,
     Send,
     SendAssignment,
@@ -22,6 +23,7 @@ from federation.domain.events import (
     EndedTasksRead,
     GrantRead,
     MessageReceived,
+    ProducersRead,
     SessionClosed,
     SessionOpened,
 )
@@ -179,7 +181,7 @@ class FederationService:
                 self._send_assignment(effect)
             case ReadGrant():
                 self.host.call_later(1, self._read_grant, effect)
-            case ScanEndedTasks():
+            case ScanEndedTasks() | ReadProducers():
                 self.host.call_later(5, self._scan, effect)
             case CloseSession(region=region):
                 session = self._sessions.get(region)
@@ -219,13 +221,14 @@ class FederationService:
         if isinstance(grant, bytes):
             self.host.push(GrantRead(task=effect.task, epoch=effect.epoch, grant=grant))
 
-    def _scan(self, effect: ScanEndedTasks) -> None:
+    def _scan(self, effect: ScanEndedTasks | ReadProducers) -> None:
         disk = self.host.disk
         ended = (row.value for row in disk.load((DONE,)) if isinstance(row.value, Task))
         tasks = tuple(changed(t, spec=t.spec or disk.get(SPEC, t.spec_ref)) for t in ended)
-        self.host.request(
-            lambda id_: EndedTasksRead(
-                correlation_id=id_, scan=effect.id, tasks=tasks, is_last=True
-            ),
-            lambda _: None,
-        )
+        event: EndedTasksRead | ProducersRead
+        if isinstance(effect, ReadProducers):
+            tasks = tuple(task for task in tasks if effect.upstream in (task.id, task.group))
+            event = ProducersRead(id=effect.id, upstream=effect.upstream, tasks=tasks)
+        else:
+            event = EndedTasksRead(scan=effect.id, tasks=tasks, is_last=True)
+        self.host.request(lambda id_: changed(event, correlation_id=id_), lambda _: None)

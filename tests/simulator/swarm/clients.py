@@ -21,6 +21,7 @@ from federation.domain.rows import DONE, LIVE, PROJECT, REQUESTS, SPEC
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import InfrastructureError
+from intertie.model.dependencies import upstreams_of
 from intertie.model.grid import GridData, GridPoint
 from intertie.model.lending import Quantity
 from intertie.model.money import Money
@@ -135,7 +136,8 @@ class Clients:
             tries[0] += 1
             uuid = f"01890000-{number:04x}-7000-8{tries[0] % 4096:03x}-{number:012x}"
             disk = self._cluster.hosts[FEDERATION].disk
-            rows = (disk.get(LIVE, id_) or disk.get(DONE, id_) for id_ in depends_on)
+            ids = (*depends_on, *upstreams_of(request.spec))
+            rows = (disk.get(LIVE, id_) or disk.get(DONE, id_) for id_ in ids)
             upstream = tuple(row for row in rows if isinstance(row, Task))
             return CreateTask(
                 correlation_id=correlation_id,

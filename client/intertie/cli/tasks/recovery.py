@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_client, run
+from intertie.cli.clients import call_api, open_client, run
 from intertie.cli.options import (
     Attestation,
     Format,
@@ -14,11 +14,18 @@ from intertie.cli.options import (
     TaskReason,
     Wait,
     WaitTimeout,
+    Yes,
+    confirm,
     reject_options,
 )
+from intertie.cli.printing import print_notice
 from intertie.cli.tasks.views import TASKS
 from intertie.cli.tasks.waiting import combined_exit_code, wait_for
+from intertie.formats.text import format_age
+from intertie.identity.spiffe import Role
+from intertie.model.states import TaskState
 from intertie.model.task import Task
+from intertie.sdk.client import Client
 
 
 def retry(
@@ -85,22 +92,49 @@ def retry(
 def fence(
     ctx: typer.Context,
     task_id: TaskId,
-    attest: Attestation,
+    attest: Attestation = "",
+    yes: Yes = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Force-fence a run in an unreachable region, so that the task can be rescheduled.
+    """Give up a run whose region or node is unreachable, and continue from its last checkpoint.
 
-    For administrators. Your attestation is stored with the run. If the run is still alive, the task
-    runs twice. Intertie ignores the results of the old run, but cannot prevent its side effects,
-    such as writes to other systems.
+    It also works for a workspace. If the old run is still alive, the task runs twice. Intertie
+    ignores its results, but cannot prevent its side effects, such as writes to other systems.
 
-    Example: intertie task fence finetune --attest "the site has no power"
+    The old run stays billable, and counts against budgets and the device quota, until its end is
+    reported. An administrator must pass --attest, which ends that at once.
+
+    Example: intertie task fence finetune
     """
 
-    async def call() -> Task:
-        async with open_client(ctx, project) as client:
-            name = str((await client.find_task(task_id, any_user=True)).name)
-            return await client.fence_run(name, attest)
+    async def find(client: Client) -> Task:
+        is_admin = client.connection.identity.current.identity.role is not Role.PROJECT
+        return await client.find_task(task_id, any_user=is_admin)
 
-    TASKS.print_list([run(call())], output)
+    task = call_api(open_client(ctx, project), find)
+    if not attest and task.live_run is not None:
+        print_notice(_risk(task))
+        confirm(f"Fence {task.display_name or task.id} of {task.user}?", yes=yes)
+    name = str(task.name)
+    after = call_api(open_client(ctx, project), lambda client: client.fence_run(name, attest))
+    TASKS.print_list([after], output)
+    if after.is_workspace and after.held is not None:
+        print_notice(f"It is stopped. To continue: {after.held.remedy}")
+
+
+def _risk(task: Task) -> str:
+    """Say what a user loses and risks by fencing the current run."""
+    run = task.runs[-1]
+    origin = task.checkpoint_origin
+    loss = "The task has no checkpoint, so all of its work is lost."
+    if task.checkpoint is not None and origin is not None:
+        ref = task.checkpoint
+        loss = f"Work after snapshot {ref.step}, saved {format_age(ref.committed_ms)} ago, is lost."
+        if task.state is TaskState.UNKNOWN and origin.region == run.region and not origin.in_s3:
+            loss += f" Only {run.region} has it: the task waits for it, or uses an older copy."
+    return (
+        f"Run {run.n} in {run.region} may still be running. If so, the task runs twice: both runs "
+        "can write to other systems, and both are billed. The old run counts against your budgets "
+        f"and device quota until its end is reported. {loss}"
+    )

@@ -103,7 +103,8 @@ def _copies(task: Task) -> str:
 
 
 def _results_holders(task: Task) -> str:
-    return ", ".join(sorted({run.stored_at for run in task.runs if run.holders}))
+    moved = [run for run in task.runs if run.holders or run.copied_to]
+    return ", ".join(sorted({each for run in moved for each in (run.stored_at, *run.copied_to)}))
 
 
 def _links(task: Task) -> str:
@@ -173,7 +174,7 @@ TASK: View[Task] = View(
         Column("checkpoint", _checkpoint),
         Column("snapshots", lambda task: "\n".join(text for _, text in snapshot_notices(task))),
         Column("checkpoint copies", _copies),
-        Column("results moved to", _results_holders),
+        Column("results stored in", _results_holders),
         Column("created", lambda task: format_time(task.created_ms)),
         Column("updated", lambda task: format_time(task.updated_ms)),
         Column("ended", lambda task: format_time(task.ended_ms)),

@@ -152,14 +152,15 @@ class WorkspaceCalls(ServiceClient):
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way.
 
         Raises:
-            IntertieError: WRONG_STATE if it is already started with other settings; INVALID_FIELD
-                if its home is larger than its disk.
+            IntertieError: WRONG_STATE if it is already started with other settings, or its run is
+                unreachable; INVALID_FIELD if its home is larger than its disk.
         """
         changes = changes or WorkspaceChanges()
         while True:
             workspace = await self._workspace_to_use(name)
+            _check_reachable(workspace)
             if workspace.state is WorkspaceState.STOPPING:
-                workspace = await self.wait_for_workspace(workspace.task.id)
+                workspace = await self.wait_for_workspace(workspace.task.id, _check_reachable)
             if workspace.state is not WorkspaceState.STOPPED:
                 if changes.applied_to(workspace.spec) != workspace.spec:
                     message = f"{name} is {workspace.state}, so its settings cannot change."
@@ -184,7 +185,7 @@ class WorkspaceCalls(ServiceClient):
     async def delete_workspace(self, name: str) -> list[str]:
         """Stop a workspace, and permanently delete it and its home. Returns as `delete_tasks`."""
         task = str((await self.stop_workspace(name, force=True)).task.name)
-        await self.wait_for_workspace(name)
+        await self.wait_for_workspace(name, _check_reachable)
         request = pb.CancelTaskRequest(
             name=task, reason="it was deleted", request_id=self._ids.uuid7(), discard=True
         )
@@ -213,3 +214,11 @@ class WorkspaceCalls(ServiceClient):
                 "stop it, and `intertie workspace open --shell` still works."
             )
             raise error(Reason.WRONG_STATE, "JupyterLab has failed.", remedy=remedy) from None
+
+
+def _check_reachable(workspace: Workspace) -> None:
+    """Raise WRONG_STATE instead of waiting for a region or node that may never return."""
+    wait = workspace.task.wait
+    if workspace.task.is_stranded and wait is not None:
+        message = f"{workspace.name} is {workspace.state}: {wait.detail}."
+        raise error(Reason.WRONG_STATE, message, remedy=f"It {wait.next}.")

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.billing.funds import Funds, Hold
+from federation.domain.tasks.billing.quotas import QuotaTracker, device_millis_of
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.timing import MAX_GRANT_MS
 from intertie.base.interfaces import NS_PER_MS, Now
@@ -35,6 +36,13 @@ MIN_START_MS = 1_000
 _GRACE_MS, _MAX_GRACE_MS = 10_000, 600_000
 
 
+class FencedDevices(Value, frozen=True):
+    """The thousandths of devices that a run of a project may still hold after a user's fence."""
+
+    project: str
+    millis: int
+
+
 class RunTimeReservation(Value, frozen=True, kw_only=True):
     """The run time granted to one run.
 
@@ -54,6 +62,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         limited: whether the grant has a budget. Other runs are granted time retroactively.
         resynced: whether it was rebuilt from a region's report after a restore.
         labels: the task's labels, if it has any. Reports need them after the task is deleted.
+        fenced: set if a user has fenced the run, which may still compute.
     """
 
     task: str
@@ -71,6 +80,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
     limited: bool = False
     resynced: bool = False
     labels: Mapping[str, str] | None = None
+    fenced: FencedDevices | None = None
 
     @property
     def nanos(self) -> int:
@@ -134,9 +144,13 @@ class ReservationLedger:
         effects: receives the writes to the store.
         ahead_ms: how much run time is granted in advance.
         funds: reserves the same run time from prepaid balances and monthly budgets.
+        quotas: counts the devices of fenced runs, which their tasks no longer have.
     """
 
-    def __init__(self, effects: EffectBuffer, ahead_ms: int, funds: Funds) -> None:
+    def __init__(
+        self, effects: EffectBuffer, ahead_ms: int, funds: Funds, quotas: QuotaTracker
+    ) -> None:
+        self._quotas = quotas
         self._funds = funds
         self._effects = effects
         self._ahead_ms = ahead_ms
@@ -160,16 +174,27 @@ class ReservationLedger:
         self._track(after)
 
     def _settle_unreported(self, task: Task, region: str) -> None:
-        """Settle rejected and lost runs. A superseded run may live until its region reports."""
+        """Settle rejected and lost runs. One that may be alive waits for its region's report."""
         now = self._effects.now
         for run in task.runs[-2:]:
             reservation = self.find(region, task.id, run.token.epoch)
             if reservation is None:
                 continue
-            if run.outcome is Outcome.REJECTED and not run.placements:
+            if run.may_be_alive:
+                fenced = FencedDevices(task.project, device_millis_of(task, run))
+                self._remove(reservation)
+                self._write(changed(reservation, fenced=reservation.fenced or fenced))
+            elif run.outcome is Outcome.REJECTED and not run.placements:
                 self._close(reservation, 0, now)
             elif run.outcome in (Outcome.REJECTED, Outcome.LOST):
                 self.settle(reservation, now, run_ms=None, retroactive=False)
+
+    def settle_fenced(self, region: str, task_id: str = "") -> bool:
+        """Settle a region's fenced runs, or those of one task. Return whether there were any."""
+        fenced = [r for r in self.open_at(region) if r.fenced and task_id in ("", r.task)]
+        for reservation in fenced:
+            self.settle(reservation, self._effects.now, run_ms=None, retroactive=False)
+        return bool(fenced)
 
     def _track(self, task: Task) -> None:
         if spec_of(task).budget is None or task.members is not None:
@@ -421,6 +446,8 @@ class ReservationLedger:
         self._count(reservation, -1)
 
     def _count(self, reservation: RunTimeReservation, sign: int) -> None:
+        if (fenced := reservation.fenced) is not None:
+            self._quotas.count_devices(fenced.project, sign * fenced.millis)
         if reservation.account:
             account = self._account(reservation.account)
             account.reserved += sign * reservation.nanos

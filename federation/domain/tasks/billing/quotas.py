@@ -13,7 +13,7 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.project import Quotas
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import Run, Task
 from intertie.model.units import format_milli, format_size
 from intertie.model.validate import resource_requests
 
@@ -64,6 +64,10 @@ class QuotaTracker:
             self._spec_bytes[project] += _own_spec_bytes(live) - _own_spec_bytes(before)
         if before is None or live is None or before.runs is not live.runs:
             self._device_millis[project] += _held_millis(live) - _held_millis(before)
+
+    def count_devices(self, project: str, millis: int) -> None:
+        """Count thousandths of devices that a fenced run may hold. Negative ones release them."""
+        self._device_millis[project] += millis
 
     def count_blob(self, project: str, size: int, sign: int) -> None:
         """Count a blob that a project now owns, or no longer owns if `sign` is -1."""
@@ -132,9 +136,13 @@ def _min_millis(request: ResourceRequest) -> int:
 def _held_millis(task: Task | None) -> int:
     if task is None or not task.regions:
         return 0
-    requests, runs = resource_requests(spec_of(task)), map(task.run_at, task.regions)
-    held = (changed(requests[max(run.variant, 0)], max_share=run.max_share) for run in runs if run)
-    return sum(map(_millis, held))
+    return sum(device_millis_of(task, run) for run in map(task.run_at, task.regions) if run)
+
+
+def device_millis_of(task: Task, run: Run) -> int:
+    """Return the thousandths of devices with which a run counts against the quota."""
+    request = resource_requests(spec_of(task))[max(run.variant, 0)]
+    return _millis(changed(request, max_share=run.max_share))
 
 
 def spec_size(spec: TaskSpec) -> int:

@@ -9,6 +9,7 @@ from intertie.billing.metering import canonical
 from intertie.billing.metering.audit.auditor import Auditor
 from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
 from intertie.model.federation_session import CancelRun, GrantRenewal, GrantRequest, RunUpdate
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Epoch
@@ -199,3 +200,17 @@ def test_the_owner_does_not_pay_for_staging(connected: Region) -> None:
     assert sent(connected.handle(request), StartRun)
     assert not sent(wait(connected, 100), StopRun)
     assert not connected.records("usage")
+
+
+def test_waiting_for_an_unreachable_input_is_not_billed(connected: Region, spec: TaskSpec) -> None:
+    (start,) = sent(connected.assign(spec)[1], StartRun)
+    wait(connected, 70)
+    progress = StagingProgress(ProgressStep.WAITING_FOR_INPUT, "data[0]")
+    staging = AgentRunUpdate(
+        task=start.task, token=start.token, state=RunState.STAGING, progress=progress
+    )
+    connected.from_node("n1", staging)
+    wait(connected, 15)
+    (update,) = sent(end_unstarted(connected, start, input="west is unreachable"), RunUpdate)
+    assert (update.outcome, update.failure_class) == (Outcome.EVICTED, FailureClass.UPSTREAM)
+    assert billed_s(connected) == 10

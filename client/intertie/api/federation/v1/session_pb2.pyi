@@ -403,7 +403,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "max_share")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "fenced_runs", "max_share")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -439,6 +439,7 @@ class Assignment(_message.Message):
     IMAGE_DIGESTS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_ORIGIN_FIELD_NUMBER: _ClassVar[int]
     HAS_OTHER_COPY_FIELD_NUMBER: _ClassVar[int]
+    FENCED_RUNS_FIELD_NUMBER: _ClassVar[int]
     MAX_SHARE_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
@@ -461,8 +462,9 @@ class Assignment(_message.Message):
     image_digests: _containers.ScalarMap[int, str]
     checkpoint_origin: _files_pb2.CheckpointOrigin
     has_other_copy: bool
+    fenced_runs: _containers.RepeatedScalarFieldContainer[int]
     max_share: int
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., max_share: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")
@@ -699,7 +701,7 @@ class DataDeleted(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class CopyRequest(_message.Message):
-    __slots__ = ("id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only")
+    __slots__ = ("id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only", "check_only")
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
@@ -712,6 +714,7 @@ class CopyRequest(_message.Message):
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     PROOF_FOR_FIELD_NUMBER: _ClassVar[int]
     PROOF_ONLY_FIELD_NUMBER: _ClassVar[int]
+    CHECK_ONLY_FIELD_NUMBER: _ClassVar[int]
     id: int
     task: str
     source: _files_pb2.CheckpointOrigin
@@ -724,7 +727,8 @@ class CopyRequest(_message.Message):
     since_ms: int
     proof_for: str
     proof_only: bool
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ...) -> None: ...
+    check_only: bool
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ...) -> None: ...
 
 class ReleaseCopy(_message.Message):
     __slots__ = ("id", "task", "run", "when_full")

@@ -231,8 +231,8 @@ class TaskServiceServicer(object):
 
     def FenceRun(self, request, context):
         """Force-fences the latest run of a task: the caller attests that its processes are dead, so that
-        the task can be rescheduled. Fails if there is evidence that the run is alive. Callers:
-        administrators.
+        the task can be rescheduled. Fails if there is evidence that the run is alive. A user attests
+        nothing, so that run stays billable until its end is known. Callers: the project, administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -325,8 +325,8 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CheckCheckpoints(self, request, context):
-        """Reports which runs have a checkpoint that an unfinished task needs. A region keeps these runs
-        beyond its retention period. Callers: regions.
+        """Reports which runs have a checkpoint or outputs that an unfinished task needs. A region keeps
+        these runs beyond its retention period. Callers: regions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

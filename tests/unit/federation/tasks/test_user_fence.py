@@ -1,0 +1,99 @@
+"""A user's fence frees the task, but neither money nor devices."""
+
+import pytest
+
+from federation.domain.events import ChangeRegion, FenceRun
+from intertie.model.federation_session import InventoryEntry
+from intertie.model.retry import RetryLimits
+from intertie.model.spec import Accelerators, Resources
+from intertie.model.states import Outcome, RegionState, RunState, TaskState, WaitReason
+from intertie.model.task import Task, Wait
+from serverlib.runtime.effects import Fail
+from tests.support.federation import PROJECT, CoreHarness, make_gpu_class, make_spec, one, present
+from tests.unit.federation.tasks.test_budgets import observed, prices, total
+
+
+def fence(harness: CoreHarness, task: Task, *, by_user: bool = True) -> list[object]:
+    event = FenceRun(
+        correlation_id=1,
+        id=task.id,
+        project=PROJECT,
+        reason="lost",
+        actor="ann",
+        request_id="r",
+        request_digest="d",
+        by_user=by_user,
+    )
+    return harness.handle(event)
+
+
+def lose_region_and_fence(harness: CoreHarness, task: Task) -> None:
+    harness.disconnect()
+    harness.advance(10)
+    assert f"task fence {task.id}" in one(harness.retry(task), Fail).error.remedy
+    fence(harness, task)
+    assert harness.state(task) is TaskState.PENDING
+
+
+def test_reachable_run_is_not_fenced_even_if_it_is_cancelled() -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    one(fence(harness, task), Fail)
+    harness.cancel(task)
+    one(fence(harness, task), Fail)
+
+
+@pytest.mark.parametrize("end", ["report", "attestation", "removal"])
+def test_fenced_run_keeps_its_devices_and_is_billable_until_its_end_is_known(end: str) -> None:
+    harness = CoreHarness()
+    harness.connect(classes=(make_gpu_class(),))
+    resources = Resources(accelerators=Accelerators(count=2))
+    task = harness.run_task(make_spec(resources=resources, max_attempts=1))
+    lose_region_and_fence(harness, task)
+    if end != "attestation":
+        harness.cancel(task)
+    harness.restart()
+    harness.advance(1_000)
+    assert harness.core.quotas.usage(PROJECT).device_millis == 2_000
+
+    if end == "report":
+        harness.connect()
+        harness.end(task, Outcome.SUPERSEDED, run_ms=1_010_000)
+    elif end == "attestation":
+        fence(harness, task, by_user=False)
+    else:
+        to = RegionState.REMOVED
+        harness.handle(ChangeRegion(correlation_id=1, region="eu", to=to, reason="r", actor="a"))
+    assert harness.core.quotas.usage(PROJECT).device_millis == 0
+    observation = observed(harness, task.runs[0])
+    assert observation.ended
+    assert observation.billable_ms >= 1_010_000
+
+
+def test_money_of_a_fenced_run_is_not_spent_twice() -> None:
+    harness = CoreHarness(price_list=prices())
+    task = harness.run_task(make_spec(budget=total(100)))
+    lose_region_and_fence(harness, task)
+    harness.connect("us")
+    assert not harness.place_after_backoff("us")
+    assert "a fenced run counts" in present(harness.wait_of(task)).detail
+    harness.retry(task, limits=RetryLimits(budget=total(200)))
+    assert harness.place_after_backoff("us")
+
+
+def test_run_on_a_lost_node_stays_billable_beside_its_replacement() -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    harness.update(task, RunState.RUNNING, wait=Wait(reason=WaitReason.STALE))
+    assert "task fence" in present(harness.wait_of(task)).next
+    fence(harness, task)
+    (assigned,) = harness.place_after_backoff()
+    assert assigned.to_assignment(b"").fenced_runs == (1,)
+    harness.update(task, RunState.RUNNING)
+    entries = [
+        InventoryEntry(task=str(task.name), token=run.token, state=RunState.RUNNING, revision=1)
+        for run in reversed(harness.task(task).runs)
+    ]
+    harness.send_inventory(harness.advance(60), entries)
+    assert harness.state(task) is TaskState.RUNNING
+    assert not observed(harness, task.runs[0]).ended
