@@ -382,15 +382,6 @@ class Application:
         self.session.on_purge = partial(self._purge, store, cache)
         secrets = RunSecrets(partial(fetch_secrets, connection))
         transfers = Transfers(self.sandbox, secrets, settings.transfer_stall_ms)
-        inputs = InputStep(
-            self.directory_cache,
-            cache,
-            blobs,
-            transfers,
-            settings.volumes,
-            partial(list_input_files, connection),
-        )
-        steps = [inputs, *self._steps(task_settings)]
         self._serve_debug(connection, capability, secrets, commit_loop.post)
         diagnoser = self._start_diagnosis(secrets, commit_loop.post)
         self.session.health = DeviceHealth(settings, self.monitor, self.session.reply)
@@ -413,18 +404,7 @@ class Application:
             session=self.session,
             driver=driver,
             trees=trees,
-            stager=Stager(
-                directories,
-                trees,
-                cache,
-                blobs,
-                secrets,
-                transfers,
-                steps,
-                settings.staging_ms,
-                self.session.is_up.is_set,
-                work_directory,
-            ),
+            stager=self._make_stager(connection, blobs, trees, secrets, transfers, task_settings),
             checkpoints=checkpoints,
             transfers=transfers,
             collector=Collector(
@@ -479,6 +459,38 @@ class Application:
         self._hang_check = asyncio.create_task(hangs.run())
         return FailureDiagnoser(
             directories, secrets, self.monitor.events, self._clock, settings.rules_file
+        )
+
+    def _make_stager(
+        self,
+        connection: RegionConnection,
+        blobs: RegionBlobs,
+        trees: TreePool,
+        secrets: RunSecrets,
+        transfers: Transfers,
+        task_settings: TaskSettings,
+    ) -> Stager:
+        settings, cache = self.settings, self._blob_cache
+        inputs = InputStep(
+            self.directory_cache,
+            cache,
+            blobs,
+            transfers,
+            settings.volumes,
+            partial(list_input_files, connection),
+        )
+        steps = [inputs, *self._steps(task_settings)]
+        return Stager(
+            self.directories,
+            trees,
+            cache,
+            blobs,
+            secrets,
+            transfers,
+            steps,
+            settings.staging_ms,
+            self.session.is_up.is_set,
+            work_directory,
         )
 
     def _steps(self, tasks: TaskSettings) -> list[StagingStep]:
