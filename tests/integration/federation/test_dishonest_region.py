@@ -185,7 +185,7 @@ async def test_forged_checkpoints_are_not_written(
     scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     liar, client, target = scene.liar, scene.client, tmp_path / "download" / "inner"
-    monkeypatch.setattr(checkpoints, "MAX_FILES", 10)
+    monkeypatch.setattr(checkpoints, "MAX_SNAPSHOT_FILES", 10)
     monkeypatch.setattr(checkpoints, "MAX_BYTES", MIB)
     liar.served |= {digest(b"ab"): b"cd", digest(bytes(MIB + 1)): bytes(MIB + 1)}
     bundles = [
