@@ -163,8 +163,9 @@ class ProcessReconciler:
         """Extend the deadline of the live runs that have a long lease."""
         by_deadline: dict[int, list[tuple[str, int]]] = {}
         for run in self._store.runs.values():
-            deadline_ns = self._lease.deadline_ns(self._store.commands[run.key].long_lease_ms)
-            if run.is_live and deadline_ns > self._lease.stop_at_ns:
+            lease_ms = self._store.commands[run.key].long_lease_ms
+            deadline_ns = self._lease.deadline_ns(lease_ms)
+            if lease_ms and run.is_live and deadline_ns > self._lease.stop_at_ns:
                 by_deadline.setdefault(deadline_ns, []).append((run.key.task, run.n))
         for deadline_ns, runs in by_deadline.items():
             self._step.emit(ExtendDeadline(deadline_ns, tuple(runs)))

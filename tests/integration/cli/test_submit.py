@@ -17,8 +17,9 @@ from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 def test_plan_prints_result_first_and_checks_when_wide(harness: CliHarness) -> None:
     output = harness.ok("plan", harness.task_file("planned")).splitlines()
     assert output[0] == "It would run in eu now. 1 of 1 regions can run it."
-    assert output[2].split()[:3] == ["REGION", "VERDICT", "START"]
-    assert output[3].startswith("*  eu")
+    assert "unreachable" in output[1]
+    assert output[3].split()[:3] == ["REGION", "VERDICT", "START"]
+    assert output[4].startswith("*  eu")
     wide = harness.ok("plan", harness.task_file("planned"), "-o", "wide")
     assert "REQUIRED" in wide
     factors, _, legend = wide.partition("SOURCE")[2].partition("MEANING")
