@@ -304,7 +304,9 @@ class _Evaluation:
         files = sorted(self._directory.files, key=lambda f: (f.written_ms, f.path in torn))
         if not files or files[-1].path not in torn:
             return set()
-        directory, next_ms, paths = posixpath.dirname(files[-1].path), 0.0, set[str]()
+        directory = posixpath.dirname(files[-1].path)
+        next_ms = 0.0
+        paths = set[str]()
         for file in reversed(files):
             is_near = file.changed_ms > max(0, next_ms - self._policy.settle_ms)
             is_first = not self._is_repeated(file) and file.path not in self.live

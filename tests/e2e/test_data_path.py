@@ -297,7 +297,8 @@ async def test_no_canary_of_an_eu_task_reaches_china(
     assert found_in(await published(cluster, "berlin", names), marks) == set()
     assert leaked(cluster, marks) == set()
     assert found(received(cluster, ["berlin", "berlin-1"]), marks) >= set(KINDS) - {"secret"}
-    assert found(received(cluster, ["paris"]), marks) == {"checkpoint", "checkpoint-name"}
+    in_snapshot = {"checkpoint", "checkpoint-name", "output", "output-name"}
+    assert found(received(cluster, ["paris"]), marks) == in_snapshot
 
 
 @pytest.mark.timeout(300)

@@ -184,7 +184,7 @@ async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_p
     await user.client.download_checkpoint(checkpoint, tmp_path / "checkpoint")
     await user.client.download_outputs(str(second.name), tmp_path / "outputs")
     for copy in ("checkpoint", "outputs"):
-        diff = ["diff", "-r", "--no-dereference", "--exclude=*outputs", "work", copy]
+        diff = ["diff", "-r", "--no-dereference", "--exclude=outputs", "work", copy]
         await asyncio.to_thread(subprocess.run, diff, cwd=tmp_path, check=True)
 
 

@@ -140,7 +140,7 @@ async def test_checkpoint_paths_return_to_the_working_directory_of_an_image(
         busybox_layer(),
         Cmd=["sh", "-ec", script],
         User="app",
-        WorkingDir="/home/app/work",
+        WorkingDir=str(Path("/home", "app", "work")),  # in the image
     )
     image = f"{site.registry.address}/resumes"
     task = await submit(user, f"run: {{image: '{image}'}}\ncheckpoint: {{paths: [out]}}")

@@ -5,14 +5,12 @@ from typing import Annotated
 
 import typer
 
-from intertie.base.values import changed
 from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId, WaitTimeout, reject_options
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.cli.tasks.resolve import resolve_live, resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.formats.text import format_size
-from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -20,10 +18,6 @@ from intertie.sdk.calls.checkpoints import Checkpoint
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S
 from intertie.sdk.protojson import json_of
 
-_SAVED_DIRECTORIES = (
-    (OUTPUTS_PREFIX, "outputs/", "$INTERTIE_OUTPUT_DIR"),
-    (WORK_PREFIX, "work/", "the work directory"),
-)
 FILES: View[FileRef] = View(
     "files",
     (
@@ -36,26 +30,6 @@ FILES: View[FileRef] = View(
     lambda file: file.path,
     json_of,
 )
-
-
-def _with_visible_names(snapshot: Checkpoint) -> Checkpoint:
-    """Rename the reserved directories, which `ls` would hide and a download would distrust."""
-    tops = {file.path.partition("/")[0] + "/" for file in snapshot.files}
-    names = {}
-    for prefix, wanted, source in _SAVED_DIRECTORIES:
-        name = wanted
-        while name in tops:
-            name = f"_{name}"
-        if prefix in tops:
-            names[prefix] = name
-            print_notice(f"{name} has the saved files of {source}")
-
-    def rename(path: str) -> str:
-        top, slash, rest = path.partition("/")
-        return names.get(top + slash, top + slash) + rest
-
-    files = (changed(f, path=rename(f.path), hardlink=rename(f.hardlink)) for f in snapshot.files)
-    return changed(snapshot, files=tuple(files), shadowed=tuple(map(rename, snapshot.shadowed)))
 
 
 def checkpoint(
@@ -109,7 +83,8 @@ def checkpoint(
             snapshot = await client.get_checkpoint(
                 name, rank=rank, previous=previous, run=run_number or 0, passed_over=passed_over
             )
-            snapshot = _with_visible_names(snapshot)
+            for directory, source in snapshot.directories.items():
+                print_notice(f"{directory} has the saved files of {source}")
             if download is not None:
                 with transfer_progress("downloading") as on_progress:
                     warnings = await client.download_checkpoint(

@@ -8,13 +8,15 @@ from contextlib import aclosing
 from itertools import filterfalse
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.base.values import Value, field
+from intertie.base.values import Value, changed, field
 from intertie.errors import Reason, error, invalid
 from intertie.model.arrays import INDEX_VARIABLE, parameters_of
 from intertie.model.chunks import CHUNK_BYTES, ChunkLists
 from intertie.model.manifest import (
     MAX_BYTES,
     MAX_SNAPSHOT_FILES,
+    OUTPUTS_PREFIX,
+    WORK_PREFIX,
     Manifest,
     decode_manifest,
     merge_trees,
@@ -31,13 +33,18 @@ from intertie.sdk.connection import Connection
 from intertie.tree.bundle import is_bundle, read_bundle_header
 from intertie.tree.s3 import decode_index, index_uri, open_bucket
 
+_SAVED_DIRECTORIES = (
+    (OUTPUTS_PREFIX, "outputs/", "$INTERTIE_OUTPUT_DIR"),
+    (WORK_PREFIX, "work/", "the work directory"),
+)
+
 
 class Checkpoint(Value, frozen=True, kw_only=True):
     """The files of a snapshot, as one rank would find them in its checkpoint directory.
 
     `task` is a full name and `snapshot` a sequence number. `shadowed` lists the paths for which
-    another rank has a different version. Outputs and files of the work directory are below
-    `.intertie-outputs/` and `.intertie-work/`.
+    another rank has a different version. `directories` names the source of `outputs/` and
+    `work/`. These get a leading `_` if the checkpoint directory has the same name.
     """
 
     task: str
@@ -53,6 +60,7 @@ class Checkpoint(Value, frozen=True, kw_only=True):
     run: int = 0
     """The run that wrote it, if it was selected by its run."""
     is_passed_over: bool = False
+    directories: Mapping[str, str] = field(default_factory=dict)
 
 
 async def read_checkpoint(
@@ -95,7 +103,7 @@ async def read_checkpoint(
     versions = {(f.path, f.sha256, f.symlink) for tree in trees for f in tree if not f.directory}
     versions -= {(f.path, f.sha256, f.symlink) for f in files}
     shadowed = tuple(sorted({path for path, _, _ in versions}))
-    return Checkpoint(
+    merged = Checkpoint(
         task=name,
         snapshot=snapshots[0].step,
         files=tuple(files),
@@ -103,6 +111,33 @@ async def read_checkpoint(
         bundled=bundled,
         objects=objects,
         chunks={file: chunks for each in ranks for file, chunks in each.chunks.items()},
+    )
+    return _with_visible_names(merged)
+
+
+def _with_visible_names(snapshot: Checkpoint) -> Checkpoint:
+    """Rename the reserved directories, which `ls` would hide and a download would distrust."""
+    tops = {file.path.partition("/")[0] + "/" for file in snapshot.files}
+    names = {}
+    directories = {}
+    for prefix, wanted, source in _SAVED_DIRECTORIES:
+        name = wanted
+        while name in tops:
+            name = f"_{name}"
+        if prefix in tops:
+            names[prefix] = name
+            directories[name] = source
+
+    def rename(path: str) -> str:
+        top, slash, rest = path.partition("/")
+        return names.get(top + slash, top + slash) + rest
+
+    files = (changed(f, path=rename(f.path), hardlink=rename(f.hardlink)) for f in snapshot.files)
+    return changed(
+        snapshot,
+        files=tuple(files),
+        shadowed=tuple(map(rename, snapshot.shadowed)),
+        directories=directories,
     )
 
 
