@@ -187,6 +187,10 @@ _HEAVY_PARTS: Parts = {
             *_files("e2e", "demo function_examples migration_guides pytorch_examples tutorials"),
         ),
     ),
+    "heavy-same-result": (
+        "interrupted ML programs, compared with local runs",
+        ("tests/differential/same_result/",),
+    ),
     "heavy-training": (
         "distributed training on separate hosts",
         _files("sites", "flower gangs launchers training"),

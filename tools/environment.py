@@ -181,7 +181,7 @@ def install_heavy_software() -> None:
         create = ["micromamba", "create", "-qy", "-p", str(CONDA_PREFIX), "-c", "conda-forge"]
         subprocess.run([*create, *CONDA_PROGRAMS.values()], check=True)
     if not ML_VENV.exists():
-        progress("installing PyTorch, Transformers and Lightning into .tools/")
+        progress("installing PyTorch and other ML libraries into .tools/")
         # Tasks run under their own user IDs, which cannot reach a Python in a home directory.
         python = shutil.which("python3", path=os.defpath) or sys.executable
         subprocess.run([python, "-m", "venv", "--without-pip", str(ML_VENV)], check=True)

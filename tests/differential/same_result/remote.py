@@ -1,0 +1,169 @@
+"""Run a program as a task, and interrupt its runs. What a user would do goes through the CLI."""
+
+import asyncio
+import hashlib
+import json
+import os
+import shutil
+import signal
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import dataclass
+from pathlib import Path
+
+from intertie.model.states import TaskState
+from intertie.model.task import Task
+from intertie.sdk.pool import PoolClient
+from tests.differential.same_result.local import RUN_TIMEOUT_S
+from tests.differential.same_result.results import ProgramResult, parse_steps, read_files
+from tests.differential.same_result.scenarios import (
+    PauseControl,
+    PlannedStop,
+    StopCause,
+    StopPoint,
+    StopScenario,
+)
+from tests.support.cluster import RealCluster, User, last_run
+from tests.support.waiting import eventually, let_pass
+
+QUIET_S = 3
+"""Longer than the default `checkpoint.settle`."""
+
+
+async def run_as_task(
+    cluster: RealCluster, user: User, scenario: StopScenario, control: PauseControl, root: Path
+) -> ProgramResult:
+    """Run a scenario, and download its results below `root`."""
+    (root / "work").mkdir(parents=True)
+    shutil.copy(scenario.program.script, root / "work")
+    (root / "task.yaml").write_text(json.dumps(_task_file(scenario, control.environment())))
+    control.prepare(scenario, 0)
+    name = json.loads(await _cli(cluster, "submit", root / "task.yaml", "-o", "json"))["name"]
+    user.names.append(name)
+    task = await user.client.get_task(name)
+    try:
+        steps = [
+            await _Run(cluster, user, task, number).interrupt(scenario, stop, control)
+            for number, stop in enumerate(scenario.stops, 1)
+        ]
+        ended = await user.wait(task, RUN_TIMEOUT_S)
+    finally:
+        print(await _cli(cluster, "task", "runs", name, "-o", "wide"))  # Shown after a failure.
+    assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
+    assert _starts(ended) == len(scenario.stops) + 1
+    steps.append(parse_steps(await user.logs(task)))
+    for kind in ("outputs", "checkpoint"):
+        await _cli(cluster, "task", kind, name, "--download", root / kind)
+    for part in ("outputs", "work"):  # A download also has the other parts of the snapshot.
+        shutil.rmtree(root / "checkpoint" / part, ignore_errors=True)
+    return ProgramResult(steps, read_files(root / "outputs"), read_files(root / "checkpoint"))
+
+
+def _task_file(scenario: StopScenario, env: dict[str, str]) -> dict[str, object]:
+    program = scenario.program
+    fields: dict[str, object] = {
+        "run": {"command": [program.python, program.script.name], "workdir": "work", "env": env},
+        "resources": {"cpu": 2, "memory": "1GiB"},
+        "outputs": [{"path": path} for path in program.outputs],
+    }
+    checkpoint = dict(program.checkpoint)
+    if scenario.has_short_interval:
+        checkpoint["interval"] = "4s"  # The shortest that keeps the default `settle`.
+        fields["tolerance"] = {"move_after": "20s"}
+    if checkpoint:
+        fields["checkpoint"] = checkpoint
+    return fields
+
+
+def _starts(task: Task) -> int:
+    """After the loss of a node, the region places the same run again."""
+    return sum(run.placements for run in task.runs)
+
+
+async def _cli(cluster: RealCluster, *arguments: str | Path) -> str:
+    done = await asyncio.to_thread(cluster.cli, *arguments)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@dataclass
+class _Run:
+    """One start of the program, counted from 1. It may not have happened yet."""
+
+    cluster: RealCluster
+    user: User
+    task: Task
+    number: int
+
+    async def interrupt(
+        self, scenario: StopScenario, stop: PlannedStop, control: PauseControl
+    ) -> list[int]:
+        """End the run as planned, wait for the next one, and return the steps that it started."""
+        stdout = await self._wait_for_log(b"paused in a step")
+        control.prepare(scenario, self.number)
+        process = self._process()
+        if stop.point is not StopPoint.AFTER_SAVE:
+            await let_pass(QUIET_S, "a long step")
+        if scenario.has_short_interval and scenario.needs_earlier_snapshot(stop):
+            await eventually(lambda: self._is_stored(process), every_s=0.5, what="a snapshot")
+        if stop.is_in_save:
+            os.kill(int(process.name), signal.SIGURG)
+            await self._wait_for_log(b"paused in a save")
+
+        name = str(self.task.name)
+        if stop.cause is StopCause.EVICTION:
+            if stop.is_in_save:
+                await let_pass(QUIET_S, "a slow save")
+            config = self.cluster.layout.context_file
+            async with PoolClient.from_context("dev", config=config) as pool:
+                await pool.evict_run(name, "test")
+        elif stop.cause is StopCause.SIGKILL:
+            os.kill(int(process.name), signal.SIGKILL)
+        else:
+            if stop.is_in_save:
+                await let_pass(2 * QUIET_S, "a save that takes longer than checkpoint.interval")
+            node = last_run(await self.user.client.get_task(name)).node
+            await asyncio.to_thread(self.cluster.kill, node)
+
+        await eventually(lambda: self._is_replaced(stop), RUN_TIMEOUT_S, 0.5, what="the next run")
+        if stop.cause is StopCause.LOST_NODE:
+            await asyncio.to_thread(self.cluster.heal)
+        return parse_steps(stdout)
+
+    async def _wait_for_log(self, text: bytes) -> bytes:
+        await self.user.wait_running(self.task)
+        stdout = b""
+        chunks = self.user.client.logs(str(self.task.name), follow=True)
+        assert isinstance(chunks, AsyncGenerator)
+        async with asyncio.timeout(RUN_TIMEOUT_S), aclosing(chunks):
+            async for chunk in chunks:
+                stdout += bytes(chunk)
+                if text in stdout:
+                    return stdout
+        stderr = await self.user.logs(self.task, "stderr")
+        raise AssertionError(f"run {self.number} ended early: {stderr.decode()}")
+
+    def _process(self) -> Path:
+        """Return the program's directory in /proc."""
+        processes = [Path(f"/proc/{pid}") for pid in self.user.processes(self.task)]
+        (program,) = (each for each in processes if "python" in (each / "exe").readlink().name)
+        return program
+
+    async def _is_stored(self, process: Path) -> bool:
+        """Whether the latest snapshot has what the program has now, so that a loss is exact."""
+        name = str(self.task.name)
+        assert (await self.user.client.get_task(name)).checkpoint
+        stored = {file.sha256 for file in (await self.user.client.get_checkpoint(name)).files}
+        variables = (process / "environ").read_text()
+        directory = variables.partition("INTERTIE_CHECKPOINT_DIR=/")[2].partition("\0")[0]
+        for path in (*(process / "root" / directory).rglob("*"), *process.glob("cwd/out/*")):
+            assert path.is_dir() or hashlib.sha256(path.read_bytes()).hexdigest() in stored, path
+        return True
+
+    async def _is_replaced(self, stop: PlannedStop) -> bool:
+        task = await self.user.client.get_task(str(self.task.name))
+        if _starts(task) > self.number:
+            return True
+        if task.state is TaskState.FAILED and stop.cause is StopCause.SIGKILL:
+            await _cli(self.cluster, "task", "retry", task.id)
+        return False
