@@ -26,6 +26,7 @@ _SHARD = re.compile(r"\d-of-\d")
 _OPTIONAL = re.compile(r"best", re.IGNORECASE)
 """Such a file follows every save for as long as the model improves, but is no part of it."""
 _CLEAR_RATIO = 10
+_CLEAR_GROWTH = 1.1
 _MAX_COMPARED = 16
 """Keeps the work linear in the number of files."""
 
@@ -43,7 +44,7 @@ class NumberedSave:
         is_named: Whether its name says that the number is a step. Otherwise it may be a result.
         lacks_files: Whether all earlier saves have a file that it does not have.
         is_continuous: Whether it began as soon as the one before ended, as shards of results do.
-        usual_sizes: The least size in bytes of each `name_pattern` in the earlier saves.
+        usual_sizes: The least size in bytes that the earlier saves suggest for each `name_pattern`.
         previous_ms: When the save before it was written.
         earlier: The files of the earlier saves.
     """
@@ -99,7 +100,6 @@ def numbered_saves(files: Sequence[ObservedFile], at_ms: float) -> Iterator[Numb
         earlier = [step for step in closed if is_empty or _patterns(step) & present]
         if not earlier or _written_ms(newest) < 0:
             continue
-        by_size = sorted((f for step in earlier for f in step), key=lambda f: -f.entry.size)
         is_continuous = _is_continuous(earlier[-1], _started_ms(newest))
         is_text = all(file.content is Content.LINES for file in earlier[-1])
         yield NumberedSave(
@@ -107,10 +107,25 @@ def numbered_saves(files: Sequence[ObservedFile], at_ms: float) -> Iterator[Numb
             is_named=is_named and not (is_continuous and is_text),
             lacks_files=bool(reduce(and_, map(_patterns, earlier)) - present),
             is_continuous=is_continuous,
-            usual_sizes={name_pattern(file.path): file.entry.size for file in by_size},
+            usual_sizes=_usual_sizes(earlier),
             previous_ms=_written_ms(earlier[-1]),
-            earlier=by_size,
+            earlier=[file for step in earlier for file in step],
         )
+
+
+def _usual_sizes(saves: Iterable[Sequence[ObservedFile]]) -> dict[str, int]:
+    """A file that keeps growing, such as an ensemble or a replay buffer, has its latest size."""
+    history = defaultdict[str, list[int]](list)
+    for save in saves:
+        by_size = sorted(save, key=lambda file: -file.entry.size)
+        smallest = {name_pattern(file.path): file.entry.size for file in by_size}
+        for pattern, size in smallest.items():
+            history[pattern].append(size)
+    usual = {}
+    for pattern, sizes in history.items():
+        keeps_growing = sizes == sorted(sizes) and sizes[-1] > _CLEAR_GROWTH * sizes[0]
+        usual[pattern] = sizes[-1] if keeps_growing else min(sizes)
+    return usual
 
 
 def _find_step(path: str, names: Counter[str]) -> re.Match[str] | None:

@@ -10,9 +10,11 @@ observes. It only marks a snapshot; the region chooses which one is restored. It
 All instants are UTC milliseconds, like the timestamps of files.
 """
 
+import heapq
 import math
 import posixpath
 from collections.abc import Collection, Iterable, Sequence
+from functools import cached_property
 
 from edge_agent.domain.file_history import Content, ObservedFile
 from edge_agent.domain.frameworks import unfinished_saves
@@ -37,6 +39,8 @@ _SIGNAL_DELAY_MS = 50
 _BLOCK_BYTES = 4096
 """Buffered output reaches a file in multiples of this size."""
 _SHORT = 0.9
+_MAX_FOLLOWERS = 16
+"""Keeps the work linear in the number of files."""
 _MAX_FIRST_FILES = 16
 """More new files in a row are taken for separate results."""
 
@@ -244,12 +248,30 @@ class _Evaluation:
         if self._is_open(file):
             if is_unobserved and size == usual and not file.is_edited:
                 return False
+            if 0 < usual <= size and self._was_followed(file):
+                return False
             return size < usual or not self._is_overdue([file], file.opened_ms)
         if is_unobserved and not self._is_status(file):
             if file.has_shrunk and size < _BLOCK_BYTES:
                 return size < _SHORT * usual
             return size < usual or (0 < usual < size and not size % _BLOCK_BYTES)
         return self._is_recent(file) and usual > _BLOCK_BYTES and size < _SHORT * usual
+
+    @cached_property
+    def _last_unobserved(self) -> list[ObservedFile]:
+        """The newest files that were written between the last scan and the kill."""
+        unobserved = (f for f in self.saves if self._is_killed and f.seen_ms >= self._at_ms)
+        closed = (f for f in unobserved if f.entry.is_file and not self._is_open(f))
+        return heapq.nlargest(_MAX_FOLLOWERS, closed, key=lambda file: file.changed_ms)
+
+    def _was_followed(self, file: ObservedFile) -> bool:
+        """Whether the program went on to the next file of the save, so it had closed this one."""
+        return any(
+            (other.changed_ms, other.first_ms) > (file.changed_ms, file.first_ms)
+            and other.versions == file.versions
+            and self._previous_ms(file) <= self._previous_ms(other) < file.opened_ms
+            for other in self._last_unobserved
+        )
 
     def _is_overdue(self, files: Iterable[ObservedFile], since_ms: float) -> bool:
         """Whether to stop waiting for the rest of a save. Its files then count as doubtful."""

@@ -201,3 +201,41 @@ def test_a_missing_last_ckpt_is_the_newest_checkpoint(tree: str, source: str, ad
     files = [FileRef(path=path, symlink=target, mtime_ns=n) for n, (path, _, target) in words]
     found, copies = missing_last_ckpt(files, lambda entry: entry.path != "other.ckpt")
     assert (found, [entry.path for entry in copies]) == (source, added.split())
+
+
+@pytest.mark.parametrize(
+    ("size", "second", "expected"),
+    [
+        (100, again(file("b", RECENT + 1)), "a b"),
+        (120, again(file("b", RECENT + 1)), "a b"),
+        (50, again(file("b", RECENT + 1)), EARLIER),
+        (100, again(file("b", RECENT - 1)), EARLIER),
+        (100, changed(again(file("b", RECENT + 1)), seen_ms=RECENT + 2), EARLIER),
+        (100, changed(again(file("b", RECENT + 1)), versions=9, earlier_ms=(FIRST, OLD)), EARLIER),
+    ],
+    ids=["same-size", "grown", "short", "not-followed", "seen-open-afterwards", "status-file"],
+)
+def test_a_save_ends_between_the_last_scan_and_the_kill(
+    size: int, second: ObservedFile, expected: str
+) -> None:
+    first = changed(again(file("a", RECENT, open_until=NOW + 50, size=size)), is_edited=True)
+    files = [first, second]
+    assert restored(files, marks(files, RunEnding(at_ms=NOW, code=None, signal=9))) == expected
+
+
+@pytest.mark.parametrize(
+    ("sizes", "last_size", "is_torn"),
+    [
+        ((100, 200, 300), 200, True),
+        ((100, 200, 300), 400, False),
+        ((100, 101, 102), 101, False),
+        ((200, 100, 300), 200, False),
+    ],
+)
+def test_a_save_that_keeps_growing_is_compared_with_the_one_before(
+    sizes: tuple[int, ...], last_size: int, is_torn: bool
+) -> None:
+    files = [file(f"model_{n}", OLD * n, size=size) for n, size in enumerate(sizes, 1)]
+    files.append(file("model_4", RECENT, size=last_size))
+    result = marks(files, RunEnding(at_ms=NOW, code=None, signal=9))
+    assert result.unfinished == ({"model_4"} if is_torn else set())
