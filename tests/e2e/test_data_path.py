@@ -479,34 +479,6 @@ async def test_a_banned_user_cannot_use_a_capability(cluster: RealCluster) -> No
 
 
 @pytest.mark.heavy
-@pytest.mark.timeout(400)
-async def test_a_third_region_fetches_the_payload_after_one_copy_is_lost(
-    cluster: RealCluster, user: User, tmp_path: Path
-) -> None:
-    marks = canaries("third")
-    (tmp_path / "input").write_text(marks["data"])
-    data = (DataItem(name="x", uri="file:input"),)
-    spec = user.spec('cat "$INTERTIE_DATA_X"', residency=EU, data=data, large=True)
-    blockers = [
-        await user.submit("sleep 600", large=True, placement=Placement(only=(region,)))
-        for region in ("berlin", "paris")
-    ]
-    for blocker in blockers:
-        await user.wait_running(blocker)
-    gate = await user.submit("true", placement=Placement(only=("hamburg",)))
-    task = await user.create(changed(spec, depends_on=(gate.id,)), base=tmp_path)
-    await asyncio.to_thread(cluster.stop_region, "berlin", kill=True)
-    await asyncio.to_thread(cluster.join_region, "hamburg")
-    await asyncio.to_thread(cluster.approve_region, "hamburg", "a test")
-    await asyncio.to_thread(cluster.join_region, "hamburg")
-    await asyncio.to_thread(cluster.start_region, "hamburg")
-    task = await user.wait(task, 180)
-    assert (task.state, task.region) == (TaskState.SUCCEEDED, "hamburg")
-    assert await user.logs(task) == marks["data"].encode()
-    assert leaked(cluster, marks) == set()
-
-
-@pytest.mark.heavy
 async def test_outputs_reach_the_next_task_in_another_region_and_keep_their_residency(
     cluster: RealCluster, tmp_path: Path
 ) -> None:
@@ -536,3 +508,32 @@ async def test_outputs_reach_the_next_task_in_another_region_and_keep_their_resi
     assert f"500 {marks['output']}\nconsume |     500 {marks['env']}" in printed
     assert f"WORD={marks['env']}" in await cli(cluster, "berlin", "task", "list", "produce")
     assert not leaked(cluster, marks)
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_a_third_region_fetches_the_payload_after_one_copy_is_lost(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    """This test comes last, because it leaves Berlin stopped."""
+    marks = canaries("third")
+    (tmp_path / "input").write_text(marks["data"])
+    data = (DataItem(name="x", uri="file:input"),)
+    spec = user.spec('cat "$INTERTIE_DATA_X"', residency=EU, data=data, large=True)
+    blockers = [
+        await user.submit("sleep 600", large=True, placement=Placement(only=(region,)))
+        for region in ("berlin", "paris")
+    ]
+    for blocker in blockers:
+        await user.wait_running(blocker)
+    gate = await user.submit("true", placement=Placement(only=("hamburg",)))
+    task = await user.create(changed(spec, depends_on=(gate.id,)), base=tmp_path)
+    await asyncio.to_thread(cluster.stop_region, "berlin", kill=True)
+    await asyncio.to_thread(cluster.join_region, "hamburg")
+    await asyncio.to_thread(cluster.approve_region, "hamburg", "a test")
+    await asyncio.to_thread(cluster.join_region, "hamburg")
+    await asyncio.to_thread(cluster.start_region, "hamburg")
+    task = await user.wait(task, 180)
+    assert (task.state, task.region) == (TaskState.SUCCEEDED, "hamburg")
+    assert await user.logs(task) == marks["data"].encode()
+    assert leaked(cluster, marks) == set()

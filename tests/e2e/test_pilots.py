@@ -40,10 +40,12 @@ from serverlib.wire.agent import agent_message_to_pb
 from tests.e2e.test_gangs import ALL_REDUCE
 from tests.simulation.scripted_node import ScriptedNode
 from tests.support import unprivileged
-from tests.support.cluster import RealCluster, User, last_run
+from tests.support.cluster import DEV_LEASES, RealCluster, User, last_run
 from tests.support.processes import alive
 from tests.support.registry import package_index, write_wheel
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.heavy
 
 TRAIN = """
 if [ -f "$INTERTIE_CHECKPOINT_DIR/state" ]; then cat "$INTERTIE_CHECKPOINT_DIR/state"; exit; fi
@@ -133,6 +135,7 @@ async def _exit_code(pilot: Pilot) -> int:
 @pytest.fixture(scope="module")
 def empty_region(new_cluster: Callable[[], RealCluster]) -> RealCluster:
     cluster = new_cluster()
+    cluster.leases = DEV_LEASES
     cluster.up(1)
     for name in cluster.description.agents:
         cluster.processes.stop(name)
@@ -171,7 +174,6 @@ async def site(empty_region: RealCluster) -> AsyncIterator[Site]:
         pytest.param(NO_SANDBOX, False, id="kubernetes"),
     ],
 )
-@pytest.mark.heavy
 async def test_preempted_task_resumes_on_another_pilot_without_using_an_attempt(
     site: Site, env: dict[str, str], signals_all: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -203,7 +205,6 @@ async def test_preempted_task_resumes_on_another_pilot_without_using_an_attempt(
     assert {run.outcome for run in runs} == {Outcome.PREEMPTED, Outcome.SUCCEEDED}
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("env", [{}, NO_SANDBOX], ids=["sandbox", "no-sandbox"])
 async def test_chunked_checkpoints_and_outputs_reach_the_next_pilot(
     site: Site, env: dict[str, str]
@@ -231,7 +232,6 @@ async def test_chunked_checkpoints_and_outputs_reach_the_next_pilot(
     await run_on_new_pilot("cd weights && sha256sum -c sum", data=data)
 
 
-@pytest.mark.heavy
 async def test_task_without_a_sandbox_finds_no_key_and_the_idle_pilot_exits(site: Site) -> None:
     task = await site.user.submit(f"set +e\n{STEAL}")
     pilot = await site.start(NO_SANDBOX, idle_ms=10_000)
@@ -243,7 +243,6 @@ async def test_task_without_a_sandbox_finds_no_key_and_the_idle_pilot_exits(site
     await site.pilots(0)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("env", [{}, NO_SANDBOX], ids=["sandbox", "no-sandbox"])
 async def test_files_packages_and_upstream_outputs_reach_a_pilot(
     site: Site, env: dict[str, str], tmp_path: Path
@@ -269,7 +268,6 @@ async def test_files_packages_and_upstream_outputs_reach_a_pilot(
     assert await site.user.logs(task) == b"imported\nupstream\n"
 
 
-@pytest.mark.heavy
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the mode of /dev/net/tun")
 async def test_pilot_without_tun_builds_on_the_hosts_network_or_not_at_all(
     site: Site, tmp_path: Path
@@ -296,7 +294,6 @@ async def test_pilot_without_tun_builds_on_the_hosts_network_or_not_at_all(
     assert ended.state is TaskState.SUCCEEDED, ended.message
 
 
-@pytest.mark.heavy
 async def test_gang_runs_on_two_pilots_of_one_host(site: Site) -> None:
     for index in (2, 5):
         env = {"INTERTIE_AGENT_FAKE_GPUS": "H100:8", "CUDA_VISIBLE_DEVICES": str(index)}
@@ -309,7 +306,6 @@ async def test_gang_runs_on_two_pilots_of_one_host(site: Site) -> None:
     assert ended.state is TaskState.SUCCEEDED, ended.message
 
 
-@pytest.mark.heavy
 async def test_stay_task_of_a_frozen_pilot_stops_and_then_moves(site: Site) -> None:
     frozen = await site.start()
     await site.pilots(1)
@@ -329,7 +325,6 @@ async def test_stay_task_of_a_frozen_pilot_stops_and_then_moves(site: Site) -> N
     await site.pilots(1)
 
 
-@pytest.mark.heavy
 async def test_pilot_leaves_before_its_wall_time_and_when_it_is_cut_off(site: Site) -> None:
     assert await _exit_code(await site.start(wall_time_ms=20_000, grace_ms=5_000)) == 0
     pilot = await site.start({"INTERTIE_PILOT_DISCONNECT_TIMEOUT": "5s"})
@@ -375,7 +370,6 @@ class Thief:
         return False
 
 
-@pytest.mark.heavy
 async def test_identity_of_a_pilot_reads_only_its_own_blobs_and_ends_with_it(site: Site) -> None:
     owner, other, data = Thief(), Thief(), b"the data of one project"
     sha256 = hashlib.sha256(data).hexdigest()

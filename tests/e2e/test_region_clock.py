@@ -8,10 +8,11 @@ import pytest
 
 from intertie.base.clock import SystemClock
 from intertie.model.states import TaskState
+from intertie.sdk.client import Client
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
 from serverlib.config import load
-from tests.support.cluster import RealCluster, connect, count_metric
+from tests.support.cluster import RealCluster, User, count_metric
 from tests.support.waiting import eventually
 
 MINUTE_MS = 60_000
@@ -57,7 +58,9 @@ async def test_region_with_nine_minutes_of_skew_runs_tasks(
     own_cluster: RealCluster, region: Callable[[int], Awaitable[Region]], minutes: int
 ) -> None:
     await region(minutes)
-    async with connect(own_cluster) as user:
+    # `connect` would wait for the region's own process.
+    async with Client.from_context("dev", config=own_cluster.layout.context_file) as client:
+        user = User(client)
         ended = await user.wait(await user.submit("true"))
     assert ended.state is TaskState.SUCCEEDED
 

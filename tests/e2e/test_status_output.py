@@ -50,6 +50,8 @@ async def test_a_task_past_its_estimate_is_overdue_and_a_cancelled_one_is_stoppi
 
 
 @pytest.mark.heavy
+@pytest.mark.short_leases
+@pytest.mark.alone
 async def test_node_list_shows_how_long_a_node_is_unreachable(
     cluster: RealCluster, user: User
 ) -> None:

@@ -349,7 +349,9 @@ async def test_duplicate_task_uses_the_first_result_and_bills_both_runs(
 ) -> None:
     """The first region's scheduler is frozen, but its run continues."""
     before = await billed_cpu(client)
-    script = 'test "$INTERTIE_RUN" = 1 && exec sleep 25; exec sleep 600'
+    fifo = cluster.layout.root / "fifo"
+    os.mkfifo(fifo)
+    script = f'test "$INTERTIE_RUN" = 1 && exec cat {fifo}; exec sleep 600'
     tolerance = Tolerance(on_disconnect=OnDisconnect.DUPLICATE)
     run = RunSpec(command=("/bin/sh", "-c", script))
     task = await client.create_task(changed(within("DE", "CN"), run=run, tolerance=tolerance))
@@ -364,6 +366,7 @@ async def test_duplicate_task_uses_the_first_result_and_bills_both_runs(
         assert len(User(client).processes(task)) >= 2
     finally:
         os.kill(pid, signal.SIGCONT)
+    os.close(os.open(fifo, os.O_WRONLY | os.O_NONBLOCK))  # This ends the first run.
     ended = await client.wait(name, timeout_s=2 * WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, first)
     outcomes = {run.region: run.outcome for run in ended.runs}

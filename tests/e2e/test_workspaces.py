@@ -218,6 +218,8 @@ async def test_an_expired_repository_and_venv_can_be_recovered(user: User, lab: 
 
 @pytest.mark.heavy
 @pytest.mark.timeout(300)
+@pytest.mark.short_leases
+@pytest.mark.alone
 async def test_it_resumes_from_a_periodic_save_when_its_node_is_lost(
     cluster: RealCluster, user: User, lab: Lab
 ) -> None:

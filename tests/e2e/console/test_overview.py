@@ -10,7 +10,6 @@ import pytest
 from playwright.async_api import expect
 
 from devcluster.plan import read_plan
-from devcluster.readiness import wait_ready
 from intertie.base.values import changed
 from intertie.model.spec import (
     Accelerators,
@@ -52,11 +51,11 @@ http.server.ThreadingHTTPServer(("127.0.0.1", 8000), Handler).serve_forever()
 def four_regions() -> Iterator[RealCluster]:
     cluster, plan = make_cluster(), read_plan(EXAMPLES / "regions.toml")
     cluster.changes = {}
+    cluster.change("federation", "timing", unknown_after="10s")  # The test kills a region.
     try:
         cluster.describe(None, plan, None)
         cluster.simulate_gpus("L40S:2,L40S:2,A100:4,A100:4,H100:8,H100:8,H100:4,H100:4")
         cluster.up(plan=plan)
-        wait_ready(cluster)
         yield cluster
     finally:
         cluster.end()

@@ -13,6 +13,7 @@ import pytest
 
 from devcluster.cluster import Cluster
 from devcluster.plan import read_plan
+from devcluster.readiness import wait_ready
 from intertie.sdk.client import Client
 from tests.e2e.tour import bill, capacity, failures, joining, reclaim, residency, routing, tasks
 from tests.e2e.tour.context import WEST, Tour
@@ -31,6 +32,7 @@ def four_regions() -> Iterator[Cluster]:
     cluster = Cluster(root)
     try:
         cluster.up(plan=with_deferred(read_plan(EXAMPLES / "regions.toml"), WEST))
+        wait_ready(cluster)
         yield cluster
     finally:
         cluster.down()

@@ -15,7 +15,6 @@ from tests.support.python_builds import BuildNode, build_node, tiny_project, wri
 from tests.support.registry import package_index, write_wheel
 
 EDITABLE = PythonSpec(requirements=("-e .",))
-heavy = pytest.mark.heavy
 
 
 @pytest.fixture
@@ -27,7 +26,7 @@ def node(tmp_path: Path) -> Iterator[BuildNode]:
         yield node
 
 
-@pytest.mark.parametrize("has_sandbox", [True, pytest.param(False, marks=heavy)])
+@pytest.mark.parametrize("has_sandbox", [True, False])
 @pytest.mark.heavy
 async def test_a_change_of_the_code_keeps_the_dependencies(
     node: BuildNode, *, has_sandbox: bool
@@ -42,7 +41,7 @@ async def test_a_change_of_the_code_keeps_the_dependencies(
     assert await first.shell("app") == "first first\n"
 
 
-@heavy
+@pytest.mark.heavy
 async def test_dependencies_that_the_code_computes_are_followed(node: BuildNode) -> None:
     await node.build(EDITABLE, tiny_project("alpha"))
     second = await node.build(EDITABLE, tiny_project("beta"))
@@ -51,7 +50,7 @@ async def test_dependencies_that_the_code_computes_are_followed(node: BuildNode)
     assert await third.shell("app; beta; ! command -v alpha") == "third third\nbeta 1.0\n"
 
 
-@heavy
+@pytest.mark.heavy
 async def test_uv_does_not_reuse_the_build_of_other_code(node: BuildNode) -> None:
     for word in ("first", "second", "third"):
         files = tiny_project("", word)
@@ -59,7 +58,7 @@ async def test_uv_does_not_reuse_the_build_of_other_code(node: BuildNode) -> Non
         assert await (await node.build(EDITABLE, files)).shell("app") == f"{word} {word}\n"
 
 
-@heavy
+@pytest.mark.heavy
 async def test_the_build_of_a_layer_cannot_change_the_environment(node: BuildNode) -> None:
     files = tiny_project("alpha")
     first = await node.build(EDITABLE, files)
@@ -68,7 +67,7 @@ async def test_the_build_of_a_layer_cannot_change_the_environment(node: BuildNod
     assert await first.shell("alpha") == "alpha 1.0\n"
 
 
-@heavy
+@pytest.mark.heavy
 async def test_only_the_same_project_reuses_downloads(
     node: BuildNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -82,7 +81,7 @@ async def test_only_the_same_project_reuses_downloads(
     assert await downloads_alpha("speech", "alpha")
 
 
-@heavy
+@pytest.mark.heavy
 async def test_progress_names_the_package(node: BuildNode) -> None:
     files = tiny_project("")
     files["pyproject.toml"] += '\nproject = {name = "app", version = "1"}'
@@ -101,7 +100,7 @@ if not generated.exists():
 """
 
 
-@heavy
+@pytest.mark.heavy
 async def test_hard_links_of_a_build_do_not_multiply_on_disk(node: BuildNode) -> None:
     files = tiny_project("")
     files["backend.py"] += PLANT_LINKS
@@ -109,7 +108,7 @@ async def test_hard_links_of_a_build_do_not_multiply_on_disk(node: BuildNode) ->
     assert disk_usage(Path(run.directories.work)) >> 20 == 1
 
 
-@heavy
+@pytest.mark.heavy
 def test_uploaded_hard_links_do_not_multiply_on_disk(tmp_path: Path) -> None:
     work = tmp_path / "work"
     write_files(work, {**tiny_project(""), "large": b"x" * (1 << 20)})
