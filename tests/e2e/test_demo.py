@@ -14,6 +14,7 @@ import pytest
 from devcluster.cluster import Cluster
 from tests.support import unprivileged
 from tests.support.examples import EXAMPLES
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 
@@ -65,6 +66,8 @@ def test_demo_passes_and_its_console_opens(machine: str, home: Path) -> None:
 
     shell(start)
     link = shell(console).splitlines()[-1]
-    assert httpx.get(link, trust_env=False, follow_redirects=True).is_success
+    assert httpx.get(
+        link, trust_env=False, follow_redirects=True, timeout=WAIT_TIMEOUT_S
+    ).is_success
     shell(stop.removeprefix("To stop it:"))
     assert not Cluster(home / "demo").processes.alive()

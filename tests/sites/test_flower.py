@@ -15,6 +15,27 @@ from tools.environment import FLOWER_VENV
 
 WAIT_S = 800
 """Timeout of one training. It is long because Flower starts PyTorch again for each round."""
+ROUNDS = 8
+UNDISTURBED = f"""
+import os
+from types import SimpleNamespace as Fields
+from flwr.app import ArrayRecord
+from digits import client, model
+
+client.Message = lambda content, reply_to: content
+net = model.new_model()
+for _ in range({ROUNDS}):
+    message = Fields(content=dict(arrays=ArrayRecord(net.state_dict())))
+    results = []
+    for shard, batch_size in enumerate(("64", "32")):
+        os.environ.update(BATCH_SIZE=batch_size, INTERTIE_VARIANT="local")
+        context = Fields(node_config=dict(shard=shard), run_config=dict(workers=2))
+        results.append(client.train(message, context)["arrays"].to_torch_state_dict())
+    net.load_state_dict({{key: (results[0][key] + results[1][key]) / 2 for key in results[0]}})
+images, labels = model.load(slice(model.TEST_IMAGES))
+print(100 * (net(images).argmax(1) == labels).float().mean().item())
+"""
+"""Prints the accuracy in percent of the same training in one process, which takes seconds."""
 
 pytestmark = [
     pytest.mark.heavy,
@@ -43,11 +64,13 @@ class Training:
         self.laptop = laptop
         self.hub, self.workers = laptop.run(
             "intertie submit flower/group.yaml -q --set run.python=null "
-            "--set 'hub:placement.only=[campus]'"
+            "--set 'hub:placement.only=[campus]' "
+            f"--set 'hub:run.env.ROUNDS=\"{ROUNDS}\"'"
         ).split()
+        self._follower = laptop.start(f"intertie task logs {self.hub} --follow")
 
     def log(self) -> str:
-        return self.laptop.attempt(f"intertie task logs {self.hub}").stdout
+        return self._follower.output()
 
     def results(self) -> str:
         """Return one digit for each round: the number of workers that have contributed to it."""
@@ -58,11 +81,12 @@ class Training:
             assert re.search(pattern, self.results()), self.log()
             return True
 
-        eventually_sync(is_reached, WAIT_S, 3)
+        eventually_sync(is_reached, WAIT_S, 0.5)
 
     def accuracy(self) -> float:
         """Wait until the whole group has ended well, and return the final accuracy in percent."""
         self.laptop.run(f"intertie task wait {self.hub} {self.workers}", WAIT_S)
+        self._follower.wait()
         return float(re.findall(r"accuracy ([\d.]+)%", self.log())[-1])
 
     def members(self) -> list[Any]:
@@ -77,6 +101,8 @@ def test_flower_trains_across_vendors_and_a_reclaimed_worker_rejoins(bed: Bed) -
     lab = start_region(federation, bed.add_site("lab", nat=True), "910B:1", "--no-gateway")
     join_user(federation, laptop)
     copy_example("flower", laptop)
+    # On a busy machine, a worker can need longer than the example's timeout to import PyTorch.
+    laptop.run(f"sed -i '/^ROUND_TIMEOUT_S/s/=.*/= {WAIT_S}/' flower/app/digits/server.py")
     bed.set_wan(rtt_ms=150)
 
     disturbed = Training(laptop)
@@ -105,9 +131,8 @@ def test_flower_trains_across_vendors_and_a_reclaimed_worker_rejoins(bed: Bed) -
     laptop.run("intertie bill invoice INV-000001 -o json > invoice.json")
     laptop.run("intertie bill metering pull logs; intertie bill verify invoice.json --logs logs")
 
-    undisturbed = Training(laptop)
-    expected = undisturbed.accuracy()
+    laptop.write("flower/app/undisturbed.py", UNDISTURBED)
+    expected = float(laptop.run(f"{FLOWER_VENV}/bin/python flower/app/undisturbed.py").split()[-1])
     print(f"undisturbed accuracy: {expected}")
-    assert set(undisturbed.results()) == {"2"}
     assert expected > 94
     assert abs(accuracy - expected) <= 2

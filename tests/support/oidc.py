@@ -21,6 +21,7 @@ from werkzeug.serving import make_server
 
 from intertie.base.clock import SystemClock
 from intertie.identity.authority import new_key
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 GROUPS = {"ops": ["admin", "billing"], "ml": ["project/vision"]}
 CLAIMS = {"email": "Ann.Lee@example.org", "groups": ["ops", "ml", "unmapped"]}
@@ -57,7 +58,9 @@ class Provider:
 
     def authorize(self, url: str, **form: str) -> str:
         """Fill in the login form, and return the address to which the browser is redirected."""
-        return httpx.post(url, data={"sub": "u1", **form}).headers["location"]
+        return httpx.post(url, data={"sub": "u1", **form}, timeout=WAIT_TIMEOUT_S).headers[
+            "location"
+        ]
 
     def _intercept(self) -> Any:
         form = flask.request.form

@@ -12,7 +12,7 @@ from typing import Any
 import httpx
 import yaml
 
-from tests.support.waiting import eventually_sync
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 ROOT = Path(__file__).parents[2]
 PROMETHEUS = ROOT / "deploy" / "prometheus"
@@ -52,7 +52,9 @@ class Prometheus:
 
     def is_ready(self) -> bool:
         with contextlib.suppress(httpx.TransportError):
-            return httpx.get(f"{self.url}/-/ready", trust_env=False).is_success
+            return httpx.get(
+                f"{self.url}/-/ready", trust_env=False, timeout=WAIT_TIMEOUT_S
+            ).is_success
         return False
 
 

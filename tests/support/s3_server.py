@@ -20,7 +20,7 @@ from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
 from devcluster.ports import free_ports
-from tests.support.waiting import eventually_sync
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 WEED = Path(__file__).parents[2] / ".tools" / "conda" / "bin" / "weed"
 BUCKET, KEY_ID, SECRET = "bucket", "test-key-id", "test-secret-key"
@@ -128,7 +128,7 @@ class S3Server:
             raise RuntimeError(f"SeaweedFS has exited: see {self._directory}/weed.log")
         with suppress(httpx.HTTPError, BaseError, OSError):
             filer = f"http://127.0.0.1:{self._ports['filer.port']}"
-            httpx.post(f"{filer}/buckets/{BUCKET}/", trust_env=False)
+            httpx.post(f"{filer}/buckets/{BUCKET}/", trust_env=False, timeout=WAIT_TIMEOUT_S)
             self.put("ready", bytes(4096))
             self.store.delete("ready")
             return True

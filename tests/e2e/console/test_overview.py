@@ -24,7 +24,7 @@ from intertie.sdk.client import Client
 from tests.support.browser import Browser
 from tests.support.cluster import SMALL, RealCluster, User, make_cluster
 from tests.support.examples import EXAMPLES
-from tests.support.waiting import eventually
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 
@@ -110,7 +110,9 @@ async def overload_the_edge(client: Client, key: str) -> None:
         ssl.create_default_context(cadata=edge.trust_pem),
         {"authorization": f"Bearer {key}"},
     )
-    async with httpx.AsyncClient(verify=trust, headers=headers, trust_env=False) as web:
+    async with httpx.AsyncClient(
+        verify=trust, headers=headers, trust_env=False, timeout=WAIT_TIMEOUT_S
+    ) as web:
 
         async def has_spilled() -> bool:
             await asyncio.gather(*(web.get(edge.url) for _ in range(3)))

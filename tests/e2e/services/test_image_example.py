@@ -59,7 +59,7 @@ def test_requests_spill_to_the_core_and_both_sites_are_billed(
         bill = campus.cli("bill", "statement", "--service", "classify", "-o", "json")
         return {line["region"] for line in json.loads(bill.stdout)["statement"]["lines"]}
 
-    eventually_sync(lambda: billed_regions() == CAMPUS, 120, what="both regions on the bill")
+    eventually_sync(lambda: billed_regions() == CAMPUS, 120, 2, what="both regions on the bill")
     pulled = tmp_path / "pulled"
     assert (
         campus.cli("--context", "dev-billing", "bill", "metering", "pull", pulled).returncode == 0

@@ -21,7 +21,7 @@ from tests.support.browser import open_browser
 from tests.support.cluster import RealCluster, make_cluster
 from tests.support.examples import EXAMPLES
 from tests.support.public_ca import PublicCa
-from tests.support.waiting import eventually, eventually_sync
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 
@@ -116,7 +116,9 @@ async def test_a_public_service_with_a_certificate_that_is_renewed(
 
     def is_certified_by(issuer: PublicCa) -> bool:
         try:
-            return httpx.get(url, verify=issuer.tls(), trust_env=False).is_success
+            return httpx.get(
+                url, verify=issuer.tls(), trust_env=False, timeout=WAIT_TIMEOUT_S
+            ).is_success
         except httpx.ConnectError:
             return False
 

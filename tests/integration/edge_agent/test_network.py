@@ -301,7 +301,7 @@ async def test_two_gangs_use_the_same_ports_and_reach_only_their_own_ranks(world
     for namespace in (first, second, world.outside):
         namespace.listen("0.0.0.0", 22)
     lan: dict[str, Any] = {"sandbox.allow_egress": [f"{first.address}:61000-65535"]}
-    agents = await asyncio.gather(*(world.start(name, at, **lan) for name, at in nodes.items()))
+    agents = [await world.start(name, at, **lan) for name, at in nodes.items()]
     targets = [f"{host}:22" for host in (PUBLIC, ROUTER, first.address, second.address)]
     code = ALL_TO_ALL.format(targets=[*targets, "169.254.208.1:22"])
     places = [(name, node.address) for name, node in nodes.items()]
@@ -338,7 +338,7 @@ async def test_filtered_ranks_meet_a_rank_on_the_hosts_network(world: World) -> 
         namespace.listen("0.0.0.0", 22)
     lan: dict[str, Any] = {"sandbox.allow_egress": [f"{first.address}:61000-65535"]}
     starts = (world.start(name, at, is_root=name != "n4", **lan) for name, at in nodes.items())
-    agents = await asyncio.gather(*starts)
+    agents = [await start for start in starts]
     code = ALL_TO_ALL.format(
         targets=[f"{host}:22" for host in (PUBLIC, first.address, second.address)]
     )

@@ -16,6 +16,7 @@ from intertie.identity.authority import new_key, root_pin
 from intertie.sdk.contexts import load_contexts
 from tests.support.joining_harness import JoinHarness, expire
 from tests.support.oidc import Provider, running_provider
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
 
@@ -49,7 +50,9 @@ def test_browser_login_lasts_and_can_be_repeated_without_arguments(
     harness: JoinHarness, provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("BROWSER", "test")
-    monkeypatch.setattr(webbrowser, "open", lambda url: httpx.get(provider.authorize(url)))
+    monkeypatch.setattr(
+        webbrowser, "open", lambda url: httpx.get(provider.authorize(url), timeout=WAIT_TIMEOUT_S)
+    )
     assert "also available: --role admin" in login(harness).stdout
     expire(Path(load_contexts(harness.path / "ann.toml").get().identity), harness.path / "ca")
     who = harness.json("auth", "whoami", config="ann.toml")

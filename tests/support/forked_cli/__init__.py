@@ -10,26 +10,43 @@ import socket
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
+from typing import Any
+
+_HERE = Path(__file__).parent
 
 
 @cache
 def cli_command() -> tuple[str, ...]:
-    """Start the server, and return the arguments that stand for `intertie`."""
-    here = Path(__file__).parent
+    """Start this process's server, and return the arguments that stand for `intertie`."""
     cleanup = ExitStack()
     atexit.register(cleanup.close)
-    address = f"{cleanup.enter_context(tempfile.TemporaryDirectory(prefix='cli-'))}/socket"
+    directory = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="cli-"))
+
+    def popen(arguments: list[str], **options: Any) -> None:
+        cleanup.enter_context(subprocess.Popen([sys.executable, *arguments], **options))
+
+    return start_server(Path(directory), popen)
+
+
+def start_server(directory: Path, popen: Callable[..., object]) -> tuple[str, ...]:
+    """Start a server, and return the arguments that stand for `intertie`.
+
+    Args:
+        directory: The place for its socket.
+        popen: Starts Python with a list of arguments and the options of `subprocess.Popen`.
+    """
+    address = str(directory / "cli.sock")
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.bind(address)
         listener.listen()
-        server = subprocess.Popen(
-            [sys.executable, "-P", here / "server.py", str(listener.fileno())],
+        popen(
+            ["-P", str(_HERE / "server.py"), str(listener.fileno())],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=[listener.fileno()],
         )
-    cleanup.enter_context(server)
-    return (sys.executable, "-I", "-S", str(here / "client.py"), address)
+    return (sys.executable, "-I", "-S", str(_HERE / "client.py"), address)

@@ -4,6 +4,7 @@ import ctypes
 import json
 import logging
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -11,6 +12,7 @@ import tomllib
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +20,7 @@ import tomli_w
 
 from edge_agent.sandbox.host import SYSTEM_PATH
 from tests.support.cgroups import child_cgroups
+from tests.support.forked_cli import start_server
 from tests.support.waiting import eventually_sync
 from tools.environment import ROOT
 
@@ -37,6 +40,8 @@ _SHARED_CPUS = {
     "INTERTIE_AGENT_TELEMETRY__CPU_PROBE": "false",
 }
 """The only settings of the bed. Without them, a node would see the load of all hosts as its own."""
+_FREQUENT_COMMAND = re.compile(r"intertie (bill|pool|region|status|task (list|logs|show|wait))\b")
+"""Tests poll with these, so they use `tests.support.forked_cli`. All others start afresh."""
 
 _BOOT = f"""
 mount --bind "$1/home" {HOME}
@@ -137,7 +142,10 @@ class Host:
     ) -> subprocess.CompletedProcess[str]:
         """Run a Bash script that may fail. It stops at its first failing command."""
         _log.info("%s: %s", self.name, script)
-        process = self.popen(script, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        command = script
+        if _FREQUENT_COMMAND.match(script):
+            command = self._forked_cli + script.removeprefix("intertie")
+        process = self.popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         try:
             stdout, stderr = process.communicate(timeout=timeout_s)
         except subprocess.TimeoutExpired as timeout:
@@ -215,6 +223,13 @@ class Host:
             process.wait()
             for stream in filter(None, (process.stdin, process.stdout, process.stderr)):
                 stream.close()
+
+    @cached_property
+    def _forked_cli(self) -> str:
+        def popen(arguments: list[str], **options: Any) -> None:
+            self.popen(f"exec python {shlex.join(arguments)}", **options)
+
+        return shlex.join(start_server(self.directory, popen))
 
     def _cgroup_paths(self) -> list[Path]:
         if self._cgroups.v1:
