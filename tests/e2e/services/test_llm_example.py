@@ -51,7 +51,7 @@ def test_the_openai_client_streams_from_two_regions_through_one_url(campus: Real
     deploy("suzhou-core", *small, "service.scale_down_after=5s")
     service("key", "share", "chat", "my-app", "--with", "small")
     assert read("key", "list", "small")["keys"][-1]["requests_per_minute"] == 60
-    eventually_sync(lambda: "replicas" not in read("show", "small"), 120, what="zero replicas")
+    eventually_sync(lambda: "replicas" not in read("show", "small"), 120, 1, what="zero replicas")
 
     command = [
         "/bin/sh",
@@ -71,7 +71,7 @@ def test_the_openai_client_streams_from_two_regions_through_one_url(campus: Real
         counted = [(row["key"], row["prompt_tokens"], row["completion_tokens"]) for row in rows]
         return counted == [("my-app", *tokens) for _, *tokens in answers]
 
-    eventually_sync(is_counted, what="the tokens that the client saw")
+    eventually_sync(is_counted, every_s=1, what="the tokens that the client saw")
     assert (
         "still valid for small" in campus.cli("service", "key", "revoke", "chat", "my-app").stderr
     )
