@@ -6,7 +6,7 @@ import os
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -23,6 +23,7 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.file_history import ObservedFile
 from edge_agent.domain.snapshot import (
+    MAX_PAUSE_MS,
     RunEnding,
     SnapshotMarks,
     SnapshotPolicy,
@@ -36,6 +37,7 @@ from edge_agent.run_files.results import FindWork, WorkDirectory
 from edge_agent.run_files.snapshot_tree import SnapshotTree, without_outputs
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.home_save import HomeSaver
+from edge_agent.staging.last_save import LastSave
 from edge_agent.staging.snapshot_cut import SnapshotCut
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.staging.snapshot_timing import SnapshotTiming, UnsavedReporter
@@ -59,6 +61,7 @@ _MAX_FROZEN_SCAN_S = 0.5
 _MIN_CORES = 0.1
 _REPORT_AFTER = 3
 """A single attempt also fails if the task just deletes an old file."""
+_BUSY_MS = 10
 _EARLY_SNAPSHOTS = 3
 _ERRORS = (RefusedError, IntertieError, OSError)
 _NO_FILES = DirectoryScan(at_ms=0)
@@ -169,6 +172,8 @@ class Snapshotter:
         self._early_left = 0 if command.nodes > 1 else _EARLY_SNAPSHOTS
         self._inexact: set[str] = set()
         self._is_doubtful = False
+        self._stored_ms = 0.0
+        self._last_save = LastSave()
         self._behind = UnsavedReporter(request.key, post)
         self._is_requested = False
         self._frozen_s = 0.0
@@ -177,7 +182,11 @@ class Snapshotter:
         self._polling: asyncio.Task[None] | None = None
 
     def close(self) -> None:
-        """Stop polling."""
+        """Stop polling, and delete the node's copy of the last save."""
+        self._stop_polling()
+        self._last_save.close()
+
+    def _stop_polling(self) -> None:
         if self._polling is not None:
             self._polling.cancel()
 
@@ -210,6 +219,32 @@ class Snapshotter:
                 self._is_requested = True
                 self._post(SnapshotWanted(self._key))
             self._behind.update(cut, unsaved)
+            if unsaved and not self._policy.in_gang:  # Ranks could keep different saves.
+                await self._keep_last_save(cut)
+
+    async def _keep_last_save(self, poll: SnapshotCut) -> None:
+        if not await asyncio.to_thread(self._last_save.is_due, poll):
+            return
+        started_ms = self._clock.now().utc_ms
+        # An idle database can be copied and checked without a pause.
+        busy = (f for f in poll.files() if f.is_open and f.changed_ms > poll.saves.at_ms - _BUSY_MS)
+        has_database = any(not file.only_grows for file in busy)
+        # After an error, the earlier copy or the last snapshot is used.
+        with suppress(*_ERRORS), ExitStack() as stack:
+            spool = stack.enter_context(self._new_spool())
+            cut = await self._capture(poll, spool, may_freeze=has_database)
+            is_whole = cut.marks.is_settled and not cut.is_writing_output(started_ms - MAX_PAUSE_MS)
+            if is_whole and not os.path.lexists(self._notice):
+                self._last_save.replace(cut, spool)
+                stack.pop_all()
+        factor = _THAWED_FACTOR if has_database else _REST_FACTOR
+        self._last_save.not_before_ms = started_ms + factor * (
+            self._clock.now().utc_ms - started_ms
+        )
+
+    def _new_spool(self) -> BinaryIO:
+        """The run's own directory would count the copies against its `resources.disk`."""
+        return tempfile.TemporaryFile(dir=Path(self._directories.root).parent)
 
     def _look(self) -> tuple[SnapshotCut, list[ObservedFile], float]:
         """Return the files, those that are unsaved, and the seconds until the next poll. Blocks."""
@@ -255,8 +290,7 @@ class Snapshotter:
                 continue
             hashed_s, self._frozen_s = self._uploader.cpu_s, 0.0
             try:
-                # The run's own directory would count the copies against its `resources.disk`.
-                with tempfile.TemporaryFile(dir=Path(self._directories.root).parent) as spool:
+                with self._new_spool() as spool:
                     cut = await self._capture(poll, spool)
                     if timing.accepts(cut) and not os.path.lexists(self._notice):
                         saved = await self._upload(request, cut)
@@ -276,14 +310,16 @@ class Snapshotter:
                 max(rest_s, self._frozen_s * _THAWED_FACTOR, min(failures * POLL_S, 60))
             )
 
-    async def _capture(self, poll: SnapshotCut, spool: BinaryIO) -> SnapshotCut:
+    async def _capture(
+        self, poll: SnapshotCut, spool: BinaryIO, *, may_freeze: bool = True
+    ) -> SnapshotCut:
         """Scan and copy, with the task frozen if it is using its files.
 
         Very many outputs are listed after the thaw. They are then newer than the checkpoint, so a
         resumed program may repeat some, but misses none.
         """
         is_quick = self._outputs.last_cpu_s < _MAX_FROZEN_SCAN_S
-        may_freeze = self._saves.last_cpu_s < 2 * _MAX_FROZEN_SCAN_S
+        may_freeze &= self._saves.last_cpu_s < 2 * _MAX_FROZEN_SCAN_S
         changing = await asyncio.to_thread(lambda: poll.changing(poll.files()))
         must_freeze = may_freeze and bool(changing)
 
@@ -315,7 +351,7 @@ class Snapshotter:
 
     async def upload_final(self, request: TakeSnapshot, end: RunEnding) -> _FinalResult:
         """Upload everything that an ended run left. Also returns warnings for the user."""
-        self.close()
+        self._stop_polling()
         # Collecting then adds to the output directory, so a restarted agent must not look again.
         record = Path(self._directories.final_snapshot)
         with suppress(OSError, msgspec.DecodeError):
@@ -325,7 +361,7 @@ class Snapshotter:
         saved, warnings = None, list(self._stored.warnings)
         try:
             cut = await asyncio.to_thread(self._final_cut, self._with_notice(end))
-            saved = await self._upload(request, cut, is_final=True)
+            saved = await self._upload_with_last_save(request, cut)
             warnings += await asyncio.to_thread(
                 cut.warnings, () if self._command.rank else self._command.checkpoint_paths
             )
@@ -336,6 +372,24 @@ class Snapshotter:
             with suppress(OSError):
                 await asyncio.to_thread(record.write_bytes, msgspec.json.encode(result))
         return result
+
+    async def _upload_with_last_save(
+        self, request: TakeSnapshot, cut: SnapshotCut
+    ) -> SavedCheckpoint | None:
+        """If the run ended within a save, offer the node's copy of the one before it."""
+        earlier = None
+        if cut.marks.state is SaveState.INCOMPLETE:
+            last = await asyncio.to_thread(self._last_save.instead_of, cut, self._stored_ms)
+            # A file that was not copied may have changed since.
+            with suppress(*_ERRORS):
+                earlier = await self._upload(request, last) if last else None
+        final = await self._upload(request, cut, is_final=True)
+        if earlier is None or earlier.state is not SaveState.COMPLETE:
+            return final
+        if final is None:
+            return earlier
+        manifest = final.full_manifest or final.manifest
+        return changed(earlier, full_manifest=manifest, full_size=final.full_size or final.size)
 
     def _final_cut(self, end: RunEnding) -> SnapshotCut:
         saves = self._saves.scan()
@@ -445,6 +499,7 @@ class Snapshotter:
         )
         self._policy = changed(self._policy, stored=cut.state_files())
         self._inexact = cut.inexact
+        self._stored_ms = cut.saves.at_ms
         self._is_doubtful = cut.marks.state is SaveState.DOUBTFUL
         with suppress(OSError):  # After a restart, the agent then compares with an older one.
             self._stored.write(self._directories)

@@ -67,6 +67,11 @@ class SnapshotCut:
         new = (name_pattern(f.path) for f in self.state_files() if f.changed_ms)
         return self.marks.is_settled and not stored.issuperset(new)
 
+    def is_writing_output(self, since_ms: float) -> bool:
+        """Return whether an output that is no log has been opened since an instant (UTC)."""
+        opened = (f for f in self.outputs.files if f.is_open and f.opened_ms > since_ms)
+        return any(file.content is Content.OTHER or file.versions > 1 for file in opened)
+
     def saved_ms(self) -> float:
         """Return when the program last recorded its progress (UTC), or 0 if not in this run."""
         return max((f.changed_ms for f in self.state_files() or self.primary.files), default=0)
@@ -82,8 +87,8 @@ class SnapshotCut:
                 if is_small or not (file.only_grows and file.content is Content.LINES):
                     in_use.append(file)
             elif file.changed_ms > self.saves.at_ms - _RECENT_MS:
-                is_frequent = file.changed_ms - max(file.earlier_ms, default=0) < _RECENT_MS
-                if is_small or is_frequent:
+                is_replaced = file.versions > 1 or bool(self.saves.deleted)
+                if is_small or is_replaced:
                     recent.append(file)
         in_use.sort(key=lambda file: file.entry.size)
         recent.sort(key=lambda file: (-file.versions, -file.changed_ms))

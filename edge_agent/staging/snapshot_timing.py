@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from edge_agent.domain.events import EventSink, RunKey, SnapshotBehind, TakeSnapshot
-from edge_agent.domain.file_history import Content, ObservedFile
+from edge_agent.domain.file_history import ObservedFile
 from edge_agent.domain.snapshot import MAX_PAUSE_MS, quoted
 from edge_agent.staging.snapshot_cut import SnapshotCut
 from intertie.model.task import SaveState
@@ -42,10 +42,7 @@ class SnapshotTiming:
         if cut.marks.state is SaveState.INCOMPLETE:
             return False
         since_ms = cut.saves.at_ms - self._max_wait_ms
-        is_writing_output = any(
-            f.is_open and f.opened_ms > since_ms and (f.content is Content.OTHER or f.versions > 1)
-            for f in cut.outputs.files
-        )
+        is_writing_output = cut.is_writing_output(since_ms)
         return (cut.marks.is_settled and not is_writing_output) or self._unchanged_ms < since_ms
 
 

@@ -21,7 +21,7 @@ async def assert_same_result(
         control = PauseControl(library, step_ms)
         actual = await run_as_task(cluster, user, scenario, control, root / "task")
 
-    _assert_same_steps(scenario, actual.steps, expected.steps)
+    _assert_same_steps(actual.steps, expected.steps)
     if not any(stop.is_in_save for stop in scenario.stops):
         assert actual.outputs == expected.outputs
         assert actual.checkpoint == expected.checkpoint
@@ -33,15 +33,6 @@ async def assert_same_result(
     assert without_repeats(needed) == without_repeats(expected.checkpoint)
 
 
-def _assert_same_steps(
-    scenario: StopScenario, actual: list[list[int]], expected: list[list[int]]
-) -> None:
+def _assert_same_steps(actual: list[list[int]], expected: list[list[int]]) -> None:
     print(f"steps of the task: {actual}\nlocal steps: {expected}")  # Shown after a failure.
-    assert actual[0] == expected[0]
-    for run, stop in enumerate(scenario.stops, 1):
-        if scenario.needs_earlier_snapshot(stop) and not scenario.has_short_interval:
-            # Only some saves are stored, but the first one always is.
-            assert max(1, actual[run - 1][0]) <= actual[run][0] <= expected[run][0]
-            assert actual[run] == [*range(actual[run][0], expected[run][0]), *expected[run]]
-        else:
-            assert actual[run] == expected[run]
+    assert actual == expected

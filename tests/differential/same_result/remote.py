@@ -104,7 +104,7 @@ class _Run:
         process = self._process()
         if stop.point is not StopPoint.AFTER_SAVE:
             await let_pass(QUIET_S, "a long step")
-        if scenario.has_short_interval and scenario.needs_earlier_snapshot(stop):
+        if stop.cause is StopCause.LOST_NODE:
             await eventually(lambda: self._is_stored(process), every_s=0.5, what="a snapshot")
         if stop.is_in_save:
             os.kill(int(process.name), signal.SIGURG)

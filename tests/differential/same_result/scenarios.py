@@ -47,7 +47,6 @@ class StockProgram:
     Attributes:
         torn_file: A glob for the file that is half written at `WITHIN_FILE`.
         next_file: A glob for the first file that is not yet written at `BETWEEN_FILES`.
-        overwrites: Whether a save destroys the one before it, before it is complete itself.
         outputs: The `outputs` of its task file.
         checkpoint: The `checkpoint` section of its task file.
     """
@@ -55,7 +54,6 @@ class StockProgram:
     name: str
     torn_file: str
     next_file: str
-    overwrites: bool = False
     outputs: tuple[str, ...] = ()
     checkpoint: Mapping[str, object] = field(default_factory=dict)
     python: str = ML_PYTHON
@@ -69,16 +67,15 @@ INFERENCE = StockProgram(
     "inference",
     "*/position.json",
     "*/position.json",
-    overwrites=True,
     outputs=("labels.txt", "predictions.jsonl"),
     python="python3",
 )
 SB3 = StockProgram("sb3", "*_steps.zip", "*_steps.pkl")
-KERAS = StockProgram("keras", "*.weights.h5", "*/training_metadata.json", overwrites=True)
+KERAS = StockProgram("keras", "*.weights.h5", "*/training_metadata.json")
 ORBAX = StockProgram("orbax", "*/d/*", "*/_METADATA")
 XGBOOST = StockProgram("xgboost", "*.ubj", "*.ubj", outputs=("out",), checkpoint={"paths": ["out"]})
 OPTUNA = StockProgram("optuna", "*/study.db", "*/trial-*.json")
-MLFLOW = StockProgram("mlflow", "*.pkl", "*.pkl", overwrites=True, outputs=("best.npy", "loss.txt"))
+MLFLOW = StockProgram("mlflow", "*.pkl", "*.pkl", outputs=("best.npy", "loss.txt"))
 TRAINER = StockProgram("trainer", "*/optimizer.pt", "*/trainer_state.json")
 LIGHTNING = StockProgram("lightning", "*/tmp????????", "*/last.ckpt")
 
@@ -98,10 +95,6 @@ class StopScenario:
     def has_short_interval(self) -> bool:
         """Whether the task sets `checkpoint.interval`, which limits what a lost node costs."""
         return any(stop.cause is StopCause.LOST_NODE for stop in self.stops)
-
-    def needs_earlier_snapshot(self, stop: PlannedStop) -> bool:
-        """Whether no complete save can be read from the node after the stop."""
-        return stop.cause is StopCause.LOST_NODE or (stop.is_in_save and self.program.overwrites)
 
 
 @dataclass(frozen=True)

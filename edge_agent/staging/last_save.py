@@ -1,0 +1,57 @@
+"""Keep a copy of the last complete save on the node, for programs that overwrite or delete it.
+
+It is uploaded only if the run ends within the next save. Without it, that would cost the work
+since the last snapshot.
+"""
+
+from typing import BinaryIO
+
+from edge_agent.domain.file_history import ObservedFile
+from edge_agent.staging.snapshot_cut import SnapshotCut
+
+MAX_BYTES = 256 << 20
+
+
+class LastSave:
+    """Owns the copy. Times are UTC milliseconds, and the methods that take a cut block."""
+
+    def __init__(self) -> None:
+        self._copy: tuple[SnapshotCut, BinaryIO] | None = None
+        self._files: set[ObservedFile] = set()
+        self.not_before_ms = 0.0
+
+    def is_due(self, poll: SnapshotCut) -> bool:
+        """Return whether a poll shows a new complete save that the next one will destroy."""
+        if not poll.marks.is_settled or poll.saves.at_ms < self.not_before_ms:
+            return False
+        is_replaced = any(file.versions > 1 for file in poll.state_files())
+        if not (is_replaced or poll.primary.deleted) or _finished_files(poll) <= self._files:
+            return False
+        return sum(file.entry.size for file in poll.changing(poll.files())) <= MAX_BYTES
+
+    def replace(self, cut: SnapshotCut, spool: BinaryIO) -> None:
+        """Keep a cut, and the file with its copies."""
+        self.close()
+        self._copy = cut, spool
+        self._files = _finished_files(cut)
+
+    def instead_of(self, final: SnapshotCut, stored_ms: float) -> SnapshotCut | None:
+        """Return the copy if it is from between the last snapshot and an unfinished save."""
+        if self._copy is None or self._copy[0].saves.at_ms <= stored_ms:
+            return None
+        cut, _ = self._copy
+        # A scan just after a kill finds the torn file closed, and takes it for a save.
+        saved = {file.entry for file in cut.state_files()}
+        return None if saved <= {file.entry for file in final.primary.files} else cut
+
+    def close(self) -> None:
+        """Delete the copy."""
+        if self._copy is not None:
+            self._copy[1].close()
+            self._copy = None
+
+
+def _finished_files(cut: SnapshotCut) -> set[ObservedFile]:
+    """Outputs count too, because programs write their best model just after a save."""
+    files = (f for f in cut.files() if f.changed_ms and f.path not in cut.marks.live)
+    return {file for file in files if not (file.is_open or file.is_log)}
