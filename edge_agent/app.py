@@ -470,6 +470,7 @@ class Application:
         transfers: Transfers,
         task_settings: TaskSettings,
     ) -> Stager:
+        assert self.session is not None, "not connected"
         settings, cache = self.settings, self._blob_cache
         inputs = InputStep(
             self.directory_cache,
