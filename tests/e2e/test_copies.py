@@ -409,5 +409,6 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
         assert (tmp_path / "outputs/model").read_text() == "weights\n"
         assert "in west, which is unreachable" in await cli(cluster, "task", "show", stuck.id)
         assert (await user.client.get_task(str(stuck.name))).runs == ()
+        await user.client.delete_service("api")  # It may have taken the node that `queued` needs.
         queued = await user.wait_until(queued, lambda t: t.state is TaskState.PENDING, "its return")
         assert (queued.attempts, [run.outcome for run in queued.runs]) == (0, [Outcome.EVICTED])
