@@ -217,9 +217,10 @@ async def test_resumes_from_s3_after_its_region_is_gone(
     """The second time, the first region is dead, so the checkpoint cannot come from there."""
     script = """
         cd "$INTERTIE_CHECKPOINT_DIR"
-        if [ -e state ]; then cat state; ls | wc -l; exit; fi
+        if [ -e state ]; then cmp state $INTERTIE_OUTPUT_DIR/rows && cat state; ls | wc -l; exit; fi
         for i in $(seq 100); do echo $i > small-$i; done
         head -c 10000000 /dev/zero > weights; echo "run $INTERTIE_RUN" > state
+        cp state $INTERTIE_OUTPUT_DIR/rows; head -c 9M /dev/urandom > $INTERTIE_OUTPUT_DIR/large
         echo saved; sleep 600
     """
     checkpoint = CheckpointSpec(uri=s3.uri("checkpoints"), interval=2_000)
@@ -248,7 +249,8 @@ async def test_resumes_from_s3_after_its_region_is_gone(
             patch.setenv(name, value)
         done = cluster.cli("task", "checkpoint", first.id, "--download", tmp_path)
     assert done.returncode == 0, done.stderr
-    assert (len(list(tmp_path.iterdir())), (tmp_path / "small-7").read_text()) == (102, "7\n")
+    assert (len(list(tmp_path.iterdir())), (tmp_path / "small-7").read_text()) == (103, "7\n")
+    assert (tmp_path / "outputs/large").stat().st_size == 9 << 20
 
 
 async def test_real_model_from_the_hub(user: User, s3: S3Server) -> None:
