@@ -106,7 +106,13 @@ class DataPlane:
     def add_inputs_to(self, server: Server, ranks: Ranks, access: PilotBlobs) -> None:
         """Add the service for `task:` inputs to the server that nodes call."""
         inputs = InputServicer(
-            self._region, ranks, self.reader.report, self.peers, self._blobs, access.grant
+            self._region,
+            ranks,
+            self.reader.report,
+            self.peers,
+            self._blobs,
+            self.transfer,
+            access.grant,
         )
         add_InputServiceServicer_to_server(inputs, server)
 

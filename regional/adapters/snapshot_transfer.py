@@ -1,4 +1,4 @@
-"""Copy the blobs of a snapshot from another region, in parallel and only once for each project.
+"""Copy snapshots and outputs from another region, in parallel and only once for each project.
 
 A digest in that region's manifest may name a blob of another project that this region already has.
 The other region must therefore send every blob once for each project, which proves that it knows
@@ -8,6 +8,7 @@ more than the digest. These receipts are stored, so a transfer also resumes afte
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from weakref import WeakValueDictionary
 
 from intertie.base.background import cancel_and_wait
@@ -15,6 +16,7 @@ from intertie.base.interfaces import Change, Clock, Delete, Put, ShardCommit
 from intertie.errors import Reason, error
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from regional.domain.rows import SHARD
+from serverlib.blobs.progress import SharedProgress
 from serverlib.blobs.service import TOUCH_AFTER_MS
 from serverlib.blobs.store import BlobStore
 from serverlib.runtime.commit_loop import CommitLoop
@@ -55,6 +57,7 @@ class SnapshotTransfer:
         self._blobs = blobs
         self._clock = clock
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._progress = SharedProgress()
         self._checks: dict[str, _Check] = {}
         """By digest, for unfinished transfers. Looking up every chunk again after an outage could
         take longer than a flapping link stays up."""
@@ -119,12 +122,9 @@ class SnapshotTransfer:
                 counted = 0
                 # It is added first, so that a deletion from now on removes it.
                 check = self._checks[sha256] = _Check(project)
-                async with self._lock(project, sha256):
-                    if await self._has(project, sha256, is_own=sha256 in own):
-                        progress.skipped_bytes += sizes[sha256]
-                    else:
-                        await copy(sha256, sizes[sha256], count)
-                        await self._commit(Put(RECEIVED, f"{project}/{sha256}", b"1"))
+                fetch = partial(copy, sha256, sizes[sha256])
+                if not await self.fetch_once(project, sha256, fetch, count, is_own=sha256 in own):
+                    progress.skipped_bytes += sizes[sha256]
                 check.expires_ms = self._clock.now().utc_ms + TOUCH_AFTER_MS
                 count(sizes[sha256])
 
@@ -136,6 +136,29 @@ class SnapshotTransfer:
             await cancel_and_wait(*workers)
         for sha256 in sizes:
             self._checks.pop(sha256, None)
+
+    async def fetch_once(
+        self,
+        project: str,
+        sha256: str,
+        fetch: Callable[[Callable[[int], None]], Awaitable[None]],
+        on_offset: Callable[[int], None],
+        *,
+        is_own: bool = False,
+    ) -> bool:
+        """Call `fetch` unless the project has the blob here, and return whether it was called.
+
+        Concurrent callers share one transfer and its offsets: for example the members of an array,
+        or the reader of an output and its second copy.
+        """
+        key = f"{project}/{sha256}"
+        lock = self._locks.setdefault(key, asyncio.Lock())
+        async with self._progress.watching(key, on_offset), lock:
+            if await self._has(project, sha256, is_own=is_own):
+                return False
+            await fetch(partial(self._progress.report, key))
+            await self._commit(Put(RECEIVED, key, b"1"))
+            return True
 
     def _unchecked(self, project: str, digests: Iterable[str]) -> list[str]:
         """Return the digests that no interrupted transfer has recently checked or fetched."""
@@ -149,18 +172,11 @@ class SnapshotTransfer:
 
     async def _blobs_of(self, project: str, manifest: str, copy: CopyBlob) -> dict[str, int]:
         """Fetch a manifest, and return the size of each blob that it lists."""
-        async with self._lock(project, manifest):
-            if not await self._has(project, manifest):
-                await copy(manifest, None, lambda _: None)
-                await self._commit(Put(RECEIVED, f"{project}/{manifest}", b"1"))
+        await self.fetch_once(project, manifest, partial(copy, manifest, None), lambda _: None)
         data = await self._blobs.get(manifest, MAX_BYTES)
         return dict((await asyncio.to_thread(decode_manifest, data)).blobs)
 
-    def _lock(self, project: str, sha256: str) -> asyncio.Lock:
-        """Return the lock of a blob's transfer, which the members of an array would all start."""
-        return self._locks.setdefault(f"{project}/{sha256}", asyncio.Lock())
-
-    async def _has(self, project: str, sha256: str, *, is_own: bool = False) -> bool:
+    async def _has(self, project: str, sha256: str, *, is_own: bool) -> bool:
         """Return whether the project may use a stored blob. If so, restart its retention."""
         store = self._commit_loop.store
         if not is_own and await store.get(SHARD, RECEIVED, f"{project}/{sha256}") is None:

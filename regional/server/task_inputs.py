@@ -1,12 +1,10 @@
 """Serve `task:` inputs to nodes: find an upstream task's outputs and copy them into this region."""
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Protocol
-from weakref import WeakValueDictionary
 
 from intertie.api.agent.v1 import input_service_pb2 as pb
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceServicer
@@ -21,9 +19,10 @@ from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointOrigin, StoredFile
 from intertie.tree.bundle import is_bundle, read_bundle_header
 from intertie.wire.tasks import FILE_REF
+from regional.adapters.snapshot_transfer import SnapshotTransfer
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
-from serverlib.blobs.progress import SharedProgress, progress_of
+from serverlib.blobs.progress import progress_of
 from serverlib.blobs.store import BlobStore
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.slices import Slices
@@ -31,8 +30,6 @@ from serverlib.rpc.slices import Slices
 FILES_PER_MESSAGE = 200
 MAX_MERGE_BYTES = 256 << 20
 """Enough for 100,000 files with paths of 200 bytes that are 12 directories deep."""
-MAX_RECEIVED = 100_000
-"""How many copied outputs are remembered. An older one is copied again."""
 
 LocalReport = Callable[[str, int], Awaitable[RunUpdate]]
 """Returns the report of a run of this region, given its task and number."""
@@ -79,6 +76,7 @@ class InputServicer(InputServiceServicer):
         local: Lists the outputs of this region's runs.
         peers: Asks the federation, and copies from other regions.
         blobs: The region's blob store, from which the node then downloads the files.
+        transfer: Knows which blobs other regions have sent for each project.
         grant: Allows a node to download some blobs.
     """
 
@@ -89,6 +87,7 @@ class InputServicer(InputServiceServicer):
         local: LocalReport,
         peers: InputPeers,
         blobs: BlobStore,
+        transfer: SnapshotTransfer,
         grant: Callable[[str, Iterable[str]], None] = lambda _node, _digests: None,
     ) -> None:
         self._region = region
@@ -96,11 +95,8 @@ class InputServicer(InputServiceServicer):
         self._local = local
         self._peers = peers
         self._blobs = blobs
+        self._transfer = transfer
         self._grant = grant
-        self._progress = SharedProgress()
-        self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._received: OrderedDict[tuple[str, str], None] = OrderedDict()
-        """The project and digest of outputs whose content another region has sent."""
 
     async def ListInputFiles(
         self, request: pb.ListInputFilesRequest, context: Context
@@ -231,25 +227,13 @@ class InputServicer(InputServiceServicer):
         file: StoredFile,
         on_offset: Callable[[int], None] = lambda _: None,
     ) -> None:
-        lock = self._copying.setdefault(file.sha256, asyncio.Lock())
-        async with self._progress.watching(file.sha256, on_offset), lock:
-            # The blob with this digest may belong to another project. So another region must send
-            # the content once, which proves that it knows more than the digest.
-            key = (run.project, file.sha256)
-            is_local = origin.region == self._region
-            (stored,) = await self._blobs.stat([file.sha256])
-            if stored.exists and (is_local or key in self._received):
-                return
-            if not is_local:
-                report = partial(self._progress.report, file.sha256)
-                await self._peers.copy_output(run, origin, file, report)
-                self._received[key] = None
-                if len(self._received) > MAX_RECEIVED:
-                    self._received.popitem(last=False)
-            elif file.size:
+        if origin.region != self._region:
+            fetch = partial(self._peers.copy_output, run, origin, file)
+            await self._transfer.fetch_once(run.project, file.sha256, fetch, on_offset)
+        elif not (await self._blobs.stat([file.sha256]))[0].exists:
+            if file.size:
                 raise _deleted(name)
-            else:
-                await self._blobs.put(b"")
+            await self._blobs.put(b"")
 
 
 def _check_size(

@@ -267,7 +267,8 @@ class CopyHolder:
             size = 0 if last is None else last.offset + len(last.data)
             if size > MAX_BYTES:
                 raise error(Reason.TOO_LARGE, f"A manifest has {size} bytes.")
-        owner = f"copy/{source.region}/{project_of(request.task)}"
+        # `Peers` uses the same owner, so either can resume the transfer of the other.
+        owner = f"region/{source.region}/{project_of(request.task)}"
         upload = await self._blobs.begin(digest, size, owner=owner, prove=True)
         if upload.offset < size:
             read.offset = start + upload.offset

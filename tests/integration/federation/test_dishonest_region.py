@@ -55,10 +55,13 @@ from intertie.transport.channel import ChannelOptions
 from intertie.transport.channels import Channels
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from regional.adapters.peers import Peers
+from regional.adapters.snapshot_transfer import SnapshotTransfer
+from regional.domain.rows import SHARD
 from regional.domain.runs.run import RegionRun
 from regional.server.task_inputs import InputServicer
 from serverlib.blobs.store import BlobStore
 from serverlib.rpc.server import Server
+from serverlib.store.memory import MemoryStore
 from serverlib.telemetry.registry import Metrics
 from tests.integration.federation.test_console import new_link
 from tests.support.dishonest_region import HOSTILE, DishonestRegion, digest, failed_with
@@ -520,7 +523,12 @@ class Downstream:
         channels, node = Channels(identity, clock), Channels(pki.identity("us:node/n1"), clock)
         federation = TaskServiceStub(self.region.channel)
         self.peers = Peers(channels, pki.trust_domain, lambda: federation, self.blobs, clock)
-        inputs = InputServicer("us", lambda *_: [self.run], cast(Any, None), self.peers, self.blobs)
+        store = MemoryStore()
+        commit_loop: Any = SimpleNamespace(store=store, heads={SHARD: await store.acquire(SHARD)})
+        transfer = SnapshotTransfer(commit_loop, self.blobs, clock)
+        inputs = InputServicer(
+            "us", lambda *_: [self.run], cast(Any, None), self.peers, self.blobs, transfer
+        )
         server = Server(identity, pki.check(), clock=clock, ids=SystemIds(), metrics=Metrics())
         input_service_pb2_grpc.add_InputServiceServicer_to_server(inputs, server)
         address = f"127.0.0.1:{server.listen('127.0.0.1:0')}"
