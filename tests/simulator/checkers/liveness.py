@@ -288,5 +288,7 @@ def _fits(request: ResourceRequest, nodes: Sequence[NodeCapability]) -> bool:
     large = [node for node in nodes if request.cpu <= node.cpu and request.memory <= node.memory]
     if not request.devices:
         return len(large) >= request.nodes
+    if "cuda_major>=13" in request.requires:
+        large = [node for node in large if node.software.get("cuda", "").startswith("13.")]
     counts = Counter(n.devices[0].vendor for n in large if request.devices <= len(n.devices))
     return any(counts[vendor] >= request.nodes for vendor in request.device_vendors or counts)

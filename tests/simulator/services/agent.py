@@ -52,6 +52,7 @@ from tests.simulator.services.supervisor import Supervisor
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200.0, 5_000.0
 MAX_MISSED_HEARTBEATS = 5
 SLOTS = 64
+OLD_CUDA = "12.4"
 
 
 class AgentService:
@@ -275,6 +276,16 @@ class AgentService:
             evidence = Evidence.STAGING if stage.command.checkpoint is None else Evidence.CHECKPOINT
             message = "a blob is missing in the region"
             self.host.push(StagingFailed(key=stage.key, message=message, evidence=evidence))
+            return
+        behaviour = self.supervisor.kernel.behaviour_of(stage.key.task, stage.key.token)
+        has_old_driver = self._capability.software.get("cuda") == OLD_CUDA
+        if stage.command.devices and behaviour.needs_new_driver and has_old_driver:
+            message = "the driver is too old"
+            self.host.push(
+                StagingFailed(
+                    key=stage.key, message=message, evidence=Evidence.DRIVER, runtime="cuda13"
+                )
+            )
             return
         checkpoint = stage.command.checkpoint
         step = checkpoint.step if checkpoint is not None else 0

@@ -68,7 +68,7 @@ class Kernel:
         self.is_suspended = False
         self._host = host
         self._region = region
-        self._behaviour_of = behaviour_of
+        self.behaviour_of = behaviour_of
         self._recorder = recorder
         self._deferred: list[tuple[Callback, tuple[object, ...]]] = []
 
@@ -81,7 +81,7 @@ class Kernel:
 
     def spawn(self, key: RunKey, command: StartRun, deadline_ns: int | None) -> None:
         """Start the process of a run."""
-        behaviour = ON_FAULTY_NODE if self.is_faulty else self._behaviour_of(key.task, key.token)
+        behaviour = ON_FAULTY_NODE if self.is_faulty else self.behaviour_of(key.task, key.token)
         process = TaskProcess(key, command, behaviour, self._host.clock.boot_ns, deadline_ns)
         self.processes[key] = process
         self._record("start", process)

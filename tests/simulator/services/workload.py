@@ -33,6 +33,7 @@ class Behaviour:
         evidence: Failure evidence that the supervisor would observe, such as "disk".
         diagnosis: What the agent finds after the process has failed.
         stalls: Whether the agent also reports `diagnosis` halfway, so the region stops the run.
+        needs_new_driver: Whether its software needs CUDA 13. This is the same for all its runs.
     """
 
     duration_ms: int
@@ -43,6 +44,7 @@ class Behaviour:
     evidence: str = ""
     diagnosis: Diagnosis | None = None
     stalls: bool = False
+    needs_new_driver: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +61,12 @@ class Workload:
 
 def sample_behaviour(seed: int, workload: Workload, task: str, token: Token) -> Behaviour:
     """Sample the behaviour of one run."""
-    rng = random.Random(f"{seed}/{task}/{token}")
+    behaviour = _sample_process(random.Random(f"{seed}/{task}/{token}"), workload)
+    needs_new_driver = random.Random(f"{seed}/{task}").random() < workload.diagnosed_rate
+    return replace(behaviour, needs_new_driver=needs_new_driver)
+
+
+def _sample_process(rng: random.Random, workload: Workload) -> Behaviour:
     duration_ms = rng.randint(workload.min_duration_ms, workload.max_duration_ms)
     term_ms = 60_000 if rng.random() < workload.ignores_sigterm_rate else rng.randint(0, 1_500)
     sample = rng.random()

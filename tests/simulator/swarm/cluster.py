@@ -19,7 +19,7 @@ from tests.simulator.engine.host import EventFactory, Host, IdempotencyKey, OnRe
 from tests.simulator.engine.network import Network
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.replicas.replica_set import ReplicaSet
-from tests.simulator.services.agent import AgentService
+from tests.simulator.services.agent import OLD_CUDA, AgentService
 from tests.simulator.services.federation import FEDERATION, FederationService
 from tests.simulator.services.processes import Kernel
 from tests.simulator.services.region import RegionService
@@ -211,6 +211,7 @@ def _capability(plan: NodePlan) -> NodeCapability:
         )
         for i in range(plan.devices)
     )
+    cuda = random.Random(plan.id).choice((OLD_CUDA, "13.0"))
     return NodeCapability(
         cpu=plan.cpu,
         memory=8 * GIB,
@@ -218,4 +219,5 @@ def _capability(plan: NodePlan) -> NodeCapability:
         architecture="x86_64",
         isolation="sandbox",
         devices=devices,
+        software={"cuda": cuda} if devices and plan.vendor == "nvidia" else {},
     )
