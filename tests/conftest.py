@@ -118,6 +118,12 @@ def has_short_leases(request: pytest.FixtureRequest) -> bool:
     return request.node.get_closest_marker("short_leases") is not None
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Give heavy tests a longer default timeout, because several of them share the cores."""
+    if item.get_closest_marker("heavy") and not item.get_closest_marker("timeout"):
+        item.add_marker(pytest.mark.timeout(400))
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from scanning thousands of collected tests again and again."""
     gc.freeze()

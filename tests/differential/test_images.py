@@ -28,6 +28,7 @@ from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.heavy,
+    pytest.mark.timeout(900),  # The first test with Debian installs it.
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can map a range of user IDs"),
 ]
 

@@ -248,5 +248,8 @@ async def test_a_repeated_download_continues_within_a_file(user: User, tmp_path:
         await download(target, on_progress=reports.append)
         assert (min(report.done for report in reports) > CHUNK_BYTES) != is_damaged
         assert reports[-1].done == reports[-1].total
-        [file] = target.iterdir()
-        assert hashlib.sha256(file.read_bytes()).hexdigest().encode() in await user.logs(task)
+        for file in filter(Path.is_file, target.rglob("*")):  # A checkpoint also has the outputs.
+            assert file.name == "a"
+            assert file.read_bytes() == (target / "a").read_bytes()
+        digest = hashlib.sha256((target / "a").read_bytes()).hexdigest()
+        assert digest.encode() in await user.logs(task)

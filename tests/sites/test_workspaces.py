@@ -81,7 +81,10 @@ async def test_a_workspace_behind_nat_stops_when_idle_and_moves(bed: Bed, tmp_pa
     chromium.write_text(f'#!/bin/sh\nexec nsenter --net --target={laptop.pid} chromium "$@"\n')
     chromium.chmod(0o755)
 
-    laptop.run("intertie workspace create --gpus H100:1 --jupyter --memory 2GiB --idle-timeout 40s")
+    laptop.run(
+        "intertie workspace create --gpus H100:1 --jupyter --memory 2GiB --idle-timeout 40s"
+        " || { intertie task logs ann; exit 1; }"
+    )
     opened = laptop.start("intertie workspace open")
     (url,) = eventually_sync(lambda: re.findall(r"http://\S+", opened.output()))
     async with open_browser(chromium) as notebook, open_browser(chromium) as board:
