@@ -35,9 +35,10 @@ _SETUP = (
     f'(PATH="${{PATH#{SETUP_VENV}/bin:}}"; '
     f"[ -f {SETUP_SCRIPT} ] && command -v python3 >/dev/null && "
     f"python3 -I {SETUP_SCRIPT} {SETUP_VENV}); "
+    f"check() (if [ -f {SETUP_CHECK_SCRIPT} ] && command -v python3 >/dev/null; then "
+    f'python3 {SETUP_CHECK_SCRIPT} "$@"; fi); INTERTIE_PACKAGES=$(check); '
     '"$0" -e -c "$1" || { set -- $?; echo "run.setup failed with exit code $1" >&2; exit $1; }; '
-    f"if [ -f {SETUP_CHECK_SCRIPT} ] && command -v python3 >/dev/null; then "
-    f'python3 {SETUP_CHECK_SCRIPT} "${SETUP_CHECK_VARIABLE}" || exit; fi; '
+    f'check "${SETUP_CHECK_VARIABLE}" "$INTERTIE_PACKAGES" || exit; '
     f"unset {SETUP_CHECK_VARIABLE}; "
     'shift; exec "$@"'
 )

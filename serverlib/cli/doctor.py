@@ -143,6 +143,9 @@ def _format_check(check: Mapping[str, Any]) -> str:
 def _fail_if_broken(report: Mapping[str, Any], *, needs_devices: bool) -> None:
     if problem := report["parts"]["tasks"]:
         raise error(Reason.WRONG_STATE, f"This machine cannot run tasks: {problem}.", remedy="")
+    if needs_devices and not (report["checks"] or report["devices"]):
+        remedy = "Check that the vendor's tool, such as nvidia-smi, works on this machine."
+        raise error(Reason.WRONG_STATE, "No accelerator was found.", remedy=remedy)
     statuses = {check["status"] for check in report["checks"]}
     if needs_devices and ("failed" in statuses or "passed" not in statuses or report["devices"]):
         raise error(
@@ -192,5 +195,9 @@ def _format_value(value: object, key: str = "") -> str:
     if isinstance(value, list):
         separator = "\n" if any(isinstance(each, dict) for each in value) else " "
         return separator.join(map(_format_value, value))
+    if key == "memory" and isinstance(value, int):
+        return format_size(value)
+    if key == "compute_capability" and isinstance(value, int):
+        return f"{value / 10:.1f}"
     is_size = key.endswith("_mib") and isinstance(value, int)
     return format_size(int(str(value)) << 20) if is_size else str(value)

@@ -27,13 +27,14 @@ class ConditionKind(StrEnum):
     CHECKPOINT_BEHIND = "CHECKPOINT_BEHIND"
 
 
-FINAL_KINDS = frozenset({ConditionKind.HOME_INCOMPLETE, ConditionKind.HOME_SAVED})
+FINAL_KINDS = frozenset(
+    {ConditionKind.HOME_INCOMPLETE, ConditionKind.HOME_SAVED, ConditionKind.DEVICE_UNUSED}
+)
 """The kinds that an ended run keeps."""
 NODE_KINDS = FINAL_KINDS | {
     ConditionKind.CHECKPOINT_FAILING,
     ConditionKind.CHECKPOINT_BEHIND,
     ConditionKind.IDLE,
-    ConditionKind.DEVICE_UNUSED,
 }
 """The kinds that a node may report."""
 

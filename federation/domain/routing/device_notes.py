@@ -24,9 +24,9 @@ def describe_sizes(spec: TaskSpec) -> tuple[str, ...]:
             shm = with_variant(spec, index).resources.shm or request.memory
             lines.append(
                 f"On each node, {f'variant {name}' if name else 'it'} gets "
-                f"{format_milli(request.cpu)} cpu, {format_bytes(request.memory)} memory (up to "
-                f"{format_bytes(shm)} shared), {format_bytes(request.disk)} disk and normally "
-                f"{max_threads(request.cpu, request.devices)} threads."
+                f"{format_milli(request.cpu)} cpu, {format_bytes(request.memory)} memory "
+                f"(/dev/shm up to {format_bytes(shm)}) and {format_bytes(request.disk)} disk. The "
+                f"default thread limit is {max_threads(request.cpu, request.devices)}."
             )
     return tuple(lines)
 
@@ -47,16 +47,15 @@ def describe_drivers(
                     regions.setdefault(runtime, set()).add(v.region)
     found = [f"{each} (in {abbreviated(sorted(regions[each]))})" for each in sorted(regions)]
     text = (
-        f"The drivers run at most {abbreviated(found)}. This plan has not checked the image or "
+        f"The drivers support up to {abbreviated(found)}. This plan has not checked the image or "
         "packages; the node does before the command starts. After a mismatch the task moves or "
-        "fails, and up to ten minutes of its devices are credited. Set `accelerators.runtime` for "
-        "an exact plan."
+        "fails. Set `accelerators.runtime` for an exact plan."
     )
     return (text,) if found else ()
 
 
 def _has_unknown_runtime(spec: TaskSpec) -> bool:
-    has_software = bool(spec.run.image) or spec.run.python is not None
+    has_software = bool(spec.run.image or spec.run.setup) or spec.run.python is not None
     return has_software and spec.resources.accelerators.runtime in ("", CUDA)
 
 

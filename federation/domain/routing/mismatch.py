@@ -137,22 +137,28 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
             yield f"The closest node lacks `{condition}`: {remedy}"
     for condition in request.requires:
         if not satisfies_requirements((condition,), c.tags):
-            generic = f"The closest node does not satisfy `{condition}`: change `requires`."
-            tag = condition.partition(">=")[0]
-            if tag in _FIGURE_FIELDS and c.max_devices:
-                have = f"`{tag}` {c.tags[tag]}" if tag in c.tags else f"no known `{tag}`"
-                generic = f"The closest device has {have}: lower `{_FIGURE_FIELDS[tag]}`."
-            elif tag.startswith(RUNTIME_TAGS) and c.max_devices:
-                generic = (
-                    f"The closest device, {c.model}, lacks `{condition}`: use software that its "
-                    "driver can run, and change `accelerators.runtime`."
-                )
-            elif tag in NUMBER_FORMATS and c.max_devices:
-                verb = "lacks" if tag in c.tags else "is not known to have"
-                generic = f"The closest device, {c.model}, {verb} {tag}: change `requires`."
-            yield _TAG_ADVICE.get(condition, generic)
+            yield _TAG_ADVICE.get(condition) or _requirement_advice(condition, c)
     if not accepts_guests(c.tags):
         yield f"The closest node has no sandbox, so it takes no guests: {_DOCTOR}"
+
+
+def _requirement_advice(condition: str, c: NodeClass) -> str:
+    tag = condition.partition(">=")[0]
+    if tag in _FIGURE_FIELDS and c.max_devices:
+        have = f"`{tag}` {c.tags[tag]}" if tag in c.tags else f"no known `{tag}`"
+        return f"The closest device has {have}: lower `{_FIGURE_FIELDS[tag]}`."
+    if tag.startswith(RUNTIME_TAGS) and c.max_devices:
+        runtime = c.tags.get("device_runtime", "") + c.tags.get("cuda_major", "")
+        return (
+            f"The closest device, {c.model}, supports {runtime or 'no known runtime'}: use "
+            "software that its driver can run, and change `accelerators.runtime`."
+        )
+    if tag == "compute_capability" and tag in c.tags:
+        return f"The closest device has `{tag}` {c.tags[tag]}: change `requires`."
+    if tag in NUMBER_FORMATS and c.max_devices:
+        verb = "lacks" if tag in c.tags else "is not known to have"
+        return f"The closest device, {c.model}, {verb} {tag}: change `requires`."
+    return f"The closest node does not satisfy `{condition}`: change `requires`."
 
 
 def _is_listed(accepted: Sequence[str], actual: str) -> bool:

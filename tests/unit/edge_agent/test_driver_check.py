@@ -50,6 +50,21 @@ def needs(prepared: Prepared, node: NodeCapability) -> str:
     return runtime
 
 
+def needs_after_setup(root: Path, node: NodeCapability, added: str, before: str = "") -> str:
+    write_files(root, {f"{name}.dist-info/RECORD": "" for name in f"{before} {added}".split()})
+    check = with_setup_check(Prepared(), node.devices[0], node)
+    command = [
+        sys.executable,
+        "-S",
+        check.mounts[0].source,
+        check.env[SETUP_CHECK_VARIABLE],
+        before,
+    ]
+    env = {"PYTHONPATH": str(root)}
+    result = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    return result.stderr.split(" needs ")[1].split(",")[0] if result.returncode else ""
+
+
 def image_of(root: Path, *files: str, **env: str) -> Prepared:
     write_files(root, dict.fromkeys(files, ""))
     return Prepared(image=Image(digest="d", rootfs=str(root), env=env))
@@ -80,14 +95,14 @@ def image_of(root: Path, *files: str, **env: str) -> Prepared:
 def test_wheels(tmp_path: Path, packages: str, node: str, runtime: str) -> None:
     capability = node_of(node)
     assert needs(Prepared(packages=tuple(packages.split())), capability) == runtime
+    assert needs_after_setup(tmp_path, capability, packages) == runtime
 
-    write_files(tmp_path, {f"{name}.dist-info/RECORD": "" for name in packages.split()})
-    check = with_setup_check(Prepared(), capability.devices[0], capability)
-    command = [sys.executable, "-S", check.mounts[0].source, check.env[SETUP_CHECK_VARIABLE]]
-    env = {"PYTHONPATH": str(tmp_path)}
-    after_setup = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
-    assert after_setup.returncode == bool(runtime)
-    assert (f"needs {runtime}," in after_setup.stderr) == bool(runtime)
+
+def test_the_setup_is_blamed_only_for_what_it_adds(tmp_path: Path) -> None:
+    assert not needs_after_setup(tmp_path / "a", OLD, CUDA_12, before=CUDA_13)
+    assert not needs_after_setup(tmp_path / "b", node_of("910B:1"), CUDA_13, "torch_npu-2.9.0")
+    amd = node_of("MI300X:1")
+    assert needs_after_setup(tmp_path / "c", amd, CUDA_13, "torch-2.8.0+rocm6.4") == "cuda13"
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,7 @@ def _plan(harness: CoreHarness, spec: TaskSpec) -> Plan:
 def test_only_unstated_sizes_grow(harness: CoreHarness) -> None:
     harness.connect(classes=_classes(LARGE))
     (shown,) = _plan(harness, _spec("H100:8")).sizes
-    assert "64 cpu, 256GiB memory (up to 256GiB shared), 400GiB disk" in shown
+    assert "64 cpu, 256GiB memory (/dev/shm up to 256GiB) and 400GiB disk" in shown
     assert _sizes(harness, _spec("H100:8")) == (64, 256, 400)
     assert _sizes(harness, _spec(8, {"cpu": 1, "memory": "512MiB"})) == (1, 0.5, 400)
     assert _sizes(harness, _spec({"fraction": 0.5})) == (4, 16, 25)
@@ -169,7 +169,7 @@ def test_plan_names_the_drivers_for_software_that_it_cannot_check(harness: CoreH
     tags = {"device_runtime": "cuda", "cuda_major": "12"}
     harness.connect(classes=(changed(_classes(LARGE)[0], tags=tags),))
     run = {"command": ["true"], "python": ["torch"]}
-    assert "at most cuda12 (in eu)" in _plan(harness, _spec(1, run=run)).sizes[-1]
+    assert "up to cuda12 (in eu)" in _plan(harness, _spec(1, run=run)).sizes[-1]
     for spec in (_spec(1), _spec({}, run=run), _spec({"count": 1, "runtime": "cuda12"}, run=run)):
         assert "drivers" not in "".join(_plan(harness, spec).sizes)
 

@@ -119,8 +119,9 @@ def test_a_restricted_run_shows_its_progress_and_conditions_without_details() ->
     update = run.redacted()
     assert format_status(update.conditions, update.progress) == "the checkpoint is not being saved"
     incomplete = RunCondition(kind=K.HOME_INCOMPLETE, detail=SECRET)
-    run.report(0, state=RunState.ENDED, exit_code=0, conditions=(FAILING, incomplete))
-    assert [each.kind for each in run.redacted().conditions] == [K.HOME_INCOMPLETE]
+    unused = RunCondition(kind=K.DEVICE_UNUSED)
+    run.report(0, state=RunState.ENDED, exit_code=0, conditions=(FAILING, incomplete, unused))
+    assert {each.kind for each in run.redacted().conditions} == {K.HOME_INCOMPLETE, K.DEVICE_UNUSED}
 
 
 @pytest.mark.parametrize("key", sorted(set(Evidence) - {Evidence.DEVICE_MEMORY}))
