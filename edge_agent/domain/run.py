@@ -4,6 +4,7 @@ The journal stores what the supervisor cannot report again: the start command, t
 usage samples and the result.
 """
 
+import re
 from collections.abc import Mapping
 from enum import StrEnum
 
@@ -195,6 +196,17 @@ def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
     return changed(run, end=changed(end, evidence=evidence))
 
 
+def needs_pip(command: StartRun) -> bool:
+    """Return whether a run gets a writable environment with pip.
+
+    Other runs keep the `sys.prefix` of their packages, where some of them look for their libraries.
+    """
+    if command.workspace is not None or command.execution.setup:
+        return True
+    pip_command = r"\bpip3? (install|freeze|list|show|check|download|wheel|-)"
+    return re.search(pip_command, " ".join(command.execution.command)) is not None
+
+
 def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
     """Create the record of an accepted run. It skips STAGING if it has no files or checkpoint."""
     nothing_to_stage = not command.execution.files and command.checkpoint is None
@@ -202,7 +214,7 @@ def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
     nothing_to_stage &= not (command.exports or command.checkpoint_uri)
     nothing_to_stage &= not secret_names(command.execution)
     nothing_to_stage &= not command.execution.image and command.execution.python is None
-    nothing_to_stage &= not command.execution.setup
+    nothing_to_stage &= not needs_pip(command)
     return NodeRun(
         key=RunKey(command.task, command.token),
         n=command.run,

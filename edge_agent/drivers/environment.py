@@ -13,7 +13,7 @@ from edge_agent.run_files.steps import Image, Prepared
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import ImageError, resolve
 from edge_agent.software.driver_check import SETUP_CHECK_SCRIPT, SETUP_CHECK_VARIABLE
-from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV, needs_pip
+from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE
 from intertie.base.values import changed
@@ -45,13 +45,12 @@ _SETUP = (
 """The setup has its own shell, so that its `exit 0` cannot skip the command."""
 
 
-def task_argv(
-    execution: RunSpec, image: Image | None = None, venv: str = SETUP_VENV
-) -> tuple[str, ...]:
+def task_argv(execution: RunSpec, image: Image | None = None, venv: str = "") -> tuple[str, ...]:
     """Return the program and its arguments. A shell script stops at its first failing command.
 
     As in Docker, the command is appended to the entrypoint, and a task that replaces the image's
-    entrypoint does not get the image's command.
+    entrypoint does not get the image's command. With a `venv`, the program first creates that
+    environment for pip and runs the setup.
 
     Raises:
         ImageError: Neither the task nor the image names a program.
@@ -65,11 +64,7 @@ def task_argv(
     if not argv:
         raise ImageError("the image has no command; set run.command")
     setup = _SETUP.replace(SETUP_VENV, venv)
-    return (
-        (shell_of(image), "-c", setup, shell_of(image), execution.setup, *argv)
-        if needs_pip(execution)
-        else argv
-    )
+    return (shell_of(image), "-c", setup, shell_of(image), execution.setup, *argv) if venv else argv
 
 
 def entrypoint_of(execution: RunSpec, image: Image | None) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ import shutil
 from functools import partial
 from pathlib import Path
 
+from edge_agent.domain.run import needs_pip
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache
@@ -36,7 +37,7 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE
-from intertie.model.spec import PythonSpec, RunSpec
+from intertie.model.spec import PythonSpec
 from intertie.model.units import format_millis
 from intertie.model.variables import expand_variables
 
@@ -50,7 +51,6 @@ _BUILD_VARIABLE = re.compile(
     r"|SETUPTOOLS_SCM_\w+"
 )
 """Variables that a build gets unasked. With all, each member of a sweep would need a build."""
-_PIP_COMMAND = re.compile(r"\bpip3? (install|freeze|list|show|check|download|wheel|-)")
 BUILD_ALLOWANCE_MS = 600_000
 """How much longer than `run.timeout` a build may take."""
 
@@ -72,7 +72,7 @@ class PythonStep:
         execution = run.command.execution
         if execution.python is not None:
             prepared = await self._add_environment(run, execution.python, prepared)
-        if needs_pip(execution) and not self._sandbox.unavailable:
+        if needs_pip(run.command) and not self._sandbox.unavailable:
             is_writable = prepared.image is not None and execution.python is None
             is_writable &= run.command.workspace is None  # Changes to the image are not kept.
             prepared = self._allow_pip(prepared, "" if is_writable else setup_venv_of(run.command))
@@ -215,14 +215,6 @@ class PythonStep:
 def setup_venv_of(command: StartRun) -> str:
     """Return where pip installs. A workspace keeps its packages with its home."""
     return SETUP_VENV if command.workspace is None else HOME_VENV
-
-
-def needs_pip(execution: RunSpec) -> bool:
-    """Return whether a run gets a writable environment with pip.
-
-    Other runs keep the `sys.prefix` of their packages, where some of them look for their libraries.
-    """
-    return bool(execution.setup or _PIP_COMMAND.search(" ".join(execution.command)))
 
 
 def build_time_limit(settings: PythonSettings, run_timeout_ms: int) -> tuple[int, str]:

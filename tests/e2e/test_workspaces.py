@@ -93,6 +93,7 @@ async def lab(user: User) -> AsyncIterator[Lab]:
 async def test_the_home_is_the_same_after_a_stop(cluster: RealCluster, lab: Lab) -> None:
     created = cluster.cli("workspace", "create", "lab", "--memory=256MiB", "--disk=64MiB")
     assert created.returncode == 0, created.stderr
+    await lab.run('test "$VIRTUAL_ENV" = ~/.local/share/intertie/venv')
     before = await lab.run(FILL + DESCRIBE)
     stopped = cluster.cli("workspace", "stop")
     assert stopped.returncode == 0, stopped.stderr
