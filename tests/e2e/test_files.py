@@ -242,7 +242,7 @@ async def test_a_repeated_download_continues_within_a_file(user: User, tmp_path:
         target, reports = tmp_path / f"{name}-{is_damaged}", list[Progress]()
         with pytest.raises(EOFError):
             await download(target, on_progress=interrupt)
-        [beginning] = target.iterdir()
+        [beginning] = filter(Path.is_file, target.rglob("*"))
         if is_damaged:
             beginning.write_bytes(b"rot")
         await download(target, on_progress=reports.append)
