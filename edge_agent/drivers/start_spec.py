@@ -12,7 +12,6 @@ from edge_agent.devices.inventory import NodeDevices
 from edge_agent.domain.events import (
     StartProcess,
 )
-from edge_agent.domain.run import needs_pip
 from edge_agent.drivers import device_access, nccl, translate
 from edge_agent.drivers.accounts import register_account, user_name
 from edge_agent.drivers.container import (
@@ -127,11 +126,10 @@ class StartSpecBuilder:
         env = expanded_environment(command, environment_of, secrets)
         libraries = exposure.library_directories(command.devices)
         execution = with_launcher(command, self._bin_directory(container))
-        venv = setup_venv_of(command) if needs_pip(command) else ""
         return StartSpec(
             run=translate.run_name(command.task, command.run),
             token=translate.supervisor_token(command.token),
-            argv=task_argv(execution, prepared.image, venv),
+            argv=task_argv(execution, prepared.image, setup_venv_of(command)),
             env=device_access.with_libraries(env, libraries),
             masked=tuple(request.secrets.values()),
             cwd=cwd,

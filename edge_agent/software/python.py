@@ -213,7 +213,9 @@ class PythonStep:
 
 
 def setup_venv_of(command: StartRun) -> str:
-    """Return where pip installs. A workspace keeps its packages with its home."""
+    """Return where pip installs, or "" without pip. A workspace keeps its packages in its home."""
+    if not needs_pip(command):
+        return ""
     return SETUP_VENV if command.workspace is None else HOME_VENV
 
 

@@ -19,7 +19,6 @@ from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointOrigin, StoredFile
 from intertie.tree.bundle import is_bundle, read_bundle_header
 from intertie.wire.tasks import FILE_REF
-from regional.adapters.snapshot_transfer import SnapshotTransfer
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
 from serverlib.blobs.progress import progress_of
@@ -57,6 +56,20 @@ class InputPeers(Protocol):
         ...
 
 
+class InputTransfer(Protocol):
+    """Transfers from other regions. See `regional.adapters.snapshot_transfer`."""
+
+    async def fetch_once(
+        self,
+        project: str,
+        sha256: str,
+        fetch: Callable[[Callable[[int], None]], Awaitable[None]],
+        on_offset: Callable[[int], None],
+    ) -> bool:
+        """Call `fetch` unless the project has the blob here, and return whether it was called."""
+        ...
+
+
 class _Output(FileRef, frozen=True, kw_only=True):
     """An entry of a producer's outputs. `stored` is its blob, or the bundle that contains it."""
 
@@ -87,7 +100,7 @@ class InputServicer(InputServiceServicer):
         local: LocalReport,
         peers: InputPeers,
         blobs: BlobStore,
-        transfer: SnapshotTransfer,
+        transfer: InputTransfer,
         grant: Callable[[str, Iterable[str]], None] = lambda _node, _digests: None,
     ) -> None:
         self._region = region
