@@ -16,6 +16,9 @@ from devcluster.delay.proxy import DelayProxy
 from tests.support.tcp import tcp_server
 from tests.support.waiting import WAIT_TIMEOUT_S
 
+MIN_ROUND_TRIP_S = 0.0375
+"""For 40 ms of delay. uvloop rounds the timer of each direction to whole milliseconds."""
+
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     while data := await reader.read(65_536):
@@ -59,7 +62,7 @@ async def test_round_trip_includes_both_delays_and_changes_apply_immediately(
 ) -> None:
     await proxy.change("a", "b", Path(delay_ms=30))
     await proxy.change("b", "a", Path(delay_ms=10))
-    assert min([await line.round_trip_s() for _ in range(5)]) >= 0.04
+    assert min([await line.round_trip_s() for _ in range(5)]) >= MIN_ROUND_TRIP_S
     await proxy.change("a", "b", Path())
     await proxy.change("b", "a", Path())
     assert min([await line.round_trip_s() for _ in range(5)]) < 0.04
@@ -117,7 +120,7 @@ async def test_datagrams_are_delayed_both_ways_and_return_to_their_sender(
     await proxy.change("b", "a", Path(delay_ms=10))
     clients = [UdpClient(udp_echo[1]) for _ in range(3)]
     durations = await asyncio.gather(*(p.round_trip_s(b"%d" % n) for n, p in enumerate(clients)))
-    assert min(durations) >= 0.04
+    assert min(durations) >= MIN_ROUND_TRIP_S
     assert len(udp_echo[0].senders) == 3
     await proxy.change("a", "b", Path())
     assert min([await clients[0].round_trip_s(b"%d" % n) for n in range(5)]) < 0.04
