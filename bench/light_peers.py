@@ -13,9 +13,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from edge_agent.adapters.region.connection import RegionConnection
-from edge_agent.adapters.region.session import Backoff, SessionToRegion
+from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.domain.events import HeartbeatSent, RegionDown, RegionMessage, RegionUp
 from edge_agent.domain.lease import Lease, LeaseMargin
+from intertie.base.backoff import Backoff
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import INTERVAL_MS
@@ -117,8 +118,7 @@ class LightAgent(FakeAgent):
             free_disk=lambda: 1 << 40,
             margin=margin,
             clock=_clock,
-            rng=_rng,
-            backoff=Backoff(),
+            backoff=Backoff(rng=_rng),
         )
         seen.sessions.append(self._session)
         self._session.telemetry = lambda: _rng.choice(_LOADS)

@@ -21,7 +21,7 @@ from edge_agent.adapters.region.links import LinkListeners
 from edge_agent.adapters.region.logs import LogReads
 from edge_agent.adapters.region.saves import save_now
 from edge_agent.adapters.region.secrets import fetch_secrets
-from edge_agent.adapters.region.session import Backoff, SessionToRegion
+from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
 from edge_agent.data.inputs import InputStep, with_volumes
 from edge_agent.data.transfers import Transfers
@@ -77,6 +77,7 @@ from edge_agent.telemetry.host_usage import OwnerUsage
 from edge_agent.telemetry.probes import with_performance
 from edge_agent.telemetry.reporter import TelemetryReporter
 from intertie.base.background import cancel_and_wait, wait_first
+from intertie.base.backoff import Backoff
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import Clock, IdSource, Now, StoreUnavailableError
@@ -594,8 +595,9 @@ class Application:
             ),
             margin=self._margin,
             clock=self._clock,
-            rng=self._rng,
-            backoff=Backoff(settings.reconnect_ms / 1000, settings.reconnect_max_ms / 1000),
+            backoff=Backoff(
+                settings.reconnect_ms / 1000, settings.reconnect_max_ms / 1000, rng=self._rng
+            ),
         )
         session.serve_logs(LogReads(self._find_logs, session.reply, self._bulkhead))
         return session

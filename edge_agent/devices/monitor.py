@@ -17,6 +17,7 @@ from edge_agent.devices.inventory import Discovery, NodeDevices, order_plugins
 from edge_agent.devices.plugin import SIMULATED, PluginError, find_plugins
 from edge_agent.devices.readings import LOST, ConditionDetector
 from edge_agent.devices.worker import PluginReport
+from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
@@ -113,7 +114,8 @@ class DeviceMonitor:
                 group.create_task(self._supervise(plugin, devices))
 
     async def _supervise(self, plugin: str, devices: Sequence[Device]) -> None:
-        loop, backoff_s = asyncio.get_running_loop(), MIN_BACKOFF_S
+        loop = asyncio.get_running_loop()
+        backoff = Backoff(MIN_BACKOFF_S, MAX_BACKOFF_S)
         while True:
             started = loop.time()
             try:
@@ -123,9 +125,8 @@ class DeviceMonitor:
                 for device in devices:
                     self._set_unreadable(device, f"{plugin}: {error}")
             if loop.time() - started > 2 * START_TIMEOUT_S:
-                backoff_s = MIN_BACKOFF_S
-            await asyncio.sleep(backoff_s)
-            backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+                backoff.reset()
+            await backoff.wait()
 
     async def _watch(self, plugin: str, devices: Sequence[Device]) -> None:
         uuids = [device.uuid for device in devices]

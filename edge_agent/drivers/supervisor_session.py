@@ -21,6 +21,7 @@ from edge_agent.supervisor.protocol import Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
 from intertie import errors
 from intertie.base.background import cancel_and_wait
+from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
@@ -125,18 +126,17 @@ class SupervisorSession:
         self._post(ProcessUpdated(self._to_process(view)))
 
     async def _run(self) -> None:
-        backoff_s = _MIN_BACKOFF_S
+        backoff = Backoff(_MIN_BACKOFF_S, _MAX_BACKOFF_S)
         while True:
             try:
                 await self._serve()
-                backoff_s = _MIN_BACKOFF_S
+                backoff.reset()
             except (OSError, TimeoutError):
                 self._process.ensure_running()
             except ProtocolError as error:
                 _log.error("cannot use the supervisor", reason=error.reason, error=error.message)
-                backoff_s = _MAX_BACKOFF_S
-            await asyncio.sleep(backoff_s)
-            backoff_s = min(backoff_s * 1.5, _MAX_BACKOFF_S)
+                await asyncio.sleep(_MAX_BACKOFF_S)
+            await backoff.wait()
 
     async def _serve(self) -> None:
         """Connect, post the list of runs, and return when the connection closes."""

@@ -22,6 +22,7 @@ from edge_agent.run_files.workers import MAX_TRANSFERS, current_workers
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.base.background import in_order
+from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES
@@ -34,7 +35,6 @@ SMALL_BYTES = 64 << 10
 MAX_STATS = 100
 """Digests per call. With S3, each costs the region several requests."""
 IDLE_TIMEOUT_S = 30.0
-MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
 _TRANSIENT = frozenset({Reason.RATE_LIMITED, Reason.INTERNAL})
 
 T = TypeVar("T")
@@ -329,7 +329,7 @@ class RegionBlobs:
         self, attempt: Callable[[], Awaitable[T]], transient: frozenset[Reason] = _TRANSIENT
     ) -> T:
         """Retry with backoff while the region is unreachable or overloaded."""
-        backoff_s = MIN_BACKOFF_S
+        backoff = Backoff(rng=self._rng)
         while True:
             try:
                 return await attempt()
@@ -341,11 +341,10 @@ class RegionBlobs:
                 )
             if not (isinstance(last_error, InfrastructureError) or last_error.reason in transient):
                 raise last_error
-            if last_error.reason is Reason.STORE_UNAVAILABLE and backoff_s > MIN_BACKOFF_S:
+            if last_error.reason is Reason.STORE_UNAVAILABLE and backoff.retries:
                 report_blocked(last_error.message)
-            _log.info("blob service unavailable", error=last_error.message, retry_in_s=backoff_s)
-            await asyncio.sleep(backoff_s * (0.5 + self._rng.random()))
-            backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
+            _log.info("blob service unavailable", error=last_error.message, retries=backoff.retries)
+            await backoff.wait()
 
 
 async def _requests(

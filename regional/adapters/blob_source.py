@@ -4,12 +4,11 @@ A node asks only by digest, so the source follows from the runs that are being s
 that stores a run's payload, or else the federation. The federation is not asked for
 the blobs of a payload, because their digests are confidential.
 
-Concurrent requests for one digest share one fetch. An interrupted fetch resumes, and a blob is
-verified against its digest before it can be read.
+Concurrent requests for one digest share one fetch.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
 
 import grpc.aio
@@ -24,10 +23,11 @@ from intertie.model.states import RunState
 from intertie.transport.client import clock_metadata
 from intertie.transport.gateways import Metadata
 from intertie.transport.rpc_errors import error_from_rpc
+from regional.adapters.fetcher import RemoteBlob, fetch_blob
 from regional.adapters.peers import Peers
 from regional.domain.runs.run import RegionRun
 from serverlib.blobs.progress import SharedProgress
-from serverlib.blobs.store import BlobStore, Upload
+from serverlib.blobs.store import BlobStore
 
 IDLE_TIMEOUT_S = 60.0
 """A fetch that receives nothing for this long fails. The next request resumes it."""
@@ -141,21 +141,18 @@ class BlobSource:
         stat = next(iter(stats.blobs), None)
         if stat is None or not stat.exists:
             raise _missing(sha256)
-        upload = await self._blobs.begin(sha256, stat.size_bytes, owner="federation")
-        if upload.offset < upload.size:
-            start_offset, start_ns = upload.offset, self._clock.now().boot_ns
-            request = pb.ReadBlobRequest(sha256=sha256, offset=upload.offset)
-            await _receive(stub.ReadBlob(request, metadata=metadata), upload, self._progress)
-            if on_transfer is not None:
-                on_transfer(upload.offset - start_offset, self._clock.now().boot_ns - start_ns)
-        await upload.finish()
+        source = RemoteBlob(partial(_read, stub, metadata, sha256), owner="federation")
+        on_offset = partial(self._progress.report, sha256)
+        start_ns = self._clock.now().boot_ns
+        received = await fetch_blob(self._blobs, source, sha256, stat.size_bytes, on_offset)
+        if received and on_transfer is not None:
+            on_transfer(received, self._clock.now().boot_ns - start_ns)
 
 
-async def _receive(
-    call: grpc.aio.UnaryStreamCall[pb.ReadBlobRequest, pb.ReadBlobResponse],
-    upload: Upload,
-    progress: SharedProgress,
-) -> None:
+async def _read(
+    stub: BlobServiceStub, metadata: Metadata, sha256: str, offset: int
+) -> AsyncGenerator[pb.ReadBlobResponse, None]:
+    call = stub.ReadBlob(pb.ReadBlobRequest(sha256=sha256, offset=offset), metadata=metadata)
     responses = aiter(call)
     try:
         while True:
@@ -163,9 +160,9 @@ async def _receive(
                 response = await anext(responses, None)
             if response is None:
                 return
-            progress.report(upload.sha256, await upload.append(response.offset, response.data))
+            yield response
     except TimeoutError:
-        message = f"The source of the blob {upload.sha256} has stopped sending."
+        message = f"The source of the blob {sha256} has stopped sending."
         raise error(Reason.UNREACHABLE, message) from None
     finally:
         call.cancel()

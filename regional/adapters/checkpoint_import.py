@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from intertie.base.background import cancel_and_wait
+from intertie.base.backoff import Backoff
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock, FencedError, StoreUnavailableError
 from intertie.base.logs import logger
@@ -30,7 +31,7 @@ from regional.domain.runs.run import RegionRun
 from serverlib.blobs.store import BlobStore
 from serverlib.runtime.commit_loop import CommitLoop
 
-MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 2.0
+MAX_BACKOFF_S = 2.0
 """Short, so that a link which is up for a few seconds at a time still carries data."""
 FIRST_REPORT_S, REPORT_S = 0.5, 3.0
 _RATE_REPORTS = 10
@@ -196,11 +197,11 @@ class CheckpointImport:
         """Copy one blob. Raise only the errors that another attempt would repeat."""
         origin = run.request.checkpoint_origin
         assert origin is not None, "only a checkpoint with an origin is imported"
-        backoff_s, mismatches = MIN_BACKOFF_S, 0
+        backoff = Backoff(max_s=MAX_BACKOFF_S)
+        mismatches = 0
 
         def on_data(offset: int) -> None:
-            nonlocal backoff_s
-            backoff_s = MIN_BACKOFF_S
+            backoff.reset()
             status.problem = ""
             on_offset(offset)
 
@@ -218,8 +219,7 @@ class CheckpointImport:
                     raise
                 status.problem = _PERMANENT.get(exc.reason) or _problem(exc, origin.region)
                 _log.info("checkpoint blob not fetched", task=run.task, error=exc.message)
-            await asyncio.sleep(backoff_s)
-            backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+            await backoff.wait()
 
     async def _written_earlier(self, run: RegionRun) -> set[str]:
         """Return the blobs of the checkpoints that earlier runs of the task wrote here."""

@@ -19,6 +19,7 @@ from intertie.api.federation.v1 import session_pb2
 from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
 from intertie.base.background import cancel_and_wait
+from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock, Store, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
@@ -62,7 +63,7 @@ from serverlib.rpc.outbox import Outbox
 from serverlib.rpc.session_stream import MAX_BACKLOG, EventSink
 from serverlib.wire.federation_session import federation_message_from_pb, region_message_to_pb
 
-MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 1.0
+MAX_BACKOFF_S = 1.0
 FIRST_RENEWAL_S = 1.0
 RENEWALS = 6
 """Number of renewals per lease period (docs/internals/guarantees.md)."""
@@ -106,11 +107,6 @@ class ClientDeps:
     on_routes: Callable[[ServiceRoutes, str], None]
     """Receives the routes of services, and the root that certifies the regions in them."""
     copy: ServeCopy | None = None
-
-
-def jittered_s(backoff_s: float, rng: random.Random) -> float:
-    """Return 50% to 100% of the backoff, so that regions do not all reconnect at once."""
-    return rng.uniform(backoff_s / 2, backoff_s)
 
 
 class FederationClient:
@@ -172,7 +168,7 @@ class FederationClient:
     # --- connection loop -------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        backoff_s = MIN_BACKOFF_S
+        backoff = Backoff(max_s=MAX_BACKOFF_S, rng=self._deps.rng)
         # Do not rely on cancellation alone: a TaskGroup drops it if a child fails simultaneously.
         while self._task is asyncio.current_task():
             attached_ns = self._deps.clock.now().boot_ns
@@ -188,9 +184,9 @@ class FederationClient:
                 if task is None or task.cancelling():
                     raise
             duration_s = (self._deps.clock.now().boot_ns - attached_ns) / 1e9
-            backoff_s = MIN_BACKOFF_S if duration_s > MAX_BACKOFF_S else backoff_s * 2
-            backoff_s = min(backoff_s, MAX_BACKOFF_S)
-            await asyncio.sleep(jittered_s(backoff_s, self._deps.rng))
+            if duration_s > MAX_BACKOFF_S:
+                backoff.reset()
+            await backoff.wait()
 
     def _log_end(self, exc: IntertieError) -> None:
         """Log why a session ended. The same error on consecutive attempts is logged once."""

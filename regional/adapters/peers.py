@@ -4,8 +4,7 @@ Every request names the task that needs the data. The federation issues a capabi
 region that runs that task, and the other region checks residency before it sends anything.
 """
 
-from collections.abc import AsyncGenerator, Callable, Collection, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, cast
 
 import grpc.aio
@@ -25,6 +24,7 @@ from intertie.rules.residency import constraints_of
 from intertie.transport.channels import Channels
 from intertie.transport.gateways import Gateways, Metadata, Read, Target
 from intertie.transport.rpc_errors import error_from_rpc
+from regional.adapters.fetcher import RemoteBlob, fetch_blob, peer_blob
 from regional.domain.runs.run import RegionRun
 from serverlib.blobs.store import BlobStore
 
@@ -93,19 +93,13 @@ class Peers:
 
         `on_offset` gets the number of the blob's bytes that the region has, whenever data arrives.
         """
-        target = Target(origin.region, Scope.TASK, origin.task, run.task)
-        # The position of the last byte gives the size.
         request = pb.ReadTaskCheckpointRequest(
-            name=origin.task, run=origin.run, sha256=sha256, offset=-1, consumer=run.task
+            name=origin.task, run=origin.run, sha256=sha256, consumer=run.task
         )
-        if size is None:
-            async with aclosing(self._read(run, target, "ReadTaskCheckpoint", request)) as chunks:
-                last = await anext(chunks, None)
-            size = 0 if last is None else last.offset + len(last.data)
-        if size > run.resources.disk + MAX_BYTES:  # A bundle also has a manifest.
+        if (size or 0) > run.resources.disk + MAX_BYTES:  # A bundle also has a manifest.
             message = f"{origin.region} has a checkpoint file that is larger than resources.disk."
             raise error(Reason.TOO_LARGE, message, remedy="Raise resources.disk.")
-        await self._copy(run, target, "ReadTaskCheckpoint", request, sha256, size, on_offset)
+        await fetch_blob(self._blobs, self._source(run, origin, request), sha256, size, on_offset)
 
     async def producers(self, run: RegionRun, name: str, token: str) -> pb.ListProducersResponse:
         """Return one page of the runs that hold the outputs of the upstream task `name`."""
@@ -125,37 +119,17 @@ class Peers:
         on_offset: Callable[[int], None],
     ) -> None:
         """Copy one of the files that `report` lists, even if this region has that digest."""
-        target = Target(origin.region, Scope.TASK, origin.task, run.task)
         request = pb.ReadTaskOutputRequest(
             name=origin.task, run=origin.run, path=file.path, rank=file.rank, consumer=run.task
         )
-        await self._copy(run, target, "ReadTaskOutput", request, file.sha256, file.size, on_offset)
+        source = self._source(run, origin, request)
+        await fetch_blob(self._blobs, source, file.sha256, file.size, on_offset)
 
-    async def _copy(
-        self,
-        run: RegionRun,
-        target: Target,
-        method: str,
-        request: Read,
-        sha256: str,
-        size: int,
-        on_offset: Callable[[int], None],
-    ) -> None:
-        owner = f"region/{target.region}/{run.project}"
-        upload = await self._blobs.begin(sha256, size, owner=owner, prove=True)
-        if upload.offset < size:
-            request.offset = upload.offset
-            async with aclosing(self._read(run, target, method, request)) as chunks:
-                async for chunk in chunks:
-                    on_offset(await upload.append(chunk.offset, chunk.data))
-        await upload.finish()
-
-    def _read(
-        self, run: RegionRun, target: Target, method: str, request: Read
-    ) -> AsyncGenerator[Any, None]:
+    def _source(self, run: RegionRun, origin: CheckpointOrigin, request: Read) -> RemoteBlob:
+        target = Target(origin.region, Scope.TASK, origin.task, run.task)
         # A task is at least as restricted as the tasks whose data it reads.
         is_restricted = constraints_of(run.spec).is_restricted
-        return self.gateways.read(target, method, request, is_confidential=is_restricted)
+        return peer_blob(self.gateways, target, request, run.project, is_confidential=is_restricted)
 
     async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - its response
         try:

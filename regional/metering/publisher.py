@@ -10,6 +10,7 @@ import random
 from collections.abc import Awaitable, Callable
 
 from intertie.base.background import cancel_and_wait
+from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock, FencedError, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.billing.metering.errors import MeteringError
@@ -24,7 +25,6 @@ from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore
 from regional.metering.witness import CosignResponse, WitnessClient
 
-MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
 MAX_PUSH_BYTES = 1 << 20
 OK, CONFLICT, BAD_PROOF = 200, 409, 422
 MAX_ROUNDS = 5
@@ -103,11 +103,11 @@ class Publisher:
         return min((await self._client.witnessed()).archived, self.cosigned_size)
 
     async def _run(self) -> None:
-        backoff_s = MIN_BACKOFF_S
+        backoff = Backoff(rng=self._rng)
         while not self.is_forked:
             try:
                 await self._handshake()
-                backoff_s = MIN_BACKOFF_S
+                backoff.reset()
                 while True:
                     await self._grown.wait()
                     self._grown.clear()
@@ -118,8 +118,7 @@ class Publisher:
                     return
                 _log.warning("could not publish the metering log; retrying", error=str(exc))
             self._grown.set()  # Retry the unpublished state.
-            await asyncio.sleep(backoff_s * (0.5 + self._rng.random() / 2))
-            backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
+            await backoff.wait()
 
     def _alarm(self, exc: IntertieError) -> None:
         self.is_forked = True

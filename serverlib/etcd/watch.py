@@ -21,6 +21,7 @@ import grpc.aio
 import structlog
 
 from intertie.api.etcd.v3 import etcd_pb2 as pb
+from intertie.base.backoff import Backoff
 from serverlib.etcd.channels import CallEndedError, EtcdLimits, EtcdMember, EtcdMembers, Stream
 from serverlib.etcd.interface import (
     KeyDeleted,
@@ -87,7 +88,7 @@ async def follow(
 ) -> AsyncGenerator[WatchEvent, None]:
     """Yield the state of a prefix, then every change, until the cluster is closed."""
     cursor: WatchCursor | None = None
-    pause_s = limits.backoff_s
+    backoff = Backoff(limits.backoff_s, limits.backoff_max_s)
     while not cluster.closed:
         member = await cluster.connected(limits.attempt_s)
         if member is None:
@@ -102,7 +103,7 @@ async def follow(
             stream = _batches(member, prefix, cursor.head.revision + 1, limits)
             async with contextlib.aclosing(stream):
                 async for batch in stream:
-                    pause_s = limits.backoff_s
+                    backoff.reset()
                     action, events = cursor.advance(batch)
                     for event in events:
                         yield event
@@ -117,8 +118,7 @@ async def follow(
                 error=_describe_error(exc),
             )
             cluster.demote(member)
-        await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, limits.backoff_max_s)
+        await backoff.wait()
 
 
 async def _can_resume(member: EtcdMember, cursor: WatchCursor, limits: EtcdLimits) -> bool:

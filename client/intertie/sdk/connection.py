@@ -4,7 +4,6 @@ Only UNAVAILABLE, and RATE_LIMITED with a retry delay, are retried. The request 
 so a mutation keeps its request_id.
 """
 
-import asyncio
 import atexit
 import copy
 import gc
@@ -24,6 +23,7 @@ from tenacity import (
 )
 
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.base.backoff import Backoff
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
@@ -265,35 +265,31 @@ class Connection:
             is_brief: Keep reconnecting only as long as a unary call is retried.
             reconnect_timeout_s: How long to keep reconnecting. Defaults to `Timeouts.stream_s`.
         """
-        failing_since_ns: int | None = None
-        pause_s = _INITIAL_BACKOFF_S
+        backoff = Backoff(_INITIAL_BACKOFF_S, _MAX_BACKOFF_S)
         while True:
             opened_ns = self.clock.now().boot_ns
             try:
                 async with aclosing(reopen()) as stream:
                     async for message in stream:
-                        failing_since_ns, pause_s = None, _INITIAL_BACKOFF_S
+                        backoff.reset()
                         yield message
                 if not endless:
                     return
             except IntertieError as exc:
-                now_ns = self.clock.now().boot_ns
                 if exc.reason is Reason.STREAM_EXPIRED:  # routine, not an outage
-                    failing_since_ns = None
-                    await asyncio.sleep(_INITIAL_BACKOFF_S)
+                    backoff.reset()
+                    await backoff.wait()
                     continue
-                if now_ns - opened_ns > _HEALTHY_NS:
-                    failing_since_ns = None
-                failing_since_ns = failing_since_ns or now_ns
+                if self.clock.now().boot_ns - opened_ns > _HEALTHY_NS:
+                    backoff.reset()
                 limit_s = reconnect_timeout_s
                 if limit_s is None:
                     limit_s = self.retry_limit_s(exc) if is_brief else self.timeouts.stream_s
-                if not is_retryable(exc) or now_ns - failing_since_ns >= limit_s * 1e9:
+                if not is_retryable(exc) or backoff.stalled_s(self.clock) >= limit_s:
                     raise
                 if self._on_retry is not None:
                     self._on_retry(exc)
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _MAX_BACKOFF_S)
+            await backoff.wait()
 
     async def close(self) -> None:
         """Cancel all calls and close the channels."""

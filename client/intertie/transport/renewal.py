@@ -17,6 +17,7 @@ from dataclasses import replace
 from cryptography import x509
 
 from intertie.base.background import cancel_and_wait
+from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
@@ -120,21 +121,20 @@ class Renewal:
         await asyncio.to_thread(write_identity, path, key, issued)
 
     async def _run(self) -> None:
-        pause_s = MIN_BACKOFF_S
+        backoff = Backoff(MIN_BACKOFF_S, MAX_BACKOFF_S, self._rng)
         while True:
             if not self.is_due:
                 await asyncio.sleep(self._poll_s)
                 continue
             try:
                 await self.renew()
-                pause_s = MIN_BACKOFF_S
+                backoff.reset()
                 own = self._identity.current.identity
                 _log.info("certificate renewed", identity=str(own), serial=own.serial)
             except (IntertieError, OSError) as exc:
                 remaining_s = (self._identity.current.identity.not_after_ms - self._now_ms) // 1000
                 _log.warning("certificate renewal failed", error=str(exc), remaining_s=remaining_s)
-                await asyncio.sleep(pause_s * (0.5 + self._rng.random()))
-                pause_s = min(pause_s * 2, MAX_BACKOFF_S)
+                await backoff.wait()
 
     @property
     def _now_ms(self) -> int:

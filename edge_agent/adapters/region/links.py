@@ -16,6 +16,7 @@ from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.container.links import listen, socket_path
 from intertie.api.federation.v1.debug_service_pb2 import DebugRequest, DebugStart, LinkSource
 from intertie.base.background import cancel_and_wait
+from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
@@ -32,8 +33,6 @@ CONNECT_TIMEOUT_S = 300
 """How long a connection waits for a target that is starting, moving or unreachable."""
 DRAIN_S = 20
 """How long the last bytes of a run that has exited may take to reach their target."""
-_FIRST_RETRY_S = 0.1
-_MAX_RETRY_S = 2.0
 _POLL_S = 0.5
 _MAX_NAME_BYTES = 1024
 
@@ -187,7 +186,7 @@ class _Connection:
         """Wait for the target, and copy both directions. Any failure resets the connection."""
         now_s = asyncio.get_running_loop().time
         deadline_s = now_s() + CONNECT_TIMEOUT_S
-        delay_s = _FIRST_RETRY_S
+        backoff = Backoff(first_s=0.1, max_s=2.0)
         with self._local, suppress(OSError):
             while now_s() < deadline_s:
                 try:
@@ -198,8 +197,7 @@ class _Connection:
                 else:
                     self._local.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, FLUSH_ON_CLOSE)
                     return
-                await asyncio.sleep(delay_s)
-                delay_s = min(2 * delay_s, _MAX_RETRY_S)
+                await backoff.wait()
 
     def _is_abandoned(self) -> bool:
         """Return whether the client has reset the connection, or closed it without sending."""

@@ -1,18 +1,16 @@
 """Fetch the secrets of a run from the region."""
 
-import asyncio
-
 import grpc.aio
 
 from edge_agent.adapters.region.connection import RegionConnection
 from edge_agent.run_files.progress import ProgressSink
 from intertie.api.federation.v1.secret_service_pb2 import GetRunSecretsRequest
+from intertie.base.backoff import Backoff
 from intertie.errors import Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 
 TIMEOUT_S = 60.0
-MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
 
 _PERMANENT = {
     Reason.INVALID_FIELD,
@@ -31,7 +29,7 @@ async def fetch_secrets(
         IntertieError: A secret was deleted, or may no longer go to this region.
     """
     request = GetRunSecretsRequest(task=command.task, run=command.run)
-    backoff_s = MIN_BACKOFF_S
+    backoff = Backoff()
     while True:
         try:
             response = await connection.secret_stub().GetRunSecrets(request, timeout=TIMEOUT_S)
@@ -44,5 +42,4 @@ async def fetch_secrets(
             )
         else:
             return {each.name: each.value.decode(errors="replace") for each in response.secrets}
-        await asyncio.sleep(backoff_s)
-        backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+        await backoff.wait()

@@ -4,9 +4,7 @@ Heartbeats bypass the core's commit loop, so that a slow disk cannot cost the no
 """
 
 import asyncio
-import random
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
 from typing import Any
 
 import grpc.aio
@@ -19,6 +17,7 @@ from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.base.background import cancel_and_wait
+from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
@@ -45,6 +44,8 @@ HELLO_TIMEOUT_S = 60.0
 """After a restart, all agents queue for the region. Leaving early would waste its work on the call.
 Keepalive detects a dead region sooner.
 """
+TAKEN_DELAY_S = 10.0
+"""Delay after SESSION_TAKEN. Another agent uses this node's ID, which can last a long time."""
 MAX_MISSED_HEARTBEATS = 5
 """Reconnect after this many heartbeats in a row without a message from the region."""
 
@@ -54,16 +55,6 @@ Stream = Any
 """A grpc.aio.StreamStreamCall. Its type stubs lack `write`."""
 
 Responses = AsyncIterator[pb.AttachResponse]
-
-
-@dataclass(frozen=True, slots=True)
-class Backoff:
-    """Reconnect delays. They double from `first_s` to `max_s`, with a jitter of 50%."""
-
-    first_s: float = 0.2
-    max_s: float = 5.0
-    taken_s: float = 10.0
-    """Delay after SESSION_TAKEN. Another agent uses this node's ID, which can last a long time."""
 
 
 class SessionToRegion:
@@ -78,7 +69,6 @@ class SessionToRegion:
         cached: Returns the bytes in the node's caches by cache key.
         margin: The node's configured lease margin.
         clock: Source of heartbeat send times.
-        rng: Source of reconnect jitter.
         backoff: Reconnect delays.
     """
 
@@ -93,7 +83,6 @@ class SessionToRegion:
         cached: Callable[[], dict[str, int]] = dict,
         margin: LeaseMargin,
         clock: Clock,
-        rng: random.Random,
         backoff: Backoff,
     ) -> None:
         self._stub = stub
@@ -104,7 +93,6 @@ class SessionToRegion:
         self._cached = cached
         self._margin = margin
         self._clock = clock
-        self._rng = rng
         self._backoff = backoff
         self._was_up = False
         self._number = 0
@@ -162,7 +150,6 @@ class SessionToRegion:
         self.reply(message)
 
     async def _run(self) -> None:
-        delay_s = self._backoff.first_s
         while True:
             try:
                 await self._attach()
@@ -176,11 +163,11 @@ class SessionToRegion:
                 )
             if self.last_error is not None and self.is_final(self.last_error):
                 await asyncio.Event().wait()
-            delay_s = self._backoff.first_s if self._was_up else delay_s
-            await asyncio.sleep(self._next_delay(delay_s))
-            delay_s = min(delay_s * 2, self._backoff.max_s)
+            if self._was_up:
+                self._backoff.reset()
+            await asyncio.sleep(self._next_delay_s())
 
-    def _next_delay(self, delay_s: float) -> float:
+    def _next_delay_s(self) -> float:
         taken = self.last_error is not None and self.last_error.reason is Reason.SESSION_TAKEN
         if taken:
             _log.error("ALARM: another agent has this node's ID", error=str(self.last_error))
@@ -199,8 +186,7 @@ class SessionToRegion:
                 reason=self.last_error.reason.value,
                 error=self.last_error.message,
             )
-        base_s = self._backoff.taken_s if taken else delay_s
-        return base_s * (0.5 + self._rng.random())
+        return self._backoff.next_delay_s() + (TAKEN_DELAY_S if taken else 0)
 
     async def _attach(self) -> None:
         """Run one session, from the hello until it closes."""

@@ -6,7 +6,6 @@ previous copy as it was. The federation repeats a request after an outage, and i
 
 import asyncio
 from collections.abc import Callable, Container, Mapping
-from contextlib import aclosing
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -28,7 +27,6 @@ from intertie.model.copies import (
     ReleaseCopy,
 )
 from intertie.model.gateway import Scope
-from intertie.model.manifest import MAX_BYTES
 from intertie.model.names import project_of
 from intertie.model.task import Snapshot, StoredFile
 from intertie.transport.gateways import Gateways, Read, Target
@@ -42,6 +40,7 @@ from regional.adapters.copies.rows import (
 )
 from regional.adapters.copies.space import CopySpace
 from regional.adapters.egress import RegionEgress
+from regional.adapters.fetcher import fetch_blob, peer_blob
 from regional.adapters.snapshot_transfer import CopyBlob, SnapshotTransfer, TransferProgress
 from serverlib.blobs.store import BlobStore
 
@@ -250,34 +249,21 @@ class CopyHolder:
             "run": source.run,
             "consumer": target.consumer,
         }
-        method, start = "ReadTaskCheckpoint", 0
-        read: Read = pb.ReadTaskCheckpointRequest(sha256=digest, offset=-1, **common)
+        start = None
+        read: Read = pb.ReadTaskCheckpointRequest(sha256=digest, **common)
         if request.run:
             file, is_log = files[digest]
-            method, start = ("ReadTaskLogs", file.start) if is_log else ("ReadTaskOutput", 0)
             if is_log:
+                start = file.start
                 read = pb.ReadTaskLogsRequest(stream=file.path, rank=file.rank, **common)
             else:
                 read = pb.ReadTaskOutputRequest(path=file.path, rank=file.rank, **common)
         is_restricted = constraints_of_copy(request).is_restricted
-        chunks = partial(self._gateways.read, target, method, read, is_confidential=is_restricted)
-        if size is None:  # A manifest. The position of its last byte gives the size.
-            async with aclosing(chunks()) as responses:
-                last = await anext(responses, None)
-            size = 0 if last is None else last.offset + len(last.data)
-            if size > MAX_BYTES:
-                raise error(Reason.TOO_LARGE, f"A manifest has {size} bytes.")
-        # `Peers` uses the same owner, so either can resume the transfer of the other.
-        owner = f"region/{source.region}/{project_of(request.task)}"
-        upload = await self._blobs.begin(digest, size, owner=owner, prove=True)
-        if upload.offset < size:
-            read.offset = start + upload.offset
-            async with aclosing(chunks()) as responses:
-                async for chunk in responses:
-                    on_offset(await upload.append(chunk.offset - start, chunk.data))
-                    if upload.offset == size:  # The next segment of a log would follow.
-                        break
-        await upload.finish()
+        project = project_of(request.task)
+        remote = peer_blob(
+            self._gateways, target, read, project, is_confidential=is_restricted, start=start
+        )
+        await fetch_blob(self._blobs, remote, digest, size, on_offset)
 
 
 def _target(request: CopyRequest) -> Target:

@@ -584,6 +584,7 @@ async def test_a_checkpoint_cannot_fill_the_disk_of_the_next_region(
     scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("regional.adapters.peers.MAX_BYTES", 0)
+    monkeypatch.setattr("regional.adapters.fetcher.MAX_BYTES", MIB)
     liar, us = scene.liar, Downstream(scene, tmp_path / "blobs")
     await us.start()
     name = await scene.submit()
@@ -598,6 +599,7 @@ async def test_a_checkpoint_cannot_fill_the_disk_of_the_next_region(
     liar.endless.add(digest(b"x"))
     origin = CheckpointOrigin(task=name, run=1, region="eu")
     copy = partial(us.peers.copy_checkpoint, us.run, origin)
+    assert await reason_for(copy(digest(large), len(large))) is Reason.TOO_LARGE
     assert await reason_for(copy(digest(large))) is Reason.TOO_LARGE
     assert await reason_for(copy(digest(b"x"))) is Reason.TOO_LARGE
 

@@ -12,10 +12,9 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
-from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random_exponential
-
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.base.backoff import Backoff
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import FileRef
 from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
@@ -86,16 +85,6 @@ class Uploader:
     async def _upload_file(self, ref: FileRef, path: Source, known: pb.BlobStat | None) -> None:
         """Upload one file. After UNAVAILABLE or OFFSET_MISMATCH, resume at the server's offset."""
         sent = 0
-        clock = self._connection.clock
-        max_sent, progress_ns = 0, clock.now().boot_ns
-
-        def is_stalled(_: RetryCallState) -> bool:
-            # Count from the last progress: a large upload can take longer than the timeout.
-            nonlocal max_sent, progress_ns
-            now_ns = clock.now().boot_ns
-            if sent > max_sent:
-                max_sent, progress_ns = sent, now_ns
-            return (now_ns - progress_ns) / 1e9 >= self._connection.timeouts.stream_s
 
         async def attempt() -> None:
             nonlocal sent, known
@@ -114,18 +103,18 @@ class Uploader:
 
             await self._send(ref, _chunks(ref, path, stat.size_bytes, count))
 
-        retrying = AsyncRetrying(
-            retry=retry_if_exception(_is_resumable),
-            wait=wait_random_exponential(0.1, 2.0),
-            stop=is_stalled,
-            reraise=True,
-        )
-        try:
-            await retrying(attempt)
-        except IntertieError as exc:
-            if exc.reason is Reason.DIGEST_MISMATCH and not isinstance(path, bytes):
-                raise _file_changed_error(path) from exc
-            raise
+        backoff = Backoff(0.1, 2.0)
+        while True:
+            try:
+                return await attempt()
+            except IntertieError as exc:
+                if exc.reason is Reason.DIGEST_MISMATCH and not isinstance(path, bytes):
+                    raise _file_changed_error(path) from exc
+                is_resumable = exc.reason is Reason.OFFSET_MISMATCH or is_retryable(exc)
+                stalled_s = backoff.stalled_s(self._connection.clock, sent)
+                if not is_resumable or stalled_s >= self._connection.timeouts.stream_s:
+                    raise
+            await backoff.wait()
 
     async def _send(self, ref: FileRef, requests: AsyncIterator[pb.UploadBlobRequest]) -> None:
         """Make one call, which times out only if it makes no progress."""
@@ -167,12 +156,6 @@ def read_if_small(blobs: Mapping[FileRef, Source]) -> list[bytes] | None:
             raise _file_changed_error(source)
         contents.append(data)
     return contents
-
-
-def _is_resumable(exc: BaseException) -> bool:
-    if isinstance(exc, IntertieError) and exc.reason is Reason.OFFSET_MISMATCH:
-        return True
-    return is_retryable(exc)
 
 
 async def _chunks(

@@ -2,20 +2,13 @@
 
 import asyncio
 import random
-from collections import Counter
 from types import SimpleNamespace
 from typing import Any
 
 from intertie.errors import Reason, error
-from regional.adapters.federation_client import MAX_BACKOFF_S, FederationClient, jittered_s
+from regional.adapters.federation_client import FederationClient
 from tests.support.clock import FakeClock
 from tests.support.waiting import eventually
-
-
-def test_jitter_spreads_reconnects() -> None:
-    pauses_s = [jittered_s(MAX_BACKOFF_S, random.Random(region)) for region in range(100)]
-    in_50_ms = Counter(pause_s // 0.05 for pause_s in pauses_s)
-    assert max(in_50_ms.values()) <= 20
 
 
 class FailingClient(FederationClient):
