@@ -24,6 +24,8 @@ from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
 from edge_agent.data.inputs import InputStep, with_volumes
+from edge_agent.data.remote import RemoteInputs
+from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
 from edge_agent.data.transfers import Transfers
 from edge_agent.devices.monitor import DeviceMonitor
 from edge_agent.diagnosis.activity import ActivityMonitor
@@ -149,6 +151,7 @@ class Application:
         self.directory_cache = DirectoryCache(
             self.directories, settings.directory_cache_bytes, self._boot_id
         )
+        self._remote_inputs: RemoteInputs | None = None
         self._blobs: RegionBlobs | None = None
         self._blob_cache = BlobCache(self.directories.cache, settings.cache_bytes)
         simulation = Simulation(
@@ -214,6 +217,7 @@ class Application:
             self._renewal,
             self.session,
             self._dispatcher,
+            self._remote_inputs,
             self.supervisor,
             self._telemetry,
             self._commit_loop,
@@ -496,11 +500,17 @@ class Application:
     ) -> Stager:
         assert self.session is not None, "not connected"
         settings, cache = self.settings, self._blob_cache
+        uploads = asyncio.Semaphore(MAX_UPLOADS)
+        site_input = partial(SiteInput, connection.site_cache_stub, blobs, uploads)
+        self._remote_inputs = RemoteInputs(
+            self.directory_cache, transfers, site_input, self.directories.trees
+        )
         inputs = InputStep(
             self.directory_cache,
             cache,
             blobs,
             transfers,
+            self._remote_inputs,
             settings.volumes,
             partial(list_input_files, connection),
         )

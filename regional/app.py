@@ -48,7 +48,7 @@ from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.serving.gateway import ServiceGateway
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
-from regional.data_plane import DataPlane
+from regional.data_plane import DataPlane, make_site_cache
 from regional.domain.bulkhead import origin_of, replacement_for
 from regional.domain.core import RegionCore
 from regional.domain.effects import (
@@ -81,6 +81,7 @@ from regional.server.pilot_access import PilotBlobs, direct_transfers, live_pilo
 from regional.server.pool.service import PoolServicer
 from regional.server.pool.snapshot import RegionSnapshots
 from regional.server.services import REGION_METHODS, add_services
+from regional.server.site_cache import SiteCacheServicer
 from regional.server.status import FederationState, add_status
 from regional.task_access import TaskAccess
 from serverlib.audit.wiring import Auditing
@@ -150,6 +151,7 @@ class Application(BaseApplication):
         self._console: ConsoleServer | None = None
         self._gateway: GatewayListener | None = None
         self._access: TaskAccess | None = None
+        self._site_cache: SiteCacheServicer | None = None
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
         self._source: BlobSource | None = None
@@ -214,6 +216,7 @@ class Application(BaseApplication):
             self._renewal,
             self._backups,
             *self._sweepers,
+            self._site_cache,
             self._telemetry,
         ):
             if part is not None:
@@ -263,6 +266,10 @@ class Application(BaseApplication):
         )
         self._access.add_to(self._server)
         data.add_inputs_to(self._server, self._access.ranks, access)
+        self._site_cache = make_site_cache(
+            config, commit_loop, self._access.ranks, access, self._clock, self._server
+        )
+        await self._site_cache.load()
         self.port = self._server.listen(config.listen)
         enrollment = await self._add_enrollment(store, keys, identity, auditing.trail)
         await self._server.start()
@@ -302,6 +309,7 @@ class Application(BaseApplication):
         config = self.config
         assert self._server is not None, "server is not created"
         assert self._access is not None, "server is not created"
+        assert self._site_cache is not None, "server is not created"
         self._sweepers = (
             Sweeper(
                 "old homes",
@@ -322,6 +330,7 @@ class Application(BaseApplication):
                 self._clock,
             ),
             *data.sweepers,
+            Sweeper("cached inputs", partial(self._site_cache.expire, config.blob.retention)),
             Sweeper("learned policy", self._learning.sweep, 1.0),
             auditing,
         )

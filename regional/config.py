@@ -518,6 +518,13 @@ class RetentionSection(Section):
         ge=0,
         description="The part of `max_copy_bytes` that one project may use. 0 means half of it.",
     )
+    max_input_bytes: Bytes | None = Field(
+        default=None,
+        ge=0,
+        description="Space for remote inputs that one node has fetched, so that other nodes need "
+        "not contact the origin. 0 turns this cache off. The default is a fifth of the blob root's "
+        "file system, and at most 1 TiB.",
+    )
     records: Millis = Field(
         default=millis("97d"),
         ge=0,
@@ -733,6 +740,11 @@ class Config(ServiceSettings):
         """Return `retention.max_project_copy_bytes`, or its default."""
         total = self.max_copy_bytes()
         return min(total, self.retention.max_project_copy_bytes or total // 2)
+
+    def max_input_bytes(self) -> int:
+        """Return `retention.max_input_bytes`, or its default for this blob root."""
+        limit = self.retention.max_input_bytes
+        return min(self._share_of_blob_root(5), 1 << 40) if limit is None else limit
 
     def _share_of_blob_root(self, divisor: int) -> int:
         if self.blobs_url.startswith("s3://"):

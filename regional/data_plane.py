@@ -1,8 +1,11 @@
 """Create the components that move task data: payloads, results and blobs from other regions."""
 
+import shutil
+import sys
 from functools import partial
 
 from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
+from intertie.api.agent.v1.site_cache_service_pb2_grpc import add_SiteCacheServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.regional.v1.payload_service_pb2_grpc import add_PayloadServiceServicer_to_server
@@ -29,6 +32,7 @@ from regional.server.gateway.results import ResultServicer
 from regional.server.links.traffic import LinkTraffic
 from regional.server.pilot_access import PilotBlobs
 from regional.server.secrets import Ranks
+from regional.server.site_cache import SiteCacheServicer
 from regional.server.task_inputs import InputServicer
 from serverlib.blobs.service import SharedBlobs
 from serverlib.blobs.store import BlobStore
@@ -123,3 +127,26 @@ class DataPlane:
         blobs = GatewayBlobServicer(self._blobs, payloads, self.payloads)
         add_BlobServiceServicer_to_server(blobs, gateway)
         add_TaskServiceServicer_to_server(ResultServicer(self.reader.stream), gateway)
+
+
+def make_site_cache(
+    config: Config,
+    commit_loop: CommitLoop,
+    ranks: Ranks,
+    access: PilotBlobs,
+    clock: Clock,
+    server: Server,
+) -> SiteCacheServicer:
+    """Add the cache of remote inputs to the server that nodes call."""
+
+    def free_bytes() -> int:
+        if access.store.bucket is not None:
+            return sys.maxsize
+        usage = shutil.disk_usage(config.blobs_url)
+        return usage.free if usage.total else sys.maxsize  # Some mounts report no size.
+
+    cache = SiteCacheServicer(
+        commit_loop, ranks, access, clock, config.max_input_bytes(), free_bytes
+    )
+    add_SiteCacheServiceServicer_to_server(cache, server)
+    return cache

@@ -133,6 +133,7 @@ CONDA_PROGRAMS = {
     "kubectl": "kubernetes-client=1.34",
     "kubelet": "kubernetes-server=1.34",
     "llama-server": "llama.cpp=*=cpu*",
+    "s5cmd": "s5cmd",
     "weed": "seaweedfs",
 }
 """The conda-forge package of each program that only the slow suites need."""

@@ -2,11 +2,12 @@
 
 import asyncio
 import os
-import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
-from edge_agent.data.jobs import SINGLE_FILE, Download, Object, PutObjects, Resolve, SourceVersion
+from edge_agent.data.input_tree import make_searchable
+from edge_agent.data.jobs import Object, PutObjects
+from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.settings import Volume
 from edge_agent.run_files.blobs import RegionBlobs
@@ -15,10 +16,8 @@ from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache, cache_full_error
 from edge_agent.run_files.files import FileStager, space_needed
 from edge_agent.run_files.steps import Mount, Prepared, StagingContext
-from edge_agent.software.limits import with_size_limit
-from edge_agent.supervisor.machine.walk import for_each
 from intertie.base.values import changed
-from intertie.errors import CallerError, IntertieError, Reason, error
+from intertie.errors import CallerError, Reason, error
 from intertie.model import inputs
 from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.manifest import MAX_BYTES, decode_manifest, tree_size
@@ -46,7 +45,8 @@ class InputStep:
         cache: Keeps the directories and downloads.
         blobs: Keeps the bundles of uploaded directories, which it fetches from `region`.
         region: The region's blob service.
-        transfers: Fetches remote inputs.
+        transfers: Checks the destinations of outputs.
+        remote: Fetches remote inputs.
         volumes: The operator's volumes by name.
         list_files: Returns the entries, bundles and chunk lists of a `task:` input.
     """
@@ -57,6 +57,7 @@ class InputStep:
         blobs: BlobCache,
         region: RegionBlobs,
         transfers: Transfers,
+        remote: RemoteInputs,
         volumes: Mapping[str, Volume],
         list_files: ListFiles,
     ) -> None:
@@ -65,6 +66,7 @@ class InputStep:
         self._region = region
         self._download = region.download
         self._transfers = transfers
+        self._remote = remote
         self._volumes = volumes
         self._list_files = list_files
 
@@ -97,7 +99,7 @@ class InputStep:
     async def _cached(self, run: StagingContext, field: str, item: DataItem) -> Path | None:
         """Put an input into the cache, and return its path."""
         if item.uri.startswith(inputs.REMOTE):
-            return await self._fetch(run, field, item)
+            return await self._remote.fetch(run, field, item.uri)
         if item.uri.startswith(TASK):
             return await self._task_output(run, field, item)
         return await self._unpack(run, field, item) if inputs.digest_of(item) else None
@@ -123,42 +125,6 @@ class InputStep:
                 except CallerError:
                     if probe == inside:
                         raise
-
-    async def _fetch(self, run: StagingContext, field: str, item: DataItem) -> Path:
-        """Ask the source for its version every time, so that nothing stale or revoked is served."""
-        run.progress(StagingProgress(ProgressStep.RESOLVING, field))
-        version = await self._transfers.run(run.command, field, Resolve(uri=item.uri))
-        try:
-            return await self._fetch_version(run, field, item, version)
-        except IntertieError as exc:
-            is_versioned_url = version.id and item.uri.startswith(inputs.HTTPS)
-            if exc.reason is not Reason.SOURCE_CHANGED or not is_versioned_url:
-                raise
-        # Mirrors and generated files report another version with each request. Take one response,
-        # as curl does, and do not share it with other runs.
-        return await self._fetch_version(run, field, item, changed(version, id=""))
-
-    async def _fetch_version(
-        self, run: StagingContext, field: str, item: DataItem, version: SourceVersion
-    ) -> Path:
-        async def build(target: Path) -> None:
-            limit = self._cache.available_bytes(target)
-            job = Download(uri=item.uri, version=version.id, target=str(target), max_bytes=limit)
-            # The helper counts only bytes. It sees neither directories nor other downloads.
-            await with_size_limit(
-                self._transfers.run(run.command, field, job, progress=run.progress),
-                target,
-                run,
-                f"{field}: the download",
-                max_bytes=sys.maxsize,
-                cache_bytes=limit,
-            )
-
-        identity = [item.uri, version.id or f"{run.command.task} {run.command.token}"]
-        path = await self._cache.get(
-            run, field, identity, build, size=version.size, resume=bool(version.id)
-        )
-        return path / SINGLE_FILE if version.is_file else path
 
     async def _unpack(self, run: StagingContext, field: str, item: DataItem) -> Path:
         digest = inputs.digest_of(item)
@@ -197,7 +163,7 @@ class InputStep:
         if size > available:
             raise cache_full_error(field, size, available)
         await files.write(target, entries, None, available, read_only=True)
-        await asyncio.to_thread(_make_searchable, target)
+        await asyncio.to_thread(make_searchable, target)
 
     def _attach(self, run: StagingContext, item: DataItem, source: Path) -> list[Mount]:
         path = inputs.path_of(item)
@@ -258,15 +224,6 @@ def _create(run: StagingContext, entry: FileRef) -> None:
         for file in writer.files:
             writer.put(parents, file, b"")
     writer.finish()
-
-
-def _make_searchable(root: Path) -> None:
-    def chmod(parent: int, entry: os.DirEntry[str]) -> None:
-        if entry.is_dir(follow_symlinks=False):
-            os.chmod(entry.name, 0o755, dir_fd=parent)  # noqa: S103 - the cache hides its path
-
-    root.chmod(0o755)
-    for_each(str(root), chmod)
 
 
 def _copy(run: StagingContext, field: str, source: Path, path: str, copied_bytes: int) -> int:

@@ -10,15 +10,19 @@ SINGLE_FILE = "file"
 
 
 class Resolve(Value, frozen=True, kw_only=True, tag=True):
-    """Find the current version and the size of a URI."""
+    """Find the current version and the size of a URI, and check that its files may be read.
+
+    With a `target`, also write the listing into that directory (`edge_agent.data.listing`).
+    """
 
     uri: str
+    target: str = ""
 
 
 class Download(Value, frozen=True, kw_only=True, tag=True):
-    """Complete the copy of a URI in `target`. It fails if the URI no longer has `version`.
+    """Complete the files of the listing in `target`. It fails if one has changed at its source.
 
-    Without a version, an https:// URI is read in one stream, and `target` must be empty.
+    Without a version, an https:// URI is read in one stream, and needs no listing.
     """
 
     uri: str

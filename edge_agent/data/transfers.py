@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 
 import msgspec
@@ -11,6 +12,7 @@ from edge_agent.data.jobs import (
     GetObjects,
     Job,
     PutObjects,
+    Resolve,
     SourceVersion,
     TransferReport,
     TransferRequest,
@@ -70,6 +72,11 @@ class Transfers:
         """Drop the limit of a run that was removed."""
         self._deadlines_s.pop(key, None)
 
+    @property
+    def uid(self) -> int | None:
+        """The owner of downloaded files, or None if that is the agent's user."""
+        return None if self._sandbox.unavailable else self._sandbox.helper_uid
+
     async def run(
         self,
         command: StartRun,
@@ -118,8 +125,7 @@ class Transfers:
         if sandbox.network == NO_NETWORK:
             raise error(Reason.UNREACHABLE, f"{field}: this node's sandbox has no network.")
         secrets = await self._secrets.get(command)
-        given = {**expand_variables(command.execution.env, secrets), **secrets}
-        env = {name: given[name] for name in VARIABLES if name in given}
+        env = transfer_variables(command, secrets)
         meter = TransferMeter(field)
 
         def on_line(line: str) -> None:
@@ -171,8 +177,14 @@ class Transfers:
         raise error(last.reason or Reason.INTERNAL, f"{field}: {message}")
 
 
+def transfer_variables(command: StartRun, secrets: Mapping[str, str]) -> dict[str, str]:
+    """Return the endpoints and credentials that a run's transfers use."""
+    given = {**expand_variables(command.execution.env, secrets), **secrets}
+    return {name: given[name] for name in VARIABLES if name in given}
+
+
 def _mounts(job: Job) -> list[Mount]:
-    if isinstance(job, Download | GetObjects):
+    if isinstance(job, Resolve | Download | GetObjects) and job.target:
         return [Mount(source=job.target, target=job.target, writable=True)]
     if isinstance(job, PutObjects) and job.root:
         return [Mount(source=job.root, target=job.root)]

@@ -54,6 +54,7 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.units import format_size
 
 _PIN = "pin-"
+_FAMILY_CHARS = 24
 _MAX_TAGS = 4
 _MAX_OWNERS = 2_000
 _NOT_RESUMED = frozenset({Reason.CACHE_FULL, Reason.INVALID_FIELD})
@@ -135,6 +136,7 @@ class DirectoryCache:
         shared: bool = False,
         size: int = 0,
         resume: bool = False,
+        family: str = "",
         blob: str = "",
         owned: bool = False,
     ) -> Path:
@@ -151,6 +153,7 @@ class DirectoryCache:
             shared: Let other projects use the entry. Only for public content that no tenant made.
             size: The expected bytes, if known. That much space is freed before the build.
             resume: After a failed or cancelled build, keep the content for the next `build`.
+            family: Names the entries of the project that may have equal files; see `relatives`.
             blob: The digest of an upload that the content comes from; see `discard`.
             owned: The content comes from the task that builds it, and is deleted with that task.
 
@@ -159,6 +162,8 @@ class DirectoryCache:
         """
         task = TaskName.parse(run.command.task)
         key = _key("" if shared else task.project, identity)
+        if family:
+            key = _key(task.project, [family])[:_FAMILY_CHARS] + key
         Path(run.directories.root, LOGS, _PIN + key).touch()
         lock = self._locks.setdefault(key, asyncio.Lock())
         if lock.locked():
@@ -174,6 +179,35 @@ class DirectoryCache:
                 threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
             self._touch(entry, run.command.cache_keys.get(field, ""))
         return entry.path / "content"
+
+    def relatives(self, content: Path) -> list[Path]:
+        """Return the other directories of a family, most recently used first.
+
+        They may be unfinished, and may be evicted at any time.
+        """
+        family = content.parent.name[:_FAMILY_CHARS]
+        paths = [e.path / "content" for key, e in self._entries.items() if key.startswith(family)]
+        return [path for path in reversed(paths) if path != content]
+
+    async def reserve(self, field: str, content: Path, size: int, missing: int) -> None:
+        """Make space for a build that will have `size` bytes and must still write `missing`.
+
+        Raises:
+            IntertieError: CACHE_FULL.
+        """
+        entry = self._entries[content.parent.stem]
+        entry.size = max(size, entry.size)
+        await self._make_space(field, entry, missing)
+
+    def unpin(self, run: StagingContext, content: Path) -> None:
+        """Declare that a run does not use a directory that `get` has returned."""
+        Path(run.directories.root, LOGS, _PIN + content.parent.stem).unlink(missing_ok=True)
+
+    def remove_if_unused(self, content: Path) -> None:
+        """Remove a directory that another has replaced, unless a run uses it."""
+        key = content.parent.stem
+        if key in self._entries and key not in self._locks and not self._pins(key):
+            self._remove_later([key])
 
     @asynccontextmanager
     async def borrow(

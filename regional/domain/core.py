@@ -93,6 +93,7 @@ from regional.domain.events import (
     ReturnReclaim,
     SchedulerChanged,
     SetLending,
+    SiteCacheChanged,
 )
 from regional.domain.forecasts import LoadForecasts, SeriesHistory
 from regional.domain.health.controller import HealthController
@@ -423,6 +424,8 @@ class RegionCore:
             case SchedulerChanged():
                 self.set_scheduler(event.settings)
                 self.set_scores(event.active_score, event.shadow_score)
+            case SiteCacheChanged():
+                self.pool.locality.update_site(event.cached)
             case GridChanged():
                 self.grid = event.data
                 self.session.send_summary_soon()

@@ -199,6 +199,12 @@ class PurgeRuns(Value, frozen=True, kw_only=True):
     """Keep the runs, and only release their snapshots."""
 
 
+class SiteCacheChanged(Value, frozen=True):
+    """The bytes of the remote inputs in the region's blob store, by cache key."""
+
+    cached: Mapping[str, int]
+
+
 class GridChanged(Value, frozen=True):
     """The grid feed has new values or a new problem. They are not stored."""
 
@@ -354,6 +360,7 @@ RegionEvent = (
     | PurgeRuns
     | SchedulerChanged
     | GridChanged
+    | SiteCacheChanged
     | OperatorRequest
     | Tick
 )

@@ -70,6 +70,15 @@ class PilotBlobs:
         self.grant(identity.name, [sha256])
         await self._shared.record_upload(identity, sha256, size)
 
+    def is_restricted(self, node: str) -> bool:
+        """Return whether a node sees only the blobs that were granted to it."""
+        record = live_pilot(self._commit_loop, node)
+        return is_pilot(node) and (record is None or not record.is_sandboxed)
+
+    def is_granted(self, node: str, digests: Iterable[str]) -> bool:
+        """Return whether a node can already see all of some blobs."""
+        return not self.is_restricted(node) or self._granted.get(node, set()).issuperset(digests)
+
     def grant(self, node: str, digests: Iterable[str]) -> None:
         """Let a node see some blobs, if it is a restricted pilot."""
         record = live_pilot(self._commit_loop, node)

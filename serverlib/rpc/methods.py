@@ -157,6 +157,8 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _REGIONAL + "PayloadService/StorePayload": _PROJECT,
     _REGIONAL + "PayloadService/GetPayload": _PEOPLE | _SCHEDULER,
     _AGENT + "AgentSessionService/Attach": frozenset({Role.NODE}),
+    _AGENT + "SiteCacheService/ClaimInput": frozenset({Role.NODE}),
+    _AGENT + "SiteCacheService/ReleaseInput": frozenset({Role.NODE}),
     _AGENT + "InputService/ListInputFiles": frozenset({Role.NODE}),
     _METERING + "MeteringService/PullEntries": _LOG_READERS,
     _METERING + "MeteringService/GetLogCheckpoint": _LOG_READERS,

@@ -10,6 +10,7 @@ the kernel kills it when the thread that started it exits.
 
 import json
 import subprocess
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
@@ -31,13 +32,18 @@ _PORT_FLAGS = [
 
 
 class S3Server:
-    """One server. It keeps its objects and ports across `kill` and `start`."""
+    """One server. It keeps its objects and ports across `kill` and `start`.
 
-    def __init__(self, directory: Path) -> None:
+    `enter` is a command that enters the network namespace with the address `host`.
+    """
+
+    def __init__(self, directory: Path, host: str = "127.0.0.1", enter: Sequence[str] = ()) -> None:
+        self._enter = enter
+        self._host = host
         self._directory = directory
         self._ports = dict(zip(_PORT_FLAGS, free_ports(len(_PORT_FLAGS)), strict=True))
         self._process: subprocess.Popen[bytes] | None = None
-        self.address = f"127.0.0.1:{self._ports['s3.port']}"
+        self.address = f"{host}:{self._ports['s3.port']}"
         self.env = {
             "AWS_ACCESS_KEY_ID": KEY_ID,
             "AWS_SECRET_ACCESS_KEY": SECRET,
@@ -72,8 +78,8 @@ class S3Server:
         (self._directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
         flags = {
             "dir": self._directory,
-            "ip": "127.0.0.1",
-            "ip.bind": "127.0.0.1",
+            "ip": self._host,
+            "ip.bind": self._host,
             "master.peers": "none",
             "master.volumeSizeLimitMB": 256,
             "volume.max": 64,
@@ -85,7 +91,7 @@ class S3Server:
         command = [str(WEED), "server", "-s3", *(f"-{k}={v}" for k, v in flags.items())]
         with (self._directory / "weed.log").open("ab") as log:
             self._process = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", *command],
+                [*self._enter, "setpriv", "--pdeathsig", "KILL", *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -127,7 +133,7 @@ class S3Server:
         if self._process.poll() is not None:
             raise RuntimeError(f"SeaweedFS has exited: see {self._directory}/weed.log")
         with suppress(httpx.HTTPError, BaseError, OSError):
-            filer = f"http://127.0.0.1:{self._ports['filer.port']}"
+            filer = f"http://{self._host}:{self._ports['filer.port']}"
             httpx.post(f"{filer}/buckets/{BUCKET}/", trust_env=False, timeout=WAIT_TIMEOUT_S)
             self.put("ready", bytes(4096))
             self.store.delete("ready")

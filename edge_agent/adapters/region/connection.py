@@ -9,6 +9,7 @@ import grpc.aio
 from edge_agent.run_files.blobs import RegionBlobs
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceStub
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
+from intertie.api.agent.v1.site_cache_service_pb2_grpc import SiteCacheServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
@@ -52,6 +53,10 @@ class RegionConnection:
     def input_stub(self) -> InputServiceStub:
         """Return the stub for `task:` inputs on the current channel."""
         return self._stub(InputServiceStub)
+
+    def site_cache_stub(self) -> SiteCacheServiceStub:
+        """Return the stub of the site cache on the current channel."""
+        return self._stub(SiteCacheServiceStub)
 
     def debug_stub(self) -> DebugServiceStub:
         """Return the debug stub on the current channel."""

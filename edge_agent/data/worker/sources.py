@@ -6,6 +6,7 @@ import socket
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
+from operator import attrgetter
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from urllib.request import getproxies
@@ -14,7 +15,8 @@ from obstore.exceptions import BaseError, PermissionDeniedError
 from obstore.store import S3Store
 
 from edge_agent.data.jobs import SINGLE_FILE
-from edge_agent.data.worker.errors import name_error
+from edge_agent.data.listing import ListedFile
+from edge_agent.data.worker.errors import changed_error, name_error
 from edge_agent.data.worker.web import WebFile, version_of
 from edge_agent.sandbox.egress import EgressPolicy
 from intertie.base.system_trust import system_tls_context
@@ -57,7 +59,7 @@ class RemoteFile:
 class SourceListing:
     """The content of a URI. `version` changes with the content, or is empty if that is unknown."""
 
-    files: Sequence[RemoteFile]
+    files: Sequence[ListedFile]
     version: str
     is_file: bool = False
 
@@ -87,6 +89,26 @@ class Sources:
             raise name_error(problem)
         return listing
 
+    def opener(self, uri: str, version: str) -> Callable[[ListedFile], RemoteFile]:
+        """Return a function that opens the files which `list` has found in a version of a URI."""
+        if uri.startswith(inputs.S3):
+            store, _key = self.locate(uri)
+            return partial(self._open_object, store, inputs.S3 + parse_s3(uri)[0])
+        if uri.startswith(inputs.HUB):
+            return partial(_open_in_hub, self._http, uri, version.rpartition(" ")[2])
+        return partial(_open_url, self._http, uri)
+
+    def _open_object(self, store: S3Store, bucket: str, file: ListedFile) -> RemoteFile:
+        def read(offset: int, end: int | None) -> Iterator[bytes]:
+            try:
+                return self.read_object(f"{bucket}/{file.name}", file.validator, offset, end)
+            except FileNotFoundError:
+                raise changed_error("an object was deleted during the download") from None
+
+        if file.size:
+            return RemoteFile(file.path, file.size, read)
+        return RemoteFile(file.path, 0, read, is_marker=partial(_is_absent, store, file.name))
+
     def stream(self, uri: str) -> RemoteFile:
         """Return whichever version an https:// URI serves next, to be read from start to end."""
         url, sha256 = parse_https(uri)
@@ -115,21 +137,15 @@ class Sources:
 
     def _list_s3(self, uri: str) -> SourceListing:
         store, key = self.locate(uri)
-        bucket = inputs.S3 + parse_s3(uri)[0]
         is_prefix = not key or uri.endswith("/")
-        objects = _objects_below(store, key) if is_prefix else _find_objects(store, key)
-        is_file = len(objects) == 1 and objects[0]["path"] == key
+        files = _objects_below(store, key) if is_prefix else _find_objects(store, key)
+        is_file = len(files) == 1 and files[0].name == key
+        if files and not is_file:
+            # A cache may supply all bytes, and the permission to list is not that to read.
+            _is_absent(store, max(files, key=attrgetter("size")).name)
         version = hashlib.sha256(endpoint_of(os.environ).encode())
-        files = []
-        for each in sorted(objects, key=lambda each: each["path"]):
-            version.update(repr(sorted(each.items())).encode())
-            path = SINGLE_FILE if is_file else each["path"].removeprefix(f"{key}/")
-            read = partial(self.read_object, f"{bucket}/{each['path']}", each["e_tag"])
-            if each["size"] or is_file:
-                files.append(RemoteFile(path, each["size"], read))
-            else:
-                is_marker = partial(_is_absent, store, each["path"])
-                files.append(RemoteFile(path, 0, read, is_marker=is_marker))
+        for file in files:
+            version.update(repr((file.name, file.size, file.version)).encode())
         return SourceListing(files, version.hexdigest(), is_file)
 
     def _list_hub(self, uri: str) -> SourceListing:
@@ -144,33 +160,38 @@ class Sources:
             files_metadata=True,
             timeout=TIMEOUT_S,
         )
-        headers = {"Authorization": f"Bearer {api.token}"} if api.token else {}
         patterns = OutputPatterns(repo.path.split(",") if repo.path else [])
         files, is_file = [], False
         for each in getattr(info, "siblings", None) or ():
             name = each.rfilename
             if patterns.selects(name):
                 is_file = name == repo.path
-                url = hub.hf_hub_url(repo.repository, name, repo_type=repo.kind, revision=info.sha)
                 path = SINGLE_FILE if is_file else name.removeprefix(f"{repo.path}/")
-                web = WebFile(self._http, url, headers, decodes=True)
                 sha256 = each.lfs.sha256 if each.lfs else ""
-                files.append(RemoteFile(path, each.size, web.read, sha256, web.has_ranges))
+                version = sha256 or each.blob_id or info.sha or ""
+                files.append(
+                    ListedFile(name=name, path=path, size=each.size, version=version, sha256=sha256)
+                )
+        files.sort(key=attrgetter("name"))
+        if files and getattr(info, "gated", False):  # Anyone may list such a repository.
+            largest = max(files, key=lambda file: file.size or 0)
+            _hub_file(self._http, uri, info.sha or "", largest.name).probe()
         return SourceListing(files, f"{api.endpoint} {info.sha}" if info.sha else "", is_file)
 
     def _list_https(self, uri: str) -> SourceListing:
         url, sha256 = parse_https(uri)
-        web = WebFile(self._http, url)
-        response = web.probe()
+        response = WebFile(self._http, url).probe()
         headers = response.headers
         is_sized = "content-length" in headers and "transfer-encoding" not in headers
         size = int(headers["content-length"]) if is_sized else None
-        file = RemoteFile(SINGLE_FILE, size, web.read, sha256, web.has_ranges)
-        if sha256:
-            return SourceListing([file], sha256, True)
-        web.version = version_of(response)
-        modified = headers.get("last-modified", "")
-        return SourceListing([file], web.version and f"{web.version} {modified} {size}", True)
+        version = sha256
+        validator = "" if sha256 else version_of(response)
+        if validator:
+            version = f"{validator} {headers.get('last-modified', '')} {size}"
+        file = ListedFile(
+            name=SINGLE_FILE, path=SINGLE_FILE, size=size, version=version, validator=validator
+        )
+        return SourceListing([file], version, True)
 
     @cached_property
     def _http(self) -> "httpx.Client":
@@ -214,17 +235,52 @@ class Sources:
             )
 
 
-def _find_objects(store: S3Store, key: str) -> "Sequence[ObjectMeta]":
+def _open_url(client: "httpx.Client", uri: str, file: ListedFile) -> RemoteFile:
+    url, sha256 = parse_https(uri)
+    web = WebFile(client, url)
+    web.version = file.validator or None
+    return RemoteFile(file.path, file.size, web.read, sha256, web.has_ranges)
+
+
+def _open_in_hub(client: "httpx.Client", uri: str, commit: str, file: ListedFile) -> RemoteFile:
+    web = _hub_file(client, uri, commit, file.name)
+    return RemoteFile(file.path, file.size, web.read, file.sha256, web.has_ranges)
+
+
+def _hub_file(client: "httpx.Client", uri: str, commit: str, name: str) -> WebFile:
+    from huggingface_hub import hf_hub_url  # The import takes longer than most S3 jobs
+
+    repo = parse_hub(uri)
+    url = hf_hub_url(repo.repository, name, repo_type=repo.kind, revision=commit or repo.revision)
+    token = os.environ.get("HF_TOKEN")
+    return WebFile(client, url, {"Authorization": f"Bearer {token}"} if token else {}, decodes=True)
+
+
+def _listed_object(meta: "ObjectMeta", key: str) -> ListedFile:
+    """Describe the object `key`, or one below it. Some servers give all objects the same ETag."""
+    name = meta["path"]
+    modified_s = meta["last_modified"].timestamp()
+    return ListedFile(
+        name=name,
+        path=SINGLE_FILE if name == key else name.removeprefix(f"{key}/"),
+        size=meta["size"],
+        version=f"{meta['e_tag']} {modified_s}",
+        validator=meta["e_tag"] or "",
+        modified_s=max(0, int(modified_s)),
+    )
+
+
+def _find_objects(store: S3Store, key: str) -> Sequence[ListedFile]:
     """Return the object with this key, or else the objects below it."""
     try:
-        found = store.head(key)
+        found = _listed_object(store.head(key), key)
     except FileNotFoundError:
         return _objects_below(store, key)
     except PermissionDeniedError:  # The credentials may cover only the keys below it.
         if below := _objects_below(store, key):
             return below
         raise
-    if found["size"]:
+    if found.size:
         return [found]
     try:  # Some servers answer HEAD for a directory, so an empty object may be a prefix.
         return _objects_below(store, key) or [found]
@@ -234,22 +290,22 @@ def _find_objects(store: S3Store, key: str) -> "Sequence[ObjectMeta]":
         return [found]
 
 
-def _objects_below(store: S3Store, prefix: str) -> "Sequence[ObjectMeta]":
+def _objects_below(store: S3Store, prefix: str) -> Sequence[ListedFile]:
     """List a prefix, without the directory markers that the listing alone identifies.
 
     A marker is an empty object whose key ends in a slash. obstore removes that slash, so the marker
     of an empty directory looks like an empty file until `_is_absent` asks for it.
     """
-    objects: list[ObjectMeta] = []
+    objects: list[ListedFile] = []
     for page in store.list(prefix or None, chunk_size=1_000):
-        objects += [each for each in page if each["path"] != prefix]
+        objects += [_listed_object(each, prefix) for each in page if each["path"] != prefix]
         if len(objects) > MAX_FILES:
             raise error(Reason.TOO_LARGE, f"there are more than {MAX_FILES} objects.")
-    files = [each for each in objects if each["size"]]
-    taken = with_parents(each["path"].rpartition("/")[0] for each in objects)
-    taken.update(each["path"] for each in files)
-    empty = {each["path"]: each for each in objects if each["path"] not in taken}
-    return [*files, *empty.values()]
+    files = [each for each in objects if each.size]
+    taken = with_parents(each.name.rpartition("/")[0] for each in objects)
+    taken.update(each.name for each in files)
+    empty = {each.name: each for each in objects if each.name not in taken}
+    return sorted([*files, *empty.values()], key=attrgetter("name"))
 
 
 def _is_absent(store: S3Store, key: str) -> bool:

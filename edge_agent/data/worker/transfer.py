@@ -2,14 +2,14 @@
 
 import errno
 import hashlib
+import os
 import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+from contextlib import nullcontext, suppress
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from threading import Lock, Semaphore
 from typing import TypeVar, assert_never
@@ -25,15 +25,22 @@ from edge_agent.data.jobs import (
     Resolve,
     SourceVersion,
 )
-from edge_agent.data.worker.errors import changed_error, name_error, status_error
+from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
+from edge_agent.data.worker.errors import name_error, status_error
 from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
-from intertie.base.interfaces import NS_PER_MS, Clock
+from intertie.base.backoff import Backoff
+from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.inputs import HTTPS
+from intertie.model.inputs import HTTPS, S3
 from intertie.model.units import format_size
 from intertie.tree.reader import RefusedError, TreeReader
 
 THREADS = 8
+S3_THREADS = 128
+"""For small objects, whose time is that of a round trip. Web servers limit clients far earlier."""
+SMALL_BYTES = 256 << 10
+MAX_STREAMS = 16
+"""Larger files that are read at once. Each needs megabytes of buffers."""
 RANGE_BYTES = 16 << 20
 """A larger file is read in ranges of this size. At most `THREADS` of them are in memory."""
 _MAX_PARTS = 9_000
@@ -54,6 +61,7 @@ class Transfer:
         self._clock = clock
         self._max_bytes = 1 << 62
         self._lock = Lock()
+        self._streams = Semaphore(MAX_STREAMS)
         self._range_pool = ThreadPoolExecutor(THREADS)
         self._range_slots = Semaphore(THREADS)
 
@@ -62,18 +70,15 @@ class Transfer:
         match job:
             case Resolve():
                 listing = self._retry(partial(self._sources.list, job.uri))
+                if job.target:
+                    write_listing(Path(job.target), listing.files)
                 size = sum(file.size or 0 for file in listing.files)
                 return SourceVersion(id=listing.version, size=size, is_file=listing.is_file)
             case Download() if job.uri.startswith(HTTPS) and not job.version:
                 self._max_bytes = job.max_bytes
-                self._download(Path(job.target), self._sources.stream(job.uri))
+                self._download(Path(job.target, FILES), self._sources.stream(job.uri))
             case Download():
-                listing = self._retry(partial(self._sources.list, job.uri))
-                if listing.version != job.version:
-                    raise changed_error()
-                self.total = sum(file.size or 0 for file in listing.files)
-                self._max_bytes = job.max_bytes
-                _each(partial(self._download, Path(job.target)), listing.files)
+                self._download_listing(job)
             case GetObjects():
                 self.total = self._max_bytes = sum(each.size for each in job.objects)
                 _each(partial(self._download, Path(job.target)), map(self._file, job.objects))
@@ -91,11 +96,46 @@ class Transfer:
         size = each.size if each.sha256 else None
         return RemoteFile(each.uri.rpartition("/")[2], size, read, each.sha256)
 
-    def _download(self, target: Path, file: RemoteFile) -> None:
+    def _download_listing(self, job: Download) -> None:
+        root = Path(job.target)
+        self._max_bytes = job.max_bytes
+        count = 0
+        for file in read_listing(root):
+            self.total += file.size or 0
+            count += 1
+        open_file = self._retry(partial(self._sources.opener, job.uri, job.version))
+        threads = min(count, S3_THREADS if job.uri.startswith(S3) else THREADS)
+        _each(partial(self._complete, root / FILES, open_file), read_listing(root), threads)
+
+    def _complete(
+        self, target: Path, open_file: Callable[[ListedFile], RemoteFile], listed: ListedFile
+    ) -> None:
+        """Fetch what a file lacks, verify it, and mark it as complete."""
+        path = target / listed.path
+        found_bytes = 0
+        with suppress(FileNotFoundError):
+            status = path.lstat()
+            found_bytes = status.st_size
+            if listed.is_complete(status):
+                self._count(found_bytes)
+                return
+        file = open_file(listed)
         if self._retry(file.is_marker):
             return
+        is_small = file.size is not None and file.size <= SMALL_BYTES
+        with nullcontext() if is_small else self._streams:
+            try:
+                self._download(target, file)
+            except IntertieError as exc:
+                if exc.reason is not Reason.DIGEST_MISMATCH or not found_bytes:
+                    raise
+                self._download(target, file)  # The wrong bytes may have come from a cache.
+        os.utime(path, (listed.mtime_s, listed.mtime_s))
+
+    def _download(self, target: Path, file: RemoteFile) -> None:
         path = target / file.path
-        path.parent.mkdir(parents=True, exist_ok=True)
+        if not path.parent.is_dir():  # mkdir would lock the directory above for all threads.
+            path.parent.mkdir(parents=True, exist_ok=True)
         digest = hashlib.sha256()
         with path.open("a+b", buffering=0) as local:
             if file.sha256:  # An earlier attempt may have left the beginning.
@@ -128,6 +168,7 @@ class Transfer:
                 digest.hexdigest(),
             )
         if not is_intact:
+            self._count(-path.stat().st_size)
             path.unlink()
             message = "a downloaded file does not have the expected size or SHA-256 digest."
             raise error(Reason.DIGEST_MISMATCH, message)
@@ -201,30 +242,34 @@ class Transfer:
 
     def _retry(self, attempt: Callable[[], T], position: Callable[[], int] = lambda: 0) -> T:
         """Repeat a call while its server is unreachable, until `position` has stalled too long."""
-        backoff_s = 0.25
-        reached = -1
-        since_ns = 0
+        backoff = Backoff()
         while True:
             try:
                 return attempt()
             except Exception as exc:
-                problem, now_ns = explain(exc), self._clock.now().boot_ns
-                if position() > reached:
-                    backoff_s = 0.25
-                    reached = position()
-                    since_ns = now_ns
-                is_stalled = now_ns - since_ns >= self._stall_ms * NS_PER_MS
+                problem = explain(exc)
+                is_stalled = 1000 * backoff.stalled_s(self._clock, position()) >= self._stall_ms
                 if problem.reason is not Reason.UNREACHABLE or is_stalled:
                     raise problem from exc
-            time.sleep(backoff_s)
-            backoff_s = min(2 * backoff_s, 5.0)
+            time.sleep(backoff.next_delay_s())
 
 
-def _each(work: Callable[[T], None], items: Iterable[T]) -> None:
+def _each(work: Callable[[T], None], items: Iterable[T], threads: int = THREADS) -> None:
     """Work in threads and raise the first error. The process then exits, which ends the threads."""
-    pool, pending = ThreadPoolExecutor(THREADS), iter(items)
-    while batch := list(islice(pending, 1_000)):
-        list(pool.map(work, batch))
+    pending = iter(items)
+    lock = Lock()
+
+    def take() -> T | None:
+        with lock:
+            return next(pending, None)
+
+    def drain() -> None:
+        while (item := take()) is not None:
+            work(item)
+
+    pool = ThreadPoolExecutor(threads)
+    for worker in as_completed([pool.submit(drain) for _ in range(threads)]):
+        worker.result()
 
 
 def _verified(each: Object, read: Callable[[int, int], bytes]) -> Iterator[bytes]:

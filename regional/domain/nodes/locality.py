@@ -16,6 +16,7 @@ class Locality:
 
     def __init__(self) -> None:
         self._cached = CacheDirectory()
+        self._site: Mapping[str, int] = {}
         self._summary: Mapping[str, int] | None = None
         self._avoided: OrderedDict[str, tuple[str, ...]] = OrderedDict()
 
@@ -24,11 +25,16 @@ class Locality:
         if self._cached.update(node_id, cached):
             self._summary = None
 
+    def update_site(self, cached: Mapping[str, int]) -> None:
+        """Replace the summary of the site cache, which helps all nodes alike."""
+        self._site = cached
+        self._summary = None
+
     def summary(self) -> Mapping[str, int]:
-        """Return the bytes of the largest keys that any node has."""
+        """Return the bytes of the largest keys that any node or the site cache has."""
         if self._summary is None:
             sizes = {key: max(nodes.values()) for key, nodes in self._cached.by_key.items()}
-            self._summary = largest(sizes)
+            self._summary = largest({**self._site, **sizes})
         return self._summary
 
     def preferences(self, run: RegionRun | None) -> tuple[Mapping[str, float], Sequence[str]]:

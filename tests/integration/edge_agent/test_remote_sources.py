@@ -39,14 +39,14 @@ def run(job: Job) -> SourceVersion:
 def keys(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     """Serve a bucket that lists whichever keys the test adds.
 
-    HEAD is allowed only for the object `empty`, and listing is denied for it. The bucket `moved` is
+    HEAD is denied for `set` and `denied`, and listing for the object `empty`. The bucket `moved` is
     in another region.
     """
     keys: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_HEAD(self) -> None:
-            self.send_response(200 if "empty" in self.path else 403)
+            self.send_response(403 if self.path.endswith(("set", "denied")) else 200)
             self.send_header("Content-Length", "0")
             self.end_headers()
 
@@ -90,6 +90,12 @@ def test_credentials_may_cover_only_the_prefix_or_only_the_object(keys: list[str
     assert run(Resolve(uri="s3://bucket/empty")).is_file
 
 
+def test_the_permission_to_list_does_not_open_a_cached_prefix(keys: list[str]) -> None:
+    keys.append("set/denied")
+    with pytest.raises(CallerError, match="403"):
+        run(Resolve(uri="s3://bucket/set/"))
+
+
 @pytest.mark.usefixtures("keys")
 def test_a_wrong_region_is_the_users_error() -> None:
     with pytest.raises(CallerError, match="AWS_REGION"):
@@ -104,17 +110,24 @@ def web(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[WebServer]:
     server.close()
 
 
+def resolved(uri: str, target: Path) -> Download:
+    version = run(Resolve(uri=uri, target=str(target)))
+    (target / "files").mkdir()
+    return Download(uri=uri, version=version.id, target=str(target), max_bytes=version.size)
+
+
 def test_later_attempt_resumes_unless_the_source_changed(web: WebServer, tmp_path: Path) -> None:
     web.files["/x"], uri = b"0123456789", web.url("/x")
-    job = Download(uri=uri, version=run(Resolve(uri=uri)).id, target=str(tmp_path), max_bytes=10)
-    (tmp_path / "file").write_bytes(b"0123")
+    job = resolved(uri, tmp_path)
+    (tmp_path / "files/file").write_bytes(b"0123")
     run(job)
-    assert ((tmp_path / "file").read_bytes(), web.offsets[-1]) == (b"0123456789", 4)
+    assert ((tmp_path / "files/file").read_bytes(), web.offsets[-1]) == (b"0123456789", 4)
     for attempt, reason in ((changed(job, max_bytes=9), "CACHE_FULL"), (job, "SOURCE_CHANGED")):
         with pytest.raises(IntertieError) as caught:
             run(attempt)
         assert caught.value.reason == reason
         web.files["/x"] = b"other"
+        (tmp_path / "files/file").write_bytes(b"0123")
 
 
 def large_download(web: WebServer, target: Path, monkeypatch: pytest.MonkeyPatch) -> Download:
@@ -123,14 +136,14 @@ def large_download(web: WebServer, target: Path, monkeypatch: pytest.MonkeyPatch
     data = web.files["/x"] = random.Random(1).randbytes(20_500)
     digest = hashlib.sha256(data).hexdigest()
     uri = f"{web.url('/x')}#sha256={digest}"
-    return Download(uri=uri, version=digest, target=str(target), max_bytes=len(data))
+    return resolved(uri, target)
 
 
 async def test_ranges_of_a_large_file_are_read_in_parallel_and_resume(
     web: WebServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     job = large_download(web, tmp_path, monkeypatch)
-    (tmp_path / "file").write_bytes(web.files["/x"][:300])
+    (tmp_path / "files/file").write_bytes(web.files["/x"][:300])
     web.max_response_bytes = 600
     web.resumed.clear()
     running = Transfer(Sources(None), 60_000, SystemClock())
@@ -138,8 +151,17 @@ async def test_ranges_of_a_large_file_are_read_in_parallel_and_resume(
     await eventually(lambda: len(set(web.offsets) - {0}) == transfer.THREADS)
     web.resumed.set()
     await download
-    assert (tmp_path / "file").read_bytes() == web.files["/x"]
+    assert (tmp_path / "files/file").read_bytes() == web.files["/x"]
     assert running.done == running.total
+
+
+def test_wrong_bytes_from_a_cache_are_fetched_again(
+    web: WebServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    job = large_download(web, tmp_path, monkeypatch)
+    (tmp_path / "files/file").write_bytes(bytes(job.max_bytes))
+    run(job)
+    assert (tmp_path / "files/file").read_bytes() == web.files["/x"]
 
 
 def test_a_server_without_ranges_sends_a_large_file_once(
@@ -147,7 +169,7 @@ def test_a_server_without_ranges_sends_a_large_file_once(
 ) -> None:
     web.has_ranges = False
     run(large_download(web, tmp_path, monkeypatch))
-    assert (tmp_path / "file").read_bytes() == web.files["/x"]
+    assert (tmp_path / "files/file").read_bytes() == web.files["/x"]
     assert len(web.offsets) == 3, "the listing, the request for one byte, and the download"
 
 

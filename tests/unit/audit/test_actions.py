@@ -19,6 +19,8 @@ EXEMPT = {
     "SecretService/PutCiphertext": "has no effect without SetSecret",
     "TaskService/IssueCapability": "changes nothing; a capability for exec writes its own entry",
     "PayloadService/StorePayload": "has no effect without CreateTask",
+    "SiteCacheService/ClaimInput": "changes only a cache",
+    "SiteCacheService/ReleaseInput": "likewise",
     "AuditService/ExchangeHeads": "writes an entry of its own",
 }
 SECRETS = (

@@ -5,13 +5,17 @@ import hashlib
 import random
 import tracemalloc
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from edge_agent.data.inputs import InputStep
-from edge_agent.data.jobs import SINGLE_FILE, Download, Job, SourceVersion
+from edge_agent.data.jobs import SINGLE_FILE, Download, Job, Resolve, SourceVersion
+from edge_agent.data.listing import FILES, write_listing
+from edge_agent.data.remote import RemoteInputs
+from edge_agent.data.site_cache import SiteInput
 from edge_agent.run_files import files
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cache import BlobCache
@@ -108,13 +112,20 @@ async def stage(state: Path, transfers: Mock, data: Sequence[DataItem]) -> None:
         progress=lambda _: None,
     )
     cache = DirectoryCache(directories, MIB, "boot")
-    await InputStep(cache, Mock(), Mock(), transfers, {}, Mock()).prepare(run, Prepared())
+    transfers.uid = None
+    remote = RemoteInputs(
+        cache, transfers, partial(SiteInput, Mock(), Mock(), Mock()), directories.trees
+    )
+    await InputStep(cache, Mock(), Mock(), transfers, remote, {}, Mock()).prepare(run, Prepared())
 
 
 async def test_all_copies_of_inputs_must_fit_together(tmp_path: Path) -> None:
     async def transfer(_command: object, _field: str, job: Job, **_: object) -> SourceVersion:
+        if isinstance(job, Resolve):
+            write_listing(Path(job.target), [])
         if isinstance(job, Download):
-            await asyncio.to_thread(Path(job.target, SINGLE_FILE).write_bytes, CONTENT)
+            await asyncio.to_thread(Path(job.target, FILES).mkdir)
+            await asyncio.to_thread(Path(job.target, FILES, SINGLE_FILE).write_bytes, CONTENT)
         return SourceVersion(id="1", is_file=True)
 
     data = [DataItem(name=name, uri="https://example.com/x", mode="copy") for name in "abc"]
@@ -124,6 +135,8 @@ async def test_all_copies_of_inputs_must_fit_together(tmp_path: Path) -> None:
 
 async def test_a_download_of_empty_directories_is_stopped(tmp_path: Path) -> None:
     async def transfer(_command: object, _field: str, job: Job, **_: object) -> SourceVersion:
+        if isinstance(job, Resolve):
+            write_listing(Path(job.target), [])
         if isinstance(job, Download):
             await asyncio.to_thread(Path(job.target, "d/" * 300).mkdir, parents=True)
             await asyncio.Event().wait()

@@ -1,0 +1,42 @@
+"""Measure how long images, environments and inputs take to stage, cold and after a small change.
+
+Needs root, and the software that `make test-all` installs.
+"""
+
+import argparse
+import asyncio
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable
+
+from bench.harness import Figure, Report
+from bench.staging_inputs import site_cache_figures, small_object_figures
+
+PARTS: dict[str, Callable[[float], AsyncIterator[Figure]]] = {
+    "objects": small_object_figures,
+    "site": site_cache_figures,
+}
+
+
+async def _report(out: Report, figures: AsyncIterator[Figure]) -> None:
+    async for figure in figures:
+        out.add(figure)
+
+
+def main() -> None:
+    """Measure each part in a process of its own, because some enter a network namespace."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
+    parser.add_argument("--only", choices=PARTS, help="measure only this part")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplies all sizes")
+    options = parser.parse_args()
+    if options.only:
+        out = Report("staging", options.output == "json")
+        asyncio.run(_report(out, PARTS[options.only](options.scale)))
+        return
+    for name in PARTS:
+        subprocess.run([sys.executable, *sys.orig_argv[1:], f"--only={name}"], check=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,256 @@
+"""Put s3://, hf:// and https:// inputs into the node's cache (docs/tasks/datasets.md).
+
+Each file comes from the nearest place that has it: another version on this node, the region's site
+cache, or the origin. The origin decides the version, and whether the run may read it.
+"""
+
+import asyncio
+import hashlib
+import json
+import re
+import secrets
+import sys
+import tempfile
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from edge_agent.data.input_tree import InputTree
+from edge_agent.data.jobs import SINGLE_FILE, Download, Resolve, SourceVersion
+from edge_agent.data.listing import FILES, read_listing, write_listing
+from edge_agent.data.site_cache import SiteInput, SiteInputName
+from edge_agent.data.transfers import Transfers, transfer_variables
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.steps import StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.software.limits import with_size_limit
+from intertie.base.background import cancel_and_wait
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason, invalid
+from intertie.model import inputs
+from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.uris import parse_https, parse_hub
+from intertie.tree.s3 import endpoint_of
+
+ACCESS_CHECK_S = 15.0
+"""How long a pinned input waits for its origin to check credentials before it tries the caches."""
+_MAX_OTHER_VERSIONS = 8
+_COMMIT = re.compile(r"[0-9a-f]{40}")
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteSource:
+    """The names of a URI in the caches.
+
+    Attributes:
+        key: The digest of the URI and its endpoint.
+        family: Inputs with the same value share unchanged files. It spans no more than one check
+            of access does: a bucket can have other rules for each prefix, a repository cannot.
+        pinned_for: If the URI pins a version, the digest of `key` and the credentials.
+        has_credentials: Whether the origin could revoke the run's access.
+    """
+
+    key: str
+    family: str
+    pinned_for: str = ""
+    has_credentials: bool = True
+
+    @classmethod
+    def of(cls, uri: str, variables: Mapping[str, str]) -> "RemoteSource":
+        """Describe a valid URI, given the run's `transfer_variables`."""
+        if uri.startswith(inputs.S3):
+            key = _digest(endpoint_of(variables), uri)
+            return cls(key, key)
+        if uri.startswith(inputs.HUB):
+            repo = parse_hub(uri)
+            endpoint = variables.get("HF_ENDPOINT", "")
+            token = variables.get("HF_TOKEN", "")
+            key = _digest(endpoint, uri)
+            pinned_for = _digest(key, token) if _COMMIT.fullmatch(repo.revision) else ""
+            return cls(key, _digest(endpoint, repo.kind, repo.repository), pinned_for, bool(token))
+        url, sha256 = parse_https(uri)
+        key = _digest(uri)
+        parts = urlsplit(url)
+        return cls(key, key, key if sha256 else "", bool(parts.query or parts.username))
+
+
+@dataclass(slots=True)
+class _Request:
+    """One input of a run. `scratch` has the listing once `version` is known."""
+
+    run: StagingContext
+    field: str
+    uri: str
+    source: RemoteSource
+    scratch: Path
+    version: SourceVersion | None = None
+    is_built: bool = False
+
+
+class RemoteInputs:
+    """Fetches the remote inputs of a node's runs.
+
+    Args:
+        cache: Keeps the inputs.
+        transfers: Contacts their origins.
+        site_input: Opens an input in the region's site cache.
+        scratch: A directory for temporary files.
+    """
+
+    def __init__(
+        self,
+        cache: DirectoryCache,
+        transfers: Transfers,
+        site_input: Callable[[SiteInputName, InputTree], SiteInput],
+        scratch: Path,
+    ) -> None:
+        self._cache = cache
+        self._transfers = transfers
+        self._site_input = site_input
+        self._scratch = scratch
+        self._publishing: set[asyncio.Task[None]] = set()
+
+    async def stop(self) -> None:
+        """End the uploads to the site cache."""
+        await cancel_and_wait(*self._publishing)
+
+    async def fetch(self, run: StagingContext, field: str, uri: str) -> Path:
+        """Return the cached file or directory of a URI. Raises as `StagingStep.prepare` does."""
+        try:
+            source = RemoteSource.of(uri, transfer_variables(run.command, run.secrets))
+        except ValueError as exc:
+            raise invalid(f"{field}.uri", str(exc)) from None
+        scratch = Path(tempfile.mkdtemp(prefix=".listing-", dir=self._scratch))
+        request = _Request(run, field, uri, source, scratch)
+        try:
+            if source.pinned_for:
+                await self._check_access(request)
+                return await self._get(request, source.pinned_for)
+            return await self._get_current(request)
+        finally:
+            await asyncio.to_thread(remove_tree, str(scratch))
+
+    async def _check_access(self, request: _Request) -> None:
+        """Obey a refusal. Without an answer, the caches serve credentials that were accepted."""
+        if not request.source.has_credentials:
+            return
+        try:
+            async with asyncio.timeout(ACCESS_CHECK_S):
+                await self._resolve(request, stall_factor=0)
+        except TimeoutError:
+            pass
+        except IntertieError as exc:
+            if exc.reason is not Reason.UNREACHABLE:
+                raise
+
+    async def _get_current(self, request: _Request) -> Path:
+        version = await self._resolve(request)
+        try:
+            if version.id:
+                return await self._get(request, version.id)
+        except IntertieError as exc:
+            if exc.reason is not Reason.SOURCE_CHANGED or not request.uri.startswith(inputs.HTTPS):
+                raise
+        # Mirrors and generated files report another version with each request. Take one response,
+        # as curl does, and do not share it with other runs.
+        request.version = changed(version, id="")
+        return await self._get(request, f"{request.run.command.task} {request.run.command.token}")
+
+    async def _resolve(self, request: _Request, stall_factor: int = 1) -> SourceVersion:
+        request.run.progress(StagingProgress(ProgressStep.RESOLVING, request.field))
+        job = Resolve(uri=request.uri, target=str(request.scratch))
+        request.version = await self._transfers.run(
+            request.run.command, request.field, job, stall_factor=stall_factor
+        )
+        return request.version
+
+    async def _get(self, request: _Request, version_id: str) -> Path:
+        root = await self._cache.get(
+            request.run,
+            request.field,
+            [request.source.key, version_id],
+            partial(self._build, request),
+            resume=request.version is None or bool(request.version.id),
+            family=request.source.family,
+        )
+        tree = InputTree(root, self._transfers.uid)
+        seal = await asyncio.to_thread(tree.read_seal)
+        if seal and (
+            request.is_built or await asyncio.to_thread(tree.fingerprint) == seal.fingerprint
+        ):
+            return root / FILES / SINGLE_FILE if seal.version.is_file else root / FILES
+        # Other runs may be using the damaged entry, so its intact files go into a new one.
+        self._cache.unpin(request.run, root)
+        repaired = await self._get(request, secrets.token_hex(16))
+        self._cache.remove_if_unused(root)
+        return repaired
+
+    async def _build(self, request: _Request, root: Path) -> None:
+        command = request.run.command
+        tree = InputTree(root, self._transfers.uid)
+        name = SiteInputName(
+            task=command.task,
+            run=command.run,
+            source=request.source.key,
+            credentials=request.source.pinned_for,
+            cache_key=command.cache_keys.get(request.field, ""),
+        )
+        site = self._site_input(name, tree)
+        version = None if request.version else await site.find_pinned()
+        if version is None:
+            version = request.version or await self._resolve(request)
+            await asyncio.to_thread(write_listing, root, read_listing(request.scratch))
+        if version.id:
+            await self._link_other_versions(request, tree)
+        missing = await asyncio.to_thread(tree.missing_bytes)
+        await self._cache.reserve(request.field, root, version.size, missing)
+        # Parts need sizes. Where the origin states none, only a pinned version's listing has them.
+        is_shared = bool(version.id and (version.size or request.source.pinned_for))
+        sealed = None
+        try:
+            if is_shared and (missing or not version.size):
+                await site.restore(version, request.field, request.run.progress)
+            await site.keep_claim(self._download(request, version, root, site))
+            sealed = await asyncio.to_thread(tree.seal, request.source.key, version)
+            request.is_built = True
+        finally:
+            if is_shared:
+                task = asyncio.create_task(site.publish(sealed))
+                self._publishing.add(task)
+                task.add_done_callback(self._publishing.discard)
+
+    async def _link_other_versions(self, request: _Request, tree: InputTree) -> None:
+        source = request.source
+        for root in self._cache.relatives(tree.root)[:_MAX_OTHER_VERSIONS]:
+            await asyncio.to_thread(tree.link_from, root)
+            seal = await asyncio.to_thread(InputTree(root, None).read_seal)
+            is_same_uri = seal.source == source.key if seal else source.family == source.key
+            if is_same_uri and not source.pinned_for:
+                self._cache.remove_if_unused(root)
+
+    async def _download(
+        self, request: _Request, version: SourceVersion, root: Path, site: SiteInput
+    ) -> None:
+        run, field = request.run, request.field
+
+        def progress(latest: StagingProgress) -> None:
+            site.report(latest.done_bytes)
+            run.progress(latest)
+
+        limit = self._cache.available_bytes(root)
+        job = Download(uri=request.uri, version=version.id, target=str(root), max_bytes=limit)
+        # The helper counts only bytes. It sees neither directories nor other downloads.
+        await with_size_limit(
+            self._transfers.run(run.command, field, job, progress=progress),
+            root,
+            run,
+            f"{field}: the download",
+            max_bytes=sys.maxsize,
+            cache_bytes=limit,
+        )
+
+
+def _digest(*texts: str) -> str:
+    return hashlib.sha256(json.dumps(texts).encode()).hexdigest()

@@ -1,0 +1,133 @@
+"""The site cache keeps its limit, and no node can use it to read or delete other data."""
+
+import hashlib
+import secrets
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from intertie.api.agent.v1 import site_cache_service_pb2 as pb
+from intertie.base.clock import SystemClock
+from intertie.errors import CallerError
+from regional.domain import site_cache as rules
+from regional.server import pilot_access, site_cache
+from regional.server.pilot_access import PilotBlobs
+from serverlib.blobs.input_index import InputIndex, StoredPart, encode_input_index
+from serverlib.blobs.service import SharedBlobs
+from serverlib.blobs.store import BlobStore
+from serverlib.runtime.commit_loop import CommitLoop
+from tests.support.regional_harness import RegionHarness, commit_loop_of
+from tests.support.waiting import eventually
+
+SIZE = 10_000
+PILOT = "pilot"
+
+
+def digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+class Site:
+    """A cache for three inputs. The calling node holds a run of each project."""
+
+    def __init__(self, commit_loop: CommitLoop, blobs: BlobStore) -> None:
+        self.node = SimpleNamespace(name="node")
+        self.blobs = blobs
+        self.free_bytes = 1 << 40
+        self.access = PilotBlobs(SharedBlobs(blobs, SystemClock()), commit_loop)
+        self.cache = site_cache.SiteCacheServicer(
+            commit_loop,
+            lambda task, _run: [Mock(node=self.node.name, project=task)],
+            self.access,
+            SystemClock(),
+            35_000,
+            lambda: self.free_bytes,
+        )
+
+    async def claim(
+        self, project: str, source: str, version: str = "1", size: int = SIZE
+    ) -> pb.ClaimInputResponse:
+        self.last_claim = secrets.token_hex(32)
+        request = pb.ClaimInputRequest(
+            task=project,
+            claim=self.last_claim,
+            source=digest(source),
+            version=digest(version),
+            size_bytes=size,
+        )
+        return await self.cache.ClaimInput(request, Mock())
+
+    async def add(self, project: str, source: str, version: str = "1", foreign: str = "") -> str:
+        reply = await self.claim(project, source, version)
+        assert reply.outcome == pb.CLAIM_OUTCOME_GRANTED
+        blob = await self.blobs.put((reply.entry_id + version).encode().ljust(SIZE))
+        parts = {"own": StoredPart(blob, SIZE)}
+        if foreign:
+            parts["foreign"] = StoredPart(foreign, 1)
+        index = await self.blobs.put(encode_input_index(reply.entry_id, InputIndex(parts=parts)))
+        self.access.grant(self.node.name, [blob, index])
+        release = pb.ReleaseInputRequest(claim=self.last_claim, index=index, is_complete=True)
+        await self.cache.ReleaseInput(release, Mock())
+        return blob
+
+    async def exist(self, *digests: str) -> list[bool]:
+        await eventually(lambda: not self.cache._deleting)
+        return [each.exists for each in await self.blobs.stat(digests)]
+
+
+@pytest.fixture
+async def site(harness: RegionHarness, monkeypatch: pytest.MonkeyPatch) -> Site:
+    region = await harness.start()
+    site = Site(commit_loop_of(region), BlobStore(region.config.blobs_url))
+    monkeypatch.setattr(site_cache, "caller", lambda: site.node)
+    monkeypatch.setattr(pilot_access, "is_pilot", PILOT.__eq__)
+    monkeypatch.setattr(pilot_access, "live_pilot", lambda *_: Mock(is_sandboxed=False))
+    return site
+
+
+async def test_projects_share_neither_inputs_nor_evictions(site: Site) -> None:
+    quiet = await site.add("quiet", "a")
+    busy = [await site.add("busy", source) for source in "abcd"]
+    assert await site.exist(quiet, *busy) == [True, False, False, True, True]
+    assert (await site.claim("busy", "huge", size=4 * SIZE)).outcome == pb.CLAIM_OUTCOME_REFUSED
+    assert (await site.claim("busy", "c")).outcome == pb.CLAIM_OUTCOME_CACHED
+
+
+async def test_a_nearly_full_disk_is_left_to_runs(site: Site) -> None:
+    site.free_bytes = SIZE
+    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_REFUSED
+
+
+async def test_a_new_version_deletes_only_the_blobs_of_the_old_one(site: Site) -> None:
+    checkpoint = await site.blobs.put(b"a checkpoint")
+    old = await site.add("p", "a", foreign=checkpoint)
+    new = await site.add("p", "a", "2")
+    assert await site.exist(checkpoint, old, new) == [True, False, True]
+
+
+async def test_a_waiting_node_takes_over_a_stalled_claim(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.claim("p", "a")
+    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_WAIT
+    monkeypatch.setattr(rules, "STALL_MS", 0)
+    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_GRANTED
+
+
+async def test_a_pilot_without_a_sandbox_reads_from_nodes_but_cannot_write_for_them(
+    site: Site,
+) -> None:
+    blob = await site.add("p", "a")
+    site.node.name = PILOT
+    await site.claim("p", "a", "a guess", size=0)
+    assert not site.access.is_granted(PILOT, [blob])
+    with pytest.raises(CallerError, match="this node has uploaded"):
+        await site.add("p", "theft", foreign=blob)
+    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_CACHED
+    assert site.access.is_granted(PILOT, [blob])
+
+    await site.add("p", "b")
+    assert (await site.claim("p", "b")).outcome == pb.CLAIM_OUTCOME_CACHED
+    site.node.name = "node"
+    assert (await site.claim("p", "b")).index == ""
