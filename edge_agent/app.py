@@ -54,6 +54,7 @@ from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.steps import StagingStep
 from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
@@ -418,6 +419,7 @@ class Application:
         checkpoints = CheckpointUploader(
             directories,
             blobs,
+            SnapshotCache(self.directory_cache, blobs),
             transfers,
             self._clock,
             self._bulkhead,
@@ -432,7 +434,9 @@ class Application:
             session=self.session,
             driver=driver,
             trees=trees,
-            stager=self._make_stager(connection, blobs, trees, secrets, transfers, task_settings),
+            stager=self._make_stager(
+                connection, blobs, checkpoints.cache, trees, secrets, transfers, task_settings
+            ),
             checkpoints=checkpoints,
             transfers=transfers,
             collector=Collector(
@@ -493,6 +497,7 @@ class Application:
         self,
         connection: RegionConnection,
         blobs: RegionBlobs,
+        snapshots: SnapshotCache,
         trees: TreePool,
         secrets: RunSecrets,
         transfers: Transfers,
@@ -520,6 +525,7 @@ class Application:
             trees,
             cache,
             blobs,
+            snapshots,
             secrets,
             transfers,
             steps,

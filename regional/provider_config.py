@@ -34,7 +34,9 @@ class ProviderSection(Section):
 
     cpu: int = Field(ge=1, le=4_096, description="Cores of one pilot.")
     memory: Bytes = Field(ge=64 << 20, description="Memory of one pilot.")
-    disk: Bytes = Field(default=10 << 30, gt=0, description="Scratch space of one pilot.")
+    disk: Bytes = Field(
+        default=10 << 30, gt=0, description="Scratch space for the tasks of one pilot."
+    )
     accelerators: Annotated[str, AfterValidator(_accelerators)] = Field(
         default="",
         description="Devices of one pilot, such as `H100:8`, or `RTX4090:2@24GiB` with the memory.",

@@ -171,7 +171,11 @@ class EffectDispatcher:
         self._secrets.discard(effect.key)
         self._health.discard(effect.key)
         self._driver.destroy(effect)
-        self._trees.discard(effect.key)
+        if copying := self._checkpoints.cache.copying(effect.key.task):
+            self._trees.lock(effect.key)
+            copying.add_done_callback(lambda _: self._trees.discard(effect.key))
+        else:
+            self._trees.discard(effect.key)
 
     async def _stage(self, effect: Stage) -> None:
         self._post(await self._stager.stage(effect, self._post))

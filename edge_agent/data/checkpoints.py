@@ -16,6 +16,7 @@ from pathlib import Path
 from edge_agent.data.jobs import GetObjects, Object, PutObjects
 from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.sources import Bytes, TaskFile
 from edge_agent.run_files.steps import StagingContext
@@ -126,9 +127,13 @@ def _put_jobs(
 
 @asynccontextmanager
 async def fetch_snapshot(
-    transfers: Transfers, run: StagingContext, digests: Sequence[str], parent: Path
+    transfers: Transfers,
+    cache: SnapshotCache,
+    run: StagingContext,
+    digests: Sequence[str],
+    parent: Path,
 ) -> AsyncIterator[tuple[list[Manifest], BlobCache] | None]:
-    """Download a snapshot into a temporary directory below `parent`.
+    """Put a snapshot into a temporary directory below `parent`, downloading what is not cached.
 
     Yields:
         The manifest of each rank and a cache with their blobs. None if the manifests are not in S3,
@@ -164,7 +169,11 @@ async def fetch_snapshot(
             for location, manifest in ranks
             for sha256, size in manifest.blobs.items()
         }
-        await get(list(blobs.values()))
+        for sha256, blob in list(blobs.items()):
+            if await cache.copy(command.task, sha256, blob.size, parts / sha256):
+                del blobs[sha256]
+        if blobs:
+            await get(list(blobs.values()))
         yield [manifest for _, manifest in ranks], BlobCache(directory, 1 << 62)
     finally:
         await asyncio.to_thread(remove_tree, str(directory))

@@ -9,6 +9,7 @@ from edge_agent.data.input_tree import make_searchable
 from edge_agent.data.jobs import Object, PutObjects
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.transfers import Transfers
+from edge_agent.data.unpacked import TREE, recover_blob, write_index
 from edge_agent.domain.settings import Volume
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cache import BlobCache
@@ -128,13 +129,22 @@ class InputStep:
 
     async def _unpack(self, run: StagingContext, field: str, item: DataItem) -> Path:
         digest = inputs.digest_of(item)
+        refs = item.files or [FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)]
+
+        async def download(sha256: str, size: int, path: Path) -> None:
+            earlier = self._cache.unpacked_uploads()
+            if not await asyncio.to_thread(recover_blob, earlier, sha256, size, path):
+                await self._download(sha256, size, path)
 
         async def build(target: Path) -> None:
-            bundle = FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)
-            with FileStager(self._blobs, self._download, field, run.progress) as files:
-                await self._write(field, files, target, await files.expand([bundle]))
+            (target / TREE).mkdir()
+            with FileStager(self._blobs, download, field, run.progress) as files:
+                await self._write(field, files, target, await files.expand(refs), below=TREE)
+                await asyncio.to_thread(write_index, target, refs, self._blobs)
 
-        return await self._cache.get(run, field, [item.uri], build, size=item.size, blob=digest)
+        identity = [item.uri, *(ref.sha256 for ref in refs)]
+        entry = await self._cache.get(run, field, identity, build, size=item.size, blob=digest)
+        return entry / TREE
 
     async def _task_output(self, run: StagingContext, field: str, item: DataItem) -> Path:
         """The outputs of a task that has succeeded never change, so the URI identifies them."""
@@ -155,14 +165,19 @@ class InputStep:
         return await self._cache.get(run, field, [item.uri], build, size=item.size) / INPUT_ROOT
 
     async def _write(
-        self, field: str, files: FileStager, target: Path, entries: Sequence[FileRef]
+        self,
+        field: str,
+        files: FileStager,
+        target: Path,
+        entries: Sequence[FileRef],
+        below: str = "",
     ) -> None:
         """Write entries into the cache, readable by every run's user."""
         entries = [changed(e, mode=0o555 if e.mode & 0o100 else inputs.READ_ONLY) for e in entries]
         size, available = tree_size(entries), self._cache.available_bytes(target)
         if size > available:
             raise cache_full_error(field, size, available)
-        await files.write(target, entries, None, available, read_only=True)
+        await files.write(target / below, entries, None, available, read_only=True)
         await asyncio.to_thread(make_searchable, target)
 
     def _attach(self, run: StagingContext, item: DataItem, source: Path) -> list[Mount]:

@@ -1,8 +1,10 @@
 """The settings of a pilot, and the agent configuration that follows from its allocation."""
 
 import os
+import shutil
 import socket
 import sys
+import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Self
@@ -11,7 +13,7 @@ from pydantic import BeforeValidator, Field, SecretStr, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from intertie.errors import Reason, error
-from intertie.model.pilots import DEFAULT_DISK, PILOT_PREFIX
+from intertie.model.pilots import DEFAULT_DISK, MODEL_CACHE, PILOT_PREFIX
 from intertie.model.units import parse_milli
 from serverlib.config import Bytes, Endpoint, Millis, Settings, millis
 
@@ -67,6 +69,7 @@ def agent_defaults(pilot: PilotConfig, environment: Mapping[str, str]) -> dict[s
     cores = slurm("CPUS_ON_NODE")
     memory = (slurm("MEM_PER_NODE") or slurm("MEM_PER_CPU") * cores) << 20
     disk = pilot.disk or DEFAULT_DISK
+    spare = shutil.disk_usage(pilot.scratch or tempfile.gettempdir()).free - disk
     return {
         "capacity": {
             "cpu": str(_lowest(pilot.cpu, cores * 1000) / 1000),
@@ -74,7 +77,8 @@ def agent_defaults(pilot: PilotConfig, environment: Mapping[str, str]) -> dict[s
             "disk": disk,
         },
         "cache": disk // 8,
-        "directory_cache": disk * 3 // 8,
+        # Other jobs may use the same disk.
+        "directory_cache": max(disk * 3 // 8, min(MODEL_CACHE, spare * 3 // 4)),
         "uid_base": _reserve_uids(),
         "uid_count": _UIDS,
         "task_path": str(Path(sys.executable).parent),

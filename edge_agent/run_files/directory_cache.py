@@ -39,7 +39,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from edge_agent.run_files.directories import LOGS, TRAVERSABLE, Directories, has_entries
+from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, Directories, has_entries
 from edge_agent.run_files.privileges import strip_privileges
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
@@ -311,6 +311,43 @@ class DirectoryCache:
         if excess > 0:
             raise cache_full_error(field, entry.size, max(0, entry.size - excess))
         await self._evict(victims)
+
+    def spare_bytes(self, reserved: int) -> int:
+        """Return the space for a new entry, if `reserved` bytes of the disk must stay free."""
+        return min(self.available_bytes(self._root), shutil.disk_usage(self._root).free - reserved)
+
+    def unpacked_uploads(self) -> list[Path]:
+        """Return the directories that were made from uploads, newest first. They are not pinned."""
+        entries = reversed(self._entries.values())
+        return [entry.path / "content" for entry in entries if entry.record and entry.record.blob]
+
+    def of_task(self, task: str) -> tuple[Path | None, int]:
+        """Return the directory that the agent keeps for a task, if any, and its bytes.
+
+        No run sees it. It is deleted with the task, and can be evicted at any time.
+        """
+        entry = self._entries.get(_key(task, ()))
+        return (entry.path / "content", entry.size) if entry else (None, 0)
+
+    async def resize_of_task(self, task: str, size: int) -> Path:
+        """Create the directory `of_task`, and make space for `size` bytes. 0 removes it.
+
+        Raises:
+            IntertieError: CACHE_FULL.
+        """
+        key = _key(task, ())
+        new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
+        entry = self._entries[key] = self._entries.pop(key, new)
+        entry.size = size
+        entry.record = _Record(size=size, blob="", owners=(str(TaskName.parse(task).id),))
+        self._create(entry)
+        entry.path.chmod(PRIVATE)
+        _write_record(entry)
+        if size:
+            await self._make_space("checkpoint", entry, 0)
+        else:
+            self._remove_later([key])
+        return entry.path / "content"
 
     def _pinned(self) -> set[str]:
         return {pin.name.removeprefix(_PIN) for pin in self._pins("*")}

@@ -34,6 +34,7 @@ from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.observer import DirectoryScan, Observer
 from edge_agent.run_files.progress import report_blocked
 from edge_agent.run_files.results import FindWork, WorkDirectory
+from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import SnapshotTree, without_outputs
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.home_save import HomeSaver
@@ -80,6 +81,7 @@ class CheckpointUploader:
         self,
         directories: Directories,
         blobs: RegionBlobs,
+        cache: SnapshotCache,
         transfers: Transfers,
         clock: Clock,
         bulkhead: Bulkhead,
@@ -91,6 +93,7 @@ class CheckpointUploader:
         self._directories = directories
         self._transfers = transfers
         self._blobs = blobs
+        self.cache = cache
         self._clock = clock
         self._find_work = find_work
         self._freeze = freeze
@@ -105,7 +108,9 @@ class CheckpointUploader:
             work = self._find_work(
                 request.command, directories, self._directories.uid(request.slot)
             )
-            uploader = SnapshotUploader(request.command, self._blobs, S3Snapshots(self._transfers))
+            uploader = SnapshotUploader(
+                request.command, self._blobs, S3Snapshots(self._transfers), self.cache
+            )
             self._runs[request.key] = Snapshotter(
                 request, work, uploader, self._clock, self._bulkhead, self._freeze, self._post
             )
@@ -115,7 +120,7 @@ class CheckpointUploader:
         """Like `for_run`, for a workspace."""
         if key not in self._homes:
             tree = run_tree(self._directories.for_run(key).checkpoint, self._directories.uid(slot))
-            self._homes[key] = HomeSaver(tree, self._blobs, self._clock)
+            self._homes[key] = HomeSaver(tree, self._blobs, self.cache, self._clock)
         return self._homes[key]
 
     def release(self, key: RunKey) -> None:
@@ -126,6 +131,7 @@ class CheckpointUploader:
 
     def close(self) -> None:
         """Stop observing all runs."""
+        self.cache.close()
         for key in list(self._runs):
             self.release(key)
 
@@ -367,6 +373,8 @@ class Snapshotter:
             # The earlier save is offered even if the last files cannot be stored.
             saved = await self._upload_last_save(request, cut, end)
             saved = _final_offer(saved, await self._upload(request, cut, is_final=True))
+            if end.is_success and self._stored.own:
+                self._uploader.cache(())
             if not end.is_success:
                 warnings += await asyncio.to_thread(self._work.unsaved_settings, self._command)
             warnings += await asyncio.to_thread(

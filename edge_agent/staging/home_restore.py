@@ -4,12 +4,14 @@ import asyncio
 import os
 import stat
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunks import write_chunked
 from edge_agent.run_files.files import space_needed
 from edge_agent.run_files.progress import TransferMeter
+from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
 from intertie.errors import Reason, error
@@ -25,9 +27,11 @@ from intertie.tree.writer import TreeWriter
 class HomeRestorer:
     """Restores one snapshot. With `resume_from`, that may be the checkpoint of any task."""
 
-    def __init__(self, run: StagingContext, blobs: RegionBlobs) -> None:
+    def __init__(self, run: StagingContext, blobs: RegionBlobs, cache: SnapshotCache) -> None:
         self._run = run
         self._blobs = blobs
+        self._fetch = partial(cache.download, run.command.task)
+        self._read_chunk = partial(cache.read_chunk, run.command.task)
         self._root = Path(run.directories.checkpoint)
         self._download = Path(run.directories.restored).with_name("home.part")
         # Bundles share directories, which then count repeatedly. The supervisor is exact.
@@ -61,7 +65,7 @@ class HomeRestorer:
         whole = [ref for ref in writer.files if ref.sha256 not in manifest.chunks]
         for ref in (*filter(is_bundle, manifest.files), *whole):
             try:
-                await self._blobs.download(ref.sha256, ref.size, self._download)
+                await self._fetch(ref.sha256, ref.size, self._download)
                 if is_bundle(ref):
                     await asyncio.to_thread(self._extract)
                 else:
@@ -70,7 +74,7 @@ class HomeRestorer:
                 self._download.unlink(missing_ok=True)
             on_written(ref.size)
         large = [ref for ref in writer.files if ref.sha256 in manifest.chunks]
-        await write_chunked(writer, large, manifest.chunks, self._blobs.read_chunk, on_written)
+        await write_chunked(writer, large, manifest.chunks, self._read_chunk, on_written)
         await asyncio.to_thread(writer.finish)
 
     def _extract(self) -> None:

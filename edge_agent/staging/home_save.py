@@ -14,11 +14,14 @@ import msgspec
 from edge_agent.domain.events import SavedCheckpoint, SnapshotTaken, TakeSnapshot
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunks import ChunkReader
-from edge_agent.run_files.sources import Bytes
+from edge_agent.run_files.snapshot_cache import SnapshotCache
+from edge_agent.run_files.sources import Bytes, task_files
 from edge_agent.staging.home_reader import HomeEntry, HomeReader
+from intertie.base.background import wait_all
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S, Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest
 from intertie.model.run_conditions import ConditionKind, RunCondition
@@ -44,9 +47,12 @@ class _Part(NamedTuple):
 class HomeSaver:
     """Uploads what has changed in the home of one run."""
 
-    def __init__(self, tree: TreeReader, blobs: RegionBlobs, clock: Clock) -> None:
+    def __init__(
+        self, tree: TreeReader, blobs: RegionBlobs, cache: SnapshotCache, clock: Clock
+    ) -> None:
         self._tree = tree
         self._blobs = blobs
+        self._cache = cache
         self._clock = clock
         self._parts: dict[bytes, _Part] = {}
         """By a digest of the names, sizes and times of their entries."""
@@ -84,7 +90,8 @@ class HomeSaver:
             reader = HomeReader(self._tree, request.command.disk)
             started_ns = self._clock.now().boot_ns
             try:
-                digest = await self._upload_manifest(await self._upload_parts(reader, is_final))
+                parts = await self._upload_parts(request.command, reader, is_final)
+                digest = await self._upload_manifest(request.command, parts)
             except (RefusedError, IntertieError, OSError) as exc:
                 problem = str(exc)
                 continue
@@ -100,7 +107,9 @@ class HomeSaver:
                 break
         return saved, problem
 
-    async def _upload_parts(self, reader: HomeReader, is_final: bool) -> list[_Part]:
+    async def _upload_parts(
+        self, command: StartRun, reader: HomeReader, is_final: bool
+    ) -> list[_Part]:
         groups = reader.groups()
         parts: dict[bytes, _Part] = {}
         inodes: dict[str, _Part] = {}
@@ -113,7 +122,7 @@ class HomeSaver:
                 parts[key] = self._parts[key]
             elif first.size <= CHUNK_BYTES:
                 bundle, is_exact = await asyncio.to_thread(reader.bundle, group)
-                await self._blobs.send_chunk(bundle)
+                await wait_all(self._blobs.send_chunk(bundle), self._cache.add(command, [bundle]))
                 path = bundle_path(bundle.sha256, bundle.data)
                 parts[key] = _Part(FileRef(path=path, sha256=bundle.sha256, size=bundle.size))
             elif original := inodes.get(first.hardlink):
@@ -156,7 +165,7 @@ class HomeSaver:
             self._large[ref.path] = part
         return part, is_exact
 
-    async def _upload_manifest(self, parts: Sequence[_Part]) -> str:
+    async def _upload_manifest(self, command: StartRun, parts: Sequence[_Part]) -> str:
         chunks = {part.ref.sha256: part.chunks for part in parts if part.chunks}
         manifest = Manifest(files=tuple(part.ref for part in parts), chunks=chunks)
         encoded = Bytes(await asyncio.to_thread(encode_manifest, manifest))
@@ -167,4 +176,6 @@ class HomeSaver:
             self._large.clear()
             raise RefusedError("the region has lost a part of the home")
         await self._blobs.upload([encoded])
+        large = [changed(part.ref, hardlink="") for part in parts if part.chunks]
+        self._cache.replace(command, manifest.blobs, task_files(self._tree, large, chunks))
         return encoded.sha256

@@ -10,6 +10,7 @@ from edge_agent.domain.file_history import ObservedFile
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunks import ChunkReader
+from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.sources import Bytes, TaskFile, task_files
 from intertie.base.values import changed
@@ -46,7 +47,10 @@ class SnapshotUploader:
     `cpu_s` is the CPU time that hashing has taken.
     """
 
-    def __init__(self, command: StartRun, blobs: RegionBlobs, s3: S3Snapshots) -> None:
+    def __init__(
+        self, command: StartRun, blobs: RegionBlobs, s3: S3Snapshots, cache: SnapshotCache
+    ) -> None:
+        self._cache = cache
         self._command = command
         self._blobs = blobs
         self._s3 = s3
@@ -156,3 +160,8 @@ class SnapshotUploader:
             )
         else:
             await self._blobs.upload([*snapshot.blobs, snapshot.manifest])
+        self.cache(snapshot.blobs)
+
+    def cache(self, blobs: Sequence[TaskFile | Bundle]) -> None:
+        """Keep only these blobs on the node, for the task's next run."""
+        self._cache.replace(self._command, {blob.sha256 for blob in blobs}, blobs)

@@ -36,7 +36,9 @@ from edge_agent.run_files.progress import (
 )
 from edge_agent.run_files.results import FindWork, mark_staged
 from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import moved, prefix_of, without_outputs
+from edge_agent.run_files.sources import task_files
 from edge_agent.run_files.steps import DriverMismatchError, Prepared, StagingContext, StagingStep
 from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.staging.home_restore import HomeRestorer
@@ -85,6 +87,7 @@ class Stager:
         trees: TreePool,
         cache: BlobCache,
         blobs: RegionBlobs,
+        snapshots: SnapshotCache,
         secrets: RunSecrets,
         transfers: Transfers,
         steps: Sequence[StagingStep],
@@ -102,6 +105,7 @@ class Stager:
         self._trees = trees
         self._cache = cache
         self._blobs = blobs
+        self._snapshots = snapshots
 
     async def stage(self, request: Stage, post: EventSink) -> Staged | StagingFailed:
         """Stage a run and return the event that reports the result. `post` gets its progress."""
@@ -207,11 +211,13 @@ class Stager:
     async def _restore_snapshot(self, run: StagingContext, snapshot: Snapshot) -> Restored:
         digests = _manifests_to_restore(snapshot, run.command)
         if run.command.workspace is not None:
-            await HomeRestorer(run, self._blobs).restore(snapshot)
+            await HomeRestorer(run, self._blobs, self._snapshots).restore(snapshot)
             return Restored(step=snapshot.step)
         if run.command.checkpoint_uri:
             parent = self._directories.trees
-            async with fetch_snapshot(self._transfers, run, digests, parent) as found:
+            async with fetch_snapshot(
+                self._transfers, self._snapshots, run, digests, parent
+            ) as found:
                 if found is not None:
                     stager = FileStager(found[1], already_fetched, "checkpoint", run.progress)
                     for rank in found[0]:
@@ -222,9 +228,10 @@ class Stager:
         for digest in digests:
             manifest = await self._blobs.get(digest, MAX_BYTES, run.command.task)
             ranks.append(await asyncio.to_thread(decode_manifest, manifest))
-        stager = FileStager(self._cache, self._blobs.download, "checkpoint", run.progress)
+        download = partial(self._snapshots.download, run.command.task)
+        stager = FileStager(self._cache, download, "checkpoint", run.progress)
         for rank in ranks:
-            stager.use_chunks(rank.chunks, self._blobs.read_chunk)
+            stager.use_chunks(rank.chunks, partial(self._snapshots.read_chunk, run.command.task))
         return await self._write_snapshot(run, snapshot, ranks, stager)
 
     async def _write_snapshot(
@@ -253,7 +260,13 @@ class Stager:
                 warnings = await asyncio.to_thread(writer.replaced_uploads, files)
                 restored = changed(restored, warnings=warnings)
             await writer.write(files)
-            return await _add_last_ckpt(restored, writer, run.command)
+            restored = await _add_last_ckpt(restored, writer, run.command)
+        # The run may end before its first save. The blob cache has the smaller files.
+        chunks = {digest: each for rank in ranks for digest, each in rank.chunks.items()}
+        large = [changed(file, hardlink="") for file in files if file.sha256 in chunks]
+        digests = {digest for rank in ranks for digest in rank.blobs}
+        self._snapshots.replace(run.command, digests, task_files(writer.reader, large, chunks))
+        return restored
 
 
 def _step_evidence(exc: IntertieError) -> Evidence:

@@ -113,6 +113,7 @@ class PlanTask(Value, frozen=True, kw_only=True):
     spec: TaskSpec
     project: str = ""
     what_if: WhatIf = NO_WHAT_IF
+    source_digests: Mapping[str, str] | None = None
 
 
 class GrantRead(Value, frozen=True, kw_only=True):

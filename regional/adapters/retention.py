@@ -7,7 +7,7 @@ from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock, Store
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
-from intertie.model.inputs import uploaded_digests
+from intertie.model.inputs import digest_of, items_of, uploaded_digests
 from intertie.model.names import order_at_ms
 from regional.adapters.copies.rows import COPY, blobs_of_copy, decode_copy
 from regional.adapters.payloads import PayloadStore
@@ -173,6 +173,8 @@ class BlobReferences:
             manifests.update(file.chunk_list for file in run.result.outputs if file.chunk_list)
             if with_inputs:
                 needed.update(uploaded_digests(run.spec))
+                # Nodes know an unpacked directory by this digest.
+                needed.update(digest_of(item) for _, item in items_of(run.spec))
                 needed.update([run.spec.payload.sha256] if run.spec.payload else ())
             for ref in filter(None, (run.checkpoint, run.passed_over)):
                 manifests.update(*(s.manifests for s in ref.snapshots))

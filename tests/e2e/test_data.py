@@ -9,11 +9,14 @@ from typing import Any
 
 import pytest
 
+from intertie.base.values import changed
 from intertie.formats.run_status import format_status
 from intertie.model.spec import DataItem, Residency
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
+from intertie.sdk.calls.upload import Progress
 from tests.support.cluster import RealCluster, User, last_run, make_cluster
+from tests.support.waiting import eventually
 from tests.support.web_server import WebServer
 
 MIB = 1 << 20
@@ -204,3 +207,34 @@ async def test_volume_access_is_checked(user: User) -> None:
     assert_failed_at_once(await run(user, "true", escape), "has no 'escape/passwd'")
     written = DataItem(name="x", uri="volume:shared", mode="write")
     assert_failed_at_once(await run(user, "true", written), "is read-only")
+
+
+async def test_a_small_edit_uploads_little_and_plan_sees_the_cache(
+    user: User, tmp_path: Path
+) -> None:
+    rng = random.Random(1)
+    for name in ("code", "corpus"):
+        (tmp_path / name).mkdir()
+        for number in range(200):
+            (tmp_path / name / str(number)).write_bytes(rng.randbytes(40_000))
+    spec = user.spec("cat [0-9]* | wc -c; cat data/corpus/* | wc -c")
+    data = (DataItem(name="corpus", uri="file:corpus"),)
+    spec = changed(spec, run=changed(spec.run, workdir="code"), data=data)
+
+    async def submit() -> tuple[str, int]:
+        progress: list[Progress] = []
+        task = await user.client.create_task(spec, base=tmp_path, on_progress=progress.append)
+        return await output(user, await user.wait(task)), progress[-1].total
+
+    async def is_cached() -> bool:
+        plan = await user.client.plan_task(spec, base=tmp_path)
+        return any(verdict.factor("cache_saves") for verdict in plan.verdicts)
+
+    assert not await is_cached()
+    _, cold_bytes = await submit()
+    (tmp_path / "code/77").write_text("new")
+    (tmp_path / "corpus/77").unlink()
+    sizes, warm_bytes = await submit()
+    assert sizes == "7960003\n7960000\n"
+    assert warm_bytes < cold_bytes / 5
+    await eventually(is_cached, 60, 0.5)

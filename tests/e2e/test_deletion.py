@@ -8,7 +8,7 @@ from devcluster.layout import JURISDICTION
 from intertie.base.clock import SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
-from intertie.model.spec import CheckpointSpec, Residency
+from intertie.model.spec import CheckpointSpec, DataItem, Residency
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.support.canaries import files_with
@@ -24,7 +24,10 @@ async def run_with(user: User, canary: str, directory: Path, **fields: object) -
     (directory / "own").write_text(canary)
     outputs, env = ["own", "shared"], {"CANARY": canary}
     spec = user.spec(SCRIPT, canary, env=env, outputs=outputs, checkpoint=CheckpointSpec())
-    spec = changed(spec, run=changed(spec.run, workdir="."), **fields)
+    (directory / "corpus").mkdir(exist_ok=True)
+    (directory / "corpus/large").write_text(canary * 20_000)
+    data = (DataItem(name="corpus", uri="file:corpus"),)
+    spec = changed(spec, run=changed(spec.run, workdir="."), data=data, **fields)
     spec = await user.client.attach_secrets(spec, {"TOKEN": "a value"})
     task = await user.wait(await user.client.create_task(spec, base=directory))
     assert task.state is TaskState.SUCCEEDED, task.message

@@ -211,6 +211,28 @@ async def test_download_survives_the_loss_of_the_server(
     assert hashlib.sha256(content).hexdigest() in (await user.logs(ended)).decode()
 
 
+async def test_the_same_node_resumes_without_downloading_from_s3(user: User, s3: S3Server) -> None:
+    script = """
+        cd "$INTERTIE_CHECKPOINT_DIR"
+        if [ -e sums ]; then sha256sum -c sums; exit; fi
+        head -c 9M /dev/urandom > weights; sha256sum weights > sums
+        until [ -e /tmp/fail ]; do sleep 0.2; done; exit 1
+    """
+    checkpoint, west = CheckpointSpec(uri=s3.uri("warm"), interval=4_000), Placement(only=("west",))
+    spec = spec_for(user, s3, script, checkpoint=checkpoint, placement=west)
+    task = await user.create(changed(spec, tolerance=Tolerance(max_attempts=1)))
+    await user.wait_until(task, lambda t: t.checkpoint is not None, "a snapshot", 120)
+    async for _ in user.client.exec(str(task.name), ["touch", "/tmp/fail"]):
+        pass
+    await user.wait(task, 120)
+    blobs = s3.keys(f"warm/{task.id}")
+    assert len(blobs) >= 3
+    for key in blobs:
+        s3.put(key, b"a download would fail")
+    retried = await user.client.retry_task(str(task.name))
+    assert await user.logs(await user.wait(retried, 60)) == b"weights: OK\n"
+
+
 async def test_resumes_from_s3_after_its_region_is_gone(
     user: User, s3: S3Server, cluster: RealCluster, tmp_path: Path
 ) -> None:

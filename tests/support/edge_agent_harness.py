@@ -8,6 +8,7 @@ import socket
 import struct
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,7 +29,8 @@ from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef
 from intertie.model.states import RunState
-from serverlib.blobs.store import BlobStat
+from serverlib.blobs.direct import DirectTransfers
+from serverlib.blobs.store import BlobStat, BlobStore
 from serverlib.config import load
 from tests.support.fakes.region_server import ScriptedRegion, start_command
 from tests.support.pki import FederationPki
@@ -242,3 +244,16 @@ class Site:
             return chunk.data if text in chunk.data else b""
 
         return await eventually(printed, every_s=0.05, what=f"{text!r} is printed")
+
+
+async def use_store(site: Site, url: str, staging: Path) -> Counter[str]:
+    """Give the region a new blob store, and return the counter of its traffic."""
+    traffic = Counter[str]()
+    store = BlobStore(url, staging=staging, on_bytes=lambda key, n: traffic.update({key: n}))
+    await site.region.down()
+    site.region.blobs = store
+    if store.bucket is not None:
+        site.region.direct = DirectTransfers(store, store.bucket, lambda _, project: bool(project))
+    await site.region.up()
+    await site.region.attached("n1")
+    return traffic

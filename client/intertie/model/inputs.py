@@ -11,7 +11,7 @@ FEDERATION = "the federation"
 """Source name of the federation's blob store. It is not a valid region ID, so it cannot collide."""
 BLOB, LOCAL = "sha256:", "file:"
 """An uploaded blob, and a path next to the task file that the client uploads. `sha256:DIGEST/` is a
-directory, stored as a bundle."""
+directory, stored as one bundle or as `DataItem.files`."""
 S3, HUB, HTTPS = "s3://", "hf://", "https://"
 REMOTE = (S3, HUB, HTTPS)
 """Schemes that the node fetches itself."""
@@ -43,9 +43,12 @@ def digest_of(item: DataItem) -> str:
     return match[1] if match else ""
 
 
-def blob_items(spec: TaskSpec) -> list[tuple[str, DataItem]]:
-    """Return the inputs that are uploaded blobs, with their field paths."""
-    return [(field, item) for field, item in items_of(spec) if digest_of(item)]
+def item_blobs(item: DataItem) -> dict[str, int]:
+    """Return the size in bytes of each uploaded blob of an input, by digest."""
+    if item.files:
+        return {ref.sha256: ref.size for ref in item.files if ref.is_file}
+    digest = digest_of(item)
+    return {digest: item.size} if digest else {}
 
 
 def is_file_blob(item: DataItem) -> bool:
@@ -105,7 +108,7 @@ def _file(item: DataItem) -> FileRef:
 def uploaded_digests(spec: TaskSpec) -> set[str]:
     """Return the digests of the uploaded blobs that a spec references."""
     digests = {ref.sha256 for ref in spec.run.files if ref.is_file}
-    digests.update(digest_of(item) for _, item in items_of(spec))
+    digests.update(*(item_blobs(item) for _, item in items_of(spec)))
     return digests - {""}
 
 

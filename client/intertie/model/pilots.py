@@ -12,6 +12,8 @@ PILOT_ARGUMENTS = ("-m", "edge_agent.pilot")
 TOKEN_VARIABLE = "INTERTIE_PILOT_TOKEN"  # noqa: S105 - the name of a variable
 """Passes the one-use token. `INTERTIE_PILOT_TOKEN_FILE` may name a file instead."""
 DEFAULT_DISK = 20 << 30
+MODEL_CACHE = 40 << 30
+"""A pilot's cache may grow to this size on a free disk: a 7B model (15 GB) and its image."""
 
 
 def is_pilot(node_id: str) -> bool:
@@ -30,7 +32,7 @@ class PilotLaunch(Value, frozen=True, kw_only=True):
         idle_ms: The pilot exits after this time without a run.
         cpu: The allocated CPU in thousandths of a core, or 0 to detect it.
         memory: The allocated memory, or 0 to detect it.
-        disk: The scratch space for tasks, or 0 for `DEFAULT_DISK`. Caches take up to half as much.
+        disk: The scratch space for tasks, or 0 for `DEFAULT_DISK`. Caches take more.
         devices: The number of allocated accelerators.
         scratch: The directory in which the pilot creates its own. Empty means `TMPDIR`.
     """

@@ -272,6 +272,7 @@ class DataItem(Value, frozen=True, kw_only=True):
     data_class: str = ""
     mode: str = ""
     path: str = ""
+    files: tuple[FileRef, ...] = ()
 
 
 class IfUnavailable(StrEnum):

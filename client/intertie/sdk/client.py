@@ -49,8 +49,10 @@ from intertie.model.secrets import Secret
 from intertie.model.snapshot_choice import as_of_run
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
+from intertie.model.validate import with_defaults
 from intertie.rules.latency import Stats
 from intertie.rules.residency import Policy
+from intertie.rules.residency.cache_keys import source_digests
 from intertie.rules.residency.payload import with_payload, without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.checkpoints import Checkpoint, read_checkpoint, read_content
@@ -587,7 +589,7 @@ class Client(WorkspaceCalls, ServiceCalls):
     ) -> Plan:
         """Evaluate a spec against every region without submitting it.
 
-        Only routing metadata is sent.
+        Only routing metadata is sent, and the digests that find cached software and inputs.
 
         Args:
             spec: The task to evaluate.
@@ -606,7 +608,10 @@ class Client(WorkspaceCalls, ServiceCalls):
             policy=policy,
         )
         request = pb.PlanTaskRequest(
-            parent=self._parent, spec=spec_to_pb(without_payload(packed.spec)), what_if=what_if
+            parent=self._parent,
+            spec=spec_to_pb(without_payload(packed.spec)),
+            what_if=what_if,
+            source_digests=source_digests(with_defaults(packed.spec)),
         )
         plan = plan_from_pb(await self.connection.unary(TaskServiceStub, "PlanTask", request))
         return changed(plan, warnings=(*plan.warnings, *launcher_warnings(spec, base)))

@@ -8,11 +8,13 @@ import logging
 import stat
 from pathlib import Path
 
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.validate.limits import MAX_FILES_BYTES
+from intertie.sdk.digest_cache import DigestCache
 from intertie.sdk.ignore import IGNORE_FILE, IgnoreRules
 from intertie.tree.paths import local_name
 from intertie.tree.reader import RefusedError, TreeReader, broken_links
@@ -23,7 +25,7 @@ _log = logging.getLogger("intertie.files")
 
 
 def pack_directory(
-    directory: Path, field: str = _WORKDIR
+    directory: Path, field: str = _WORKDIR, cache: DigestCache | None = None
 ) -> tuple[TreeReader, tuple[FileRef, ...]]:
     """Return a reader for a directory and its hashed entries, sorted by path.
 
@@ -35,13 +37,20 @@ def pack_directory(
     if not directory.is_dir():
         raise invalid(field, f"{directory} is not a directory")
     tree = TreeReader(directory.resolve())
+    cache = cache or DigestCache(directory, field)
     try:
-        return tree, tree.with_digests(_scan(tree, field))
+        entries = _scan(tree, field, cache)
+        new = tree.with_digests(entry for entry in entries if not cache.get(entry.path))
     except (OSError, RefusedError) as exc:
         raise invalid(field, str(exc), remedy=_remedy(field)) from None
+    hashed = {entry.path: entry for entry in new}
+    entries = tuple(hashed.get(e.path) or changed(e, sha256=cache.get(e.path)) for e in entries)
+    for entry in entries:
+        cache.put(entry.path, entry.sha256)
+    return tree, entries
 
 
-def _scan(tree: TreeReader, field: str) -> tuple[FileRef, ...]:
+def _scan(tree: TreeReader, field: str, cache: DigestCache) -> tuple[FileRef, ...]:
     rules = IgnoreRules(tree.root) if field == _WORKDIR else None
     ignored: list[str] = []
 
@@ -53,7 +62,7 @@ def _scan(tree: TreeReader, field: str) -> tuple[FileRef, ...]:
         return not excluded
 
     try:
-        listing = tree.scan(select, MAX_FILES)
+        listing = tree.scan(select, MAX_FILES, on_file=cache.observe)
     except RefusedError:
         raise _too_large(field, f"has more than {MAX_FILES} files") from None
     if tree_size(listing.entries) > MAX_FILES_BYTES:
@@ -72,11 +81,14 @@ def _scan(tree: TreeReader, field: str) -> tuple[FileRef, ...]:
 def file_ref(path: str, file: Path) -> FileRef:
     """Hash a file that the user named; a link is followed. Raises OSError."""
     status = file.stat()
-    with file.open("rb") as stream:
+    with file.open("rb") as stream, DigestCache(file, "file") as cache:
+        cache.observe("", status)
+        sha256 = cache.get("") or hashlib.file_digest(stream, "sha256").hexdigest()
+        cache.put("", sha256)
         return FileRef(
             path=path,
-            sha256=hashlib.file_digest(stream, "sha256").hexdigest(),
-            size=stream.tell(),
+            sha256=sha256,
+            size=stream.tell() or status.st_size,
             mode=status.st_mode & 0o777 | stat.S_IRUSR,
             mtime_ns=max(status.st_mtime_ns, 1),
         )

@@ -8,9 +8,8 @@ A reader that fetches only some of the files verifies their digests with it.
 
 import asyncio
 import hashlib
-import zlib
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncGenerator, Container, Mapping, Sequence
+from collections.abc import AsyncGenerator, Container, Mapping, MutableMapping, Sequence
 from contextlib import aclosing
 
 from intertie.errors import Reason, error
@@ -22,8 +21,11 @@ from intertie.tree.reader import RefusedError, TreeReader
 MAX_UNBUNDLED = 64
 """A tree with at most this many small entries is not bundled."""
 SMALL_BYTES = 256 << 10
-AVERAGE_BYTES = 32 << 20
-"""The average size of the bundles of one tree."""
+MAX_BUNDLES = 256
+"""About how many bundles an upload may have. Each costs a request, and an entry in the spec."""
+_MIN_AVERAGE_BYTES = 512 << 10
+_ENTRY_BYTES = 200
+"""The size of an entry in a header, roughly."""
 _MAX_FACTOR = 8
 """A bundle ends at this multiple of the average, whatever its paths are."""
 _CHUNK_BYTES = 1 << 20
@@ -35,13 +37,20 @@ class Bundle:
     Args:
         tree: Where the files are.
         entries: Hashed entries, sorted by path.
+        known: The digests of bundles by those of their headers, which determine the content.
+            A known bundle is not read. This one is added.
 
     Raises:
         RefusedError: A file has changed since it was hashed, or the manifest is too long.
         OSError: A file cannot be read.
     """
 
-    def __init__(self, tree: TreeReader, entries: Sequence[FileRef]) -> None:
+    def __init__(
+        self,
+        tree: TreeReader,
+        entries: Sequence[FileRef],
+        known: MutableMapping[str, str] | None = None,
+    ) -> None:
         self.tree = tree
         self.entries = tuple(entries)
         self._header = encode_manifest(Manifest(files=self.entries)) + b"\n"
@@ -50,19 +59,27 @@ class Bundle:
         self._layout = bundle_layout(entries, len(self._header))
         self._starts = [start for start, _ in self._layout]
         self.size = len(self._header) + sum(entry.size for _, entry in self._layout)
+        known = {} if known is None else known
+        key = hashlib.sha256(self._header).hexdigest()
+        self.sha256 = known[key] = known.get(key) or self._hash()
+        path = bundle_path(self.sha256, self._header)
+        self.ref = FileRef(path=path, sha256=self.sha256, size=self.size)
+
+    def _hash(self) -> str:
         digest = hashlib.sha256(self._header)
         ranges = [
             (entry, offset, _CHUNK_BYTES)
             for _, entry in self._layout
             for offset in range(0, entry.size, _CHUNK_BYTES)
         ]
-        for (entry, _, _), data in zip(ranges, tree.read_ranges(ranges), strict=True):
-            if len(data) == entry.size and hashlib.sha256(data).hexdigest() != entry.sha256:
+        for (entry, offset, _), data in zip(ranges, self.tree.read_ranges(ranges), strict=True):
+            if offset == 0:
+                of_file = hashlib.sha256()
+            of_file.update(data)
+            if offset + _CHUNK_BYTES >= entry.size and of_file.hexdigest() != entry.sha256:
                 raise RefusedError(f"{entry.path!r} changed while it was read")
             digest.update(data)
-        self.sha256 = digest.hexdigest()
-        path = bundle_path(self.sha256, self._header)
-        self.ref = FileRef(path=path, sha256=self.sha256, size=self.size)
+        return digest.hexdigest()
 
     def read(self, offset: int, limit: int) -> bytes:
         """Return up to `limit` bytes, starting at `offset`."""
@@ -75,18 +92,29 @@ class Bundle:
         return b"".join([self._header[offset:end], *self.tree.read_ranges(ranges)])
 
 
+def average_bundle_bytes(entries: Sequence[FileRef], max_bundles: int = MAX_BUNDLES) -> int:
+    """Return the size of the bundles of an upload. Its steps are large, so it rarely changes."""
+    total = sum(entry.size + _ENTRY_BYTES for entry in entries)
+    average = _MIN_AVERAGE_BYTES
+    while average * max_bundles < total:
+        average *= 4
+    return average
+
+
 def bundle_small_files(
     tree: TreeReader,
     entries: Sequence[FileRef],
-    keep: Container[str] = (),
-    average_bytes: int = AVERAGE_BYTES,
+    keep: Container[str],
+    average_bytes: int,
+    known: MutableMapping[str, str] | None = None,
+    small_bytes: int = SMALL_BYTES,
 ) -> tuple[list[FileRef], list[Bundle]]:
     """Return a shorter list of entries, and the bundles that it refers to. Raises as `Bundle`.
 
     Large files and the paths in `keep` stay separate blobs. The boundaries between bundles depend
     only on paths and sizes, so a change to one file leaves the other bundles as they are.
     """
-    small = {e.path for e in entries if e.size <= SMALL_BYTES and e.path not in keep}
+    small = {e.path for e in entries if e.size <= small_bytes and e.path not in keep}
     if len(small) <= MAX_UNBUNDLED:
         return list(entries), []
     groups: list[list[FileRef]] = [[]]
@@ -94,12 +122,14 @@ def bundle_small_files(
     for entry in entries:
         if entry.path in small:
             groups[-1].append(entry)
-            size += entry.size
-            is_boundary = zlib.crc32(entry.path.encode()) % average_bytes < entry.size
+            weight = entry.size + _ENTRY_BYTES
+            size += weight
+            draw = int.from_bytes(hashlib.sha256(entry.path.encode()).digest()[:8])
+            is_boundary = draw % average_bytes < weight
             if is_boundary or size > _MAX_FACTOR * average_bytes or len(groups[-1]) == MAX_FILES:
                 groups.append([])
                 size = 0
-    bundles = [Bundle(tree, group) for group in groups if group]
+    bundles = [Bundle(tree, group, known) for group in groups if group]
     return [*(b.ref for b in bundles), *(e for e in entries if e.path not in small)], bundles
 
 

@@ -56,9 +56,13 @@ class TreeReader:
     other_uids: range = range(0)
 
     def scan(
-        self, select: Select | None = None, max_entries: int = MAX_FILES, pace: Pace = lambda: None
+        self,
+        select: Select | None = None,
+        max_entries: int = MAX_FILES,
+        pace: Pace = lambda: None,
+        on_file: Callable[[str, os.stat_result], None] = lambda _path, _status: None,
     ) -> Listing:
-        """List the tree without reading file contents.
+        """List the tree without reading file contents. `on_file` gets the status of each file.
 
         Raises:
             RefusedError: there are more than `max_entries` entries.
@@ -90,6 +94,7 @@ class TreeReader:
                     elif stat.S_ISDIR(status.st_mode):
                         pending.append(f"{path}/")
                     else:
+                        on_file(path, status)
                         entries.append(_file_entry(path, status, inodes))
                     is_empty = False
             if prefix and is_empty:

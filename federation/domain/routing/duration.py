@@ -11,7 +11,7 @@ so that a plan can print them.
 import math
 
 from federation.domain.routing.facts import RoutingInputs
-from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move
+from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
 from intertie.base.values import Value, changed
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.units import HOUR_MS
@@ -137,7 +137,7 @@ def estimate_time(
     )
     rework = 1.0 + write_overhead + rate * (interval_ms / 2 + restart_ms) / HOUR_MS
     assert rework >= 1.0, "rework cannot shorten a run"
-    transfer_ms = transfer_bytes / bandwidth * 1000.0
+    transfer_ms = staging_ms(scheduling_class.inputs, region, bandwidth)
     interruption_ms = 0.0
     if 0 < ends_ms < transfer_ms + run_ms * rework:
         lost_ms = (

@@ -93,7 +93,11 @@ class Planner:
         event = changed(event, spec=self._router.with_default_sizes(event.spec, event.project, now))
         # This is the class of a task that is submitted now, so the plan sees its rejections.
         scheduling_class = self._router.classes.of(
-            event.spec, (), event.project, price_epoch=self._router.prices.epoch
+            event.spec,
+            (),
+            event.project,
+            price_epoch=self._router.prices.epoch,
+            source_digests=event.source_digests,
         )
         facts = self._router.facts(now, what_if)
         members = sorted(what_if.members(self._fleet.members).items())

@@ -65,12 +65,24 @@ class Work(Value, frozen=True):
 
 
 class Input(Value, frozen=True):
-    """An input of a run. It is fetched from a URI, or is available in the regions in `at`."""
+    """An input of a run. It is fetched from a URI, or is available in the regions in `at`.
+
+    `cached` has the share of it (0 to 1) that each region has cached. `install_ms` is the time to
+    unpack or build all of it after the download.
+    """
 
     name: str
     size: int
     at: tuple[str, ...] = ()
     has_uri: bool = True
+    cached: tuple[tuple[str, float], ...] = ()
+    install_ms: int = 0
+
+    def missing_share(self, region: str) -> float:
+        """Return how much of it a region must fetch, from 0 to 1."""
+        if region in self.at:
+            return 0.0
+        return 1.0 - next((share for place, share in self.cached if place == region), 0.0)
 
 
 _NO_WORK = Work()
@@ -267,6 +279,7 @@ class SchedulingClasses:
         price_epoch: int | None = None,
         pinned: int | None = None,
         task_id: str = "",
+        source_digests: Mapping[str, str] | None = None,
     ) -> SchedulingClass:
         """Return the class of a spec.
 
@@ -280,13 +293,14 @@ class SchedulingClasses:
             price_epoch: Selects the prices that the task was quoted.
             pinned: The only variant that may run.
             task_id: Finds the tasks that connect to it.
+            source_digests: See `cache_keys`.
         """
         self.lookups += 1
         work = self._expected_work(spec, project, ran_ms)
         attempts = max(1, spec.tolerance.max_attempts - used_attempts)
         inputs, residency = self._inputs_of(spec), constraints_of(spec, self._places)
         if self._cached.by_key:
-            inputs = _with_cached(inputs, spec, project, self._cached)
+            inputs = _with_cached(inputs, spec, project, source_digests, self._cached)
         links = self.link_peers(project, spec, task_id)
         key = (
             _spec_key(spec),
@@ -463,6 +477,10 @@ _ASSUMED = Work()
 _CORES_PER_DEVICE = 64
 """A server CPU of this size draws about as much power as an accelerator: 300 to 400 W."""
 _NO_CHECKPOINT = CheckpointSpec()
+_COMPRESSION = 3
+_INSTALLED_BYTES_PER_MS = 40_000
+"""Nodes report software by its unpacked size. An image of 1.5 GB is a download of about 0.5 GB.
+On two cores, podman unpacks about 60 MB/s, and an environment with PyTorch builds more slowly."""
 
 
 @lru_cache(maxsize=10_000)
@@ -491,18 +509,28 @@ def _inputs(spec: TaskSpec) -> tuple[Input, ...]:
 
 
 def _with_cached(
-    inputs: tuple[Input, ...], spec: TaskSpec, project: str, cached: CacheDirectory
+    inputs: tuple[Input, ...],
+    spec: TaskSpec,
+    project: str,
+    digests: Mapping[str, str] | None,
+    cached: CacheDirectory,
 ) -> tuple[Input, ...]:
-    """Count a cached image, environment or input as a copy, which saves its transfer time."""
+    """Add what regions have cached. Without a declared size, the largest copy counts as whole."""
     found = {item.name: item for item in inputs}
     updated: dict[str, Input] = {}
     names = {path: item.name for path, item in items_of(spec)}
-    for path, key in cache_keys(spec, project).items():
+    for path, key in cache_keys(spec, project, digests).items():
         if regions := cached.by_key.get(key):
             name = names.get(path, path)
             item = found.get(name, Input(name, 0))
-            size = item.size or _round_duration(max(regions.values()))
-            updated[name] = Input(name, size, tuple(sorted({*item.at, *regions})))
+            whole = item.size or max(1, *regions.values())
+            # Rounded, so that a growing cache does not split the class.
+            shares = ((r, min(1.0, round(held / whole, 1))) for r, held in sorted(regions.items()))
+            item = changed(item, size=item.size or _round_duration(whole), cached=tuple(shares))
+            if path not in names:
+                install_ms = item.size // _INSTALLED_BYTES_PER_MS
+                item = changed(item, size=item.size // _COMPRESSION, install_ms=install_ms)
+            updated[name] = item
     return (*(item for item in inputs if item.name not in updated), *updated.values())
 
 
@@ -514,7 +542,13 @@ def _files_input(size: int) -> tuple[Input, ...]:
 def bytes_to_move(inputs: tuple[Input, ...], region: str) -> int:
     """Return the number of input bytes that a region would have to fetch."""
     assert all(item.size >= 0 for item in inputs), "a size cannot be negative"
-    return sum(item.size for item in inputs if region not in item.at)
+    return round(sum(item.size * item.missing_share(region) for item in inputs))
+
+
+def staging_ms(inputs: tuple[Input, ...], region: str, bandwidth: float) -> float:
+    """Return the time to fetch and install what a region lacks. `bandwidth` is in bytes/s."""
+    install_ms = sum(item.install_ms * item.missing_share(region) for item in inputs)
+    return bytes_to_move(inputs, region) / bandwidth * 1000.0 + install_ms
 
 
 def unavailable_inputs(inputs: tuple[Input, ...], region: str) -> tuple[str, ...]:

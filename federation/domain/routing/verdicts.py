@@ -14,13 +14,14 @@ from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
 from federation.domain.routing.latency import round_trip
 from federation.domain.routing.loss import class_loss_probability, reclaim_exposure
-from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move
+from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
 from federation.domain.routing.variants import (
     VariantOption,
     expected_choice,
     rank_variants,
     variant_verdict,
 )
+from intertie.base.values import changed
 from intertie.model.spec import Objective
 from intertie.model.states import WaitReason
 from intertie.model.task import Verdict, Weight
@@ -97,9 +98,10 @@ def _factors(
     near, near_assumed = _nearness(s)
     bandwidth, gravity_assumed = bandwidth_of(s.region, facts)
     transfer_bytes = bytes_to_move(scheduling_class.inputs, s.region)
-    gravity = float(
-        weights.gravity(float(transfer_bytes), bandwidth, float(scheduling_class.work.ms))
-    )
+    warm_ms = staging_ms(scheduling_class.inputs, s.region, bandwidth)
+    uncached = tuple(changed(item, cached=()) for item in scheduling_class.inputs)
+    saved_ms = staging_ms(uncached, s.region, bandwidth) - warm_ms
+    gravity = float(weights.gravity(warm_ms, float(scheduling_class.work.ms)))
     health = summary.health if summary is not None else 0.0
     available = float(
         weights.available_units(free, float(s.member.inflight), capacity, facts.weights)
@@ -116,6 +118,7 @@ def _factors(
         Weight("health", health),
         Weight("nearness", near, near_assumed),
         Weight("gravity", gravity, gravity_assumed and transfer_bytes > 0),
+        *([Weight("cache_saves", saved_ms / 1000)] if saved_ms else []),
         Weight("saturation", pressure.saturation),
         Weight("reclaim_risk", reclaim_risk),
         Weight(

@@ -34,9 +34,9 @@ def nearness(p95_ms: N, bound_ms: float) -> N:
     return near
 
 
-def gravity(transfer_bytes: N, bandwidth: N, work_ms: float) -> N:
-    """Return G: 1 if no data is transferred, 0.5 if the transfer takes as long as the work."""
-    return 1.0 / (1.0 + transfer_bytes * 1000.0 / (bandwidth * max(work_ms, 1.0)))
+def gravity(staging_ms: N, work_ms: float) -> N:
+    """Return G: 1 if nothing is staged, 0.5 if staging takes as long as the work."""
+    return 1.0 / (1.0 + staging_ms / max(work_ms, 1.0))
 
 
 def headroom(saturation: N) -> N:

@@ -14,7 +14,12 @@ from federation.domain.tasks.billing.quotas import QuotaTracker
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import Value
-from intertie.model.inputs import blob_items, class_of, digest_of, uploaded_digests
+from intertie.model.inputs import (
+    class_of,
+    item_blobs,
+    items_of,
+    uploaded_digests,
+)
 from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
@@ -51,8 +56,9 @@ def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
     for number, ref in enumerate(spec.run.files):
         if ref.is_file:
             yield f"run.files[{number}].sha256", ref.sha256, ref.size
-    for field, item in blob_items(spec):
-        yield f"{field}.uri", digest_of(item), item.size
+    for field, item in items_of(spec):
+        for sha256, size in item_blobs(item).items():
+            yield f"{field}.uri", sha256, size
 
 
 def digests_of(spec: TaskSpec) -> set[str]:
@@ -126,7 +132,8 @@ class BlobUsage:
         spec = spec_of(task)
         if not (spec.data or spec.model_weights):
             return
-        for sha256 in {digest_of(item) for _, item in blob_items(spec) if class_of(spec, item)}:
+        items = (item for _, item in items_of(spec) if class_of(spec, item))
+        for sha256 in {sha256 for item in items for sha256 in item_blobs(item)}:
             tasks = self.classified.setdefault(sha256, set())
             (tasks.add if is_live else tasks.discard)(task.id)
             if not tasks:

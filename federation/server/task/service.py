@@ -37,6 +37,7 @@ from intertie.model.states import TaskState
 from intertie.model.task import Plan
 from intertie.model.validate import validation_steps, with_defaults
 from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
+from intertie.rules.residency.cache_keys import KEY_LENGTH
 from intertie.rules.residency.parser import decode_policy
 from intertie.wire.tasks import WHAT_IF_RECLAIM, plan_to_pb, requested_spec, run_to_pb
 from serverlib.blobs.service import BlobServicer
@@ -209,6 +210,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             raise invalid(
                 "what_if.policy", message, remedy="Leave out rules, or ask an administrator."
             )
+        if any(len(digest) != KEY_LENGTH for digest in request.source_digests.values()):
+            raise invalid("source_digests", f"each must have {KEY_LENGTH} characters")
         spec = await _valid_spec(request.spec)
         check_spec_project(spec, project)
         spec = with_defaults(spec)
@@ -230,7 +233,11 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         spec = changed(spec, payload=ref)
         plan = await self._commit_loop.call(
             lambda correlation_id: PlanTask(
-                correlation_id=correlation_id, spec=spec, project=project, what_if=what_if
+                correlation_id=correlation_id,
+                spec=spec,
+                project=project,
+                what_if=what_if,
+                source_digests=dict(request.source_digests),
             )
         )
         assert isinstance(plan, Plan), "expected a Plan"

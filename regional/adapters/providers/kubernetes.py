@@ -22,7 +22,7 @@ from lightkube.resources.core_v1 import Node, Pod, Secret
 from lightkube.types import CascadeType
 from lightkube.utils.quantity import parse_quantity
 
-from intertie.model.pilots import TOKEN_VARIABLE
+from intertie.model.pilots import MODEL_CACHE, TOKEN_VARIABLE
 from regional.adapters.providers.base import PilotRequest, ProviderError
 from regional.domain.provisioning.observation import JobState, PilotCapacity, PilotJob
 from regional.provider_config import KubernetesSection
@@ -190,6 +190,7 @@ def _container(section: KubernetesSection, request: PilotRequest) -> Manifest:
         "memory": str(request.memory),
         "ephemeral-storage": str(_storage_bytes(request.disk)),
     } | ({section.device_resource: str(request.devices)} if request.devices else {})
+    limits = resources | {"ephemeral-storage": str(_storage_bytes(request.disk) + MODEL_CACHE)}
     variables = [{"name": k, "value": _literal(v)} for k, v in request.environment.items()]
     address = {
         "name": "INTERTIE_AGENT_ADDRESS",
@@ -202,7 +203,7 @@ def _container(section: KubernetesSection, request: PilotRequest) -> Manifest:
         "image": section.image,
         "command": [_literal(argument) for argument in request.command],
         "env": [address, *variables, {"name": TOKEN_VARIABLE, "valueFrom": token}],
-        "resources": {"requests": resources, "limits": resources},
+        "resources": {"requests": resources, "limits": limits},
         "securityContext": privileged if section.privileged else _UNPRIVILEGED,
         "volumeMounts": [{"name": "scratch", "mountPath": "/tmp"}],  # noqa: S108 - the pod's own
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -210,7 +211,7 @@ def _container(section: KubernetesSection, request: PilotRequest) -> Manifest:
 
 
 def _storage_bytes(disk: int) -> int:
-    """Return the pod's limit: the tasks' disk, the agent's caches, and the container's log."""
+    """Return the pod's request: the tasks' disk, the agent's caches, and the container's log."""
     return disk + disk // 2 + _LOG_BYTES
 
 

@@ -20,7 +20,7 @@ from intertie.billing.metering.schema import MAX_TEXT
 from intertie.errors import Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.dependencies import upstreams_of
-from intertie.model.inputs import blob_items, digest_of
+from intertie.model.inputs import item_blobs, items_of
 from intertie.model.lending import Lending
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.secrets import secret_names
@@ -247,7 +247,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         named = [
             (f"run.files[{i}].sha256", f.sha256) for i, f in enumerate(spec.run.files) if f.is_file
         ]
-        named += [(f"{field}.uri", digest_of(item)) for field, item in blob_items(spec)]
+        for field, item in items_of(spec):
+            named += [(f"{field}.uri", digest) for digest in item_blobs(item)]
         digests = [digest for _, digest in named]
         for (field, _), stat in zip(named, await self._blobs.stat(digests), strict=True):
             if not stat.exists:

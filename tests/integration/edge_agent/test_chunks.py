@@ -4,7 +4,6 @@ import errno
 import hashlib
 import os
 import random
-from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -19,9 +18,7 @@ from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.task import CheckpointRef
 from serverlib.blobs import uploads
-from serverlib.blobs.direct import DirectTransfers
-from serverlib.blobs.store import BlobStore
-from tests.support.edge_agent_harness import Agent, Site
+from tests.support.edge_agent_harness import Agent, Site, use_store
 from tests.support.s3_server import S3Server
 from tests.support.waiting import eventually
 
@@ -49,19 +46,6 @@ async def restore(site: Site, checkpoint: CheckpointRef, code: str = PRINT) -> s
     site.region.send("n1", command)
     await site.region.ended(command)
     return (await site.output(command)).decode().strip()
-
-
-async def use_store(site: Site, url: str, staging: Path) -> Counter[str]:
-    """Give the region a new blob store, and return the counter of its traffic."""
-    traffic = Counter[str]()
-    store = BlobStore(url, staging=staging, on_bytes=lambda key, n: traffic.update({key: n}))
-    await site.region.down()
-    site.region.blobs = store
-    if store.bucket is not None:
-        site.region.direct = DirectTransfers(store, store.bucket, lambda _, project: bool(project))
-    await site.region.up()
-    await site.region.attached("n1")
-    return traffic
 
 
 async def test_only_the_changed_chunk_is_sent(site: Site, agent: Agent, tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ async def after_two_saves(directories: RunDirectories, size: int) -> Snapshotter
     for path in (directories.checkpoint, directories.out):
         Path(path).mkdir(parents=True)
     work = WorkDirectory(directories=directories, tree=TreeReader(Path(directories.work)))
-    uploader = SnapshotUploader(COMMAND, AsyncMock(), Mock())
+    uploader = SnapshotUploader(COMMAND, AsyncMock(), Mock(), Mock())
     frozen = Mock(return_value=nullcontext(lambda: True))
     snapshotter = Snapshotter(REQUEST, work, uploader, SystemClock(), MagicMock(), frozen, Mock())
 

@@ -3,6 +3,7 @@
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from pydantic import SecretStr
@@ -172,3 +173,10 @@ def test_device_hooks_keep_the_veth_pair_of_a_container() -> None:
     spec = ContainerSpec("crun", config, "state", "mount", None, {}, {}, [], [])
     with hooks.prepared(spec, None):
         assert {veth.ANNOTATION, "run.oci.hooks.stderr"} <= set(spec.config["annotations"])
+
+
+@pytest.mark.parametrize(("free_gib", "cache_gib"), [(12, 3.75), (34, 18), (900, 40)])
+def test_the_cache_of_a_pilot_grows_with_the_free_disk(free_gib: int, cache_gib: float) -> None:
+    pilot = PilotConfig(name="pilot-a", endpoint="a:1", token=SecretStr("t"), disk=10 << 30)
+    with mock.patch("shutil.disk_usage", return_value=mock.Mock(free=free_gib << 30)):
+        assert agent_defaults(pilot, {})["directory_cache"] == cache_gib * 2**30

@@ -93,7 +93,7 @@ def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapsh
     """Return one whose uploads all fail."""
     work = WorkDirectory(directories=directories, tree=TreeReader(Path(directories.work)))
     blobs = Mock(upload=Mock(side_effect=OSError))
-    uploader = snapshot_upload.SnapshotUploader(request.command, blobs, Mock())
+    uploader = snapshot_upload.SnapshotUploader(request.command, blobs, Mock(), Mock())
     frozen = Mock(return_value=nullcontext(lambda: True))
     return Snapshotter(request, work, uploader, SystemClock(), MagicMock(), frozen, Mock())
 

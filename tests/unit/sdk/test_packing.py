@@ -1,14 +1,19 @@
 """Packing a spec, which replaces local paths with digests."""
 
 import hashlib
+import os
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
+from intertie.model.validate import validate
+from intertie.sdk import digest_cache
 from intertie.sdk.calls.packing import pack
+from tests.support.waiting import eventually_sync
 
 
 def make_task(**run: object) -> TaskSpec:
@@ -74,3 +79,39 @@ def test_missing_local_data_error_names_field(tmp_path: Path) -> None:
     item = DataItem(name="corpus", uri="file:corpus.bin")
     with pytest.raises(IntertieError, match=r"data\[0\]\.uri"):
         pack(changed(make_task(), data=(item,)), tmp_path)
+
+
+def test_unchanged_files_are_not_read_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    (tmp_path / "work").mkdir()
+    for number in range(300):
+        (tmp_path / f"work/{number}").write_text(f"{number:04}")
+    spec = changed(make_task(workdir="work"), data=(DataItem(name="d", uri="file:work"),))
+
+    def reads_files() -> bool:
+        with patch("os.pread", wraps=os.pread) as read:
+            warm = pack(spec, tmp_path).spec
+        with patch.dict(os.environ, XDG_CACHE_HOME=os.devnull):
+            assert warm == pack(spec, tmp_path).spec
+        return read.called
+
+    monkeypatch.setattr(digest_cache, "RECENT_NS", 10**15)
+    assert [reads_files(), reads_files()] == [True, True], "recent files are not remembered"
+    monkeypatch.setattr(digest_cache, "RECENT_NS", 20_000_000)
+    eventually_sync(lambda: not reads_files())
+    file = tmp_path / "work/7"
+    before = file.stat()
+    file.write_text("same")
+    os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert reads_files()
+    eventually_sync(lambda: not reads_files())
+    for index in (tmp_path / "cache/intertie/digests").iterdir():
+        index.write_bytes(index.read_bytes().replace(b"ab", b"ba"))
+    assert reads_files()
+
+    packed = pack(spec, tmp_path).spec
+    forged = changed(packed.data[0], uri=f"sha256:{'a' * 64}/")
+    with pytest.raises(IntertieError, match=r"data\[0\].files"):
+        validate(changed(packed, data=(forged,)))

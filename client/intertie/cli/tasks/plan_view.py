@@ -39,6 +39,7 @@ _FACTOR_MEANINGS = {
     "health": "health of the region's nodes, from 0 to 1 (all healthy)",
     "nearness": "share of the latency limit that the round trip leaves; 1 without a limit",
     "gravity": "share of the time spent working, not copying inputs; 1 if nothing is copied",
+    "cache_saves": "seconds of staging that the region's caches are expected to save",
     "saturation": "chance that the region is full within five minutes",
     "reclaim_risk": "chance that the owner takes the capacity back during the run",
     "lost": "chance that all remaining attempts fail there",
@@ -71,7 +72,9 @@ def show_plan(plan: Plan, output: Format) -> None:
         print_table((*titles, "QUOTE", "REASON"), rows)
     if output is Format.WIDE:
         _show_all(plan)
-    if notes := [*_weight_note(plan), *_assumed(plan.verdicts), *_staging_note(plan.verdicts)]:
+    notes = [*_weight_note(plan), *_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
+    notes += _staging_note(plan.verdicts)
+    if notes:
         print_text(["", *notes])
     if plan.remedy:
         print_text(["", f"remedy: {plan.remedy}"])
@@ -271,6 +274,15 @@ def _assumed(verdicts: Sequence[Verdict]) -> list[str]:
         + "; ".join(texts)
         for texts, regions in by_text.items()
     ]
+
+
+def _cache_note(verdicts: Sequence[Verdict]) -> list[str]:
+    savings = [
+        f"{format_coarse_duration(round(verdict.factor('cache_saves') * 1000))} in {verdict.region}"
+        for verdict in verdicts
+        if verdict.feasible and verdict.factor("cache_saves") >= 1
+    ]
+    return [f"caches save about {', '.join(savings)}"] if savings else []
 
 
 def _staging_note(verdicts: Sequence[Verdict]) -> list[str]:

@@ -20,12 +20,24 @@ MAX_REPORTED_KEYS = 128
 KEY_LENGTH = 16
 
 
-def cache_keys(spec: TaskSpec, project: str) -> Mapping[str, str]:
-    """Return a key for each field of a spec that can be cached, such as `run.image`, `data[0]`."""
+def cache_keys(
+    spec: TaskSpec, project: str, digests: Mapping[str, str] | None = None
+) -> Mapping[str, str]:
+    """Return a key for each field of a spec that can be cached, such as `run.image`, `data[0]`.
+
+    If the spec is only routing metadata, `digests` are the `source_digests` of the complete one.
+    """
+    own = source_digests(spec)
+    given = digests if digests and not _is_restricted(spec) else {}
+    return {field: _hash(f"{project}\0{given.get(field, own[field])}") for field in own}
+
+
+def source_digests(spec: TaskSpec) -> Mapping[str, str]:
+    """Return the part of each key that does not depend on the project."""
     run = spec.run
     if not (run.image or run.variants or run.python or spec.data or spec.model_weights):
         return {}
-    is_restricted = spec.payload is not None or constraints_of(spec).is_restricted
+    is_restricted = _is_restricted(spec)
     sources = {
         field: item.name if is_restricted else item.uri
         for field, item in items_of(spec)
@@ -38,7 +50,11 @@ def cache_keys(spec: TaskSpec, project: str) -> Mapping[str, str]:
             sources["run.image"] = images
         if pythons := list(filter(None, (run.python, *(each.python for each in run.variants)))):
             sources["run.python"] = " ".join((images, *map(repr, pythons)))
-    return {field: _key(project, source) for field, source in sources.items()}
+    return {field: _hash(source) for field, source in sources.items()}
+
+
+def _is_restricted(spec: TaskSpec) -> bool:
+    return spec.payload is not None or constraints_of(spec).is_restricted
 
 
 def largest(cached: Mapping[str, int]) -> dict[str, int]:
@@ -76,5 +92,5 @@ class CacheDirectory:
 
 
 @lru_cache(maxsize=4_096)
-def _key(project: str, source: str) -> str:
-    return hashlib.sha256(f"{project}\0{source}".encode()).hexdigest()[:KEY_LENGTH]
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:KEY_LENGTH]

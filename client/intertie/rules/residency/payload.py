@@ -95,7 +95,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
         "image": _any_image,
         "python": _any_python,
     },
-    DataItem: {"uri": _any_uri, "path": None},
+    DataItem: {"uri": _any_uri, "path": None, "files": None},
     CheckpointSpec: {
         "uri": lambda uri: uri and ANY_BUCKET,
         **dict.fromkeys(("shards", "paths", "ignore")),

@@ -12,16 +12,27 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.arrays import with_size
 from intertie.model.inputs import BLOB, LOCAL, items_of, path_of
-from intertie.model.manifest import tree_size
+from intertie.model.manifest import tree_digest, tree_size
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
 from intertie.model.texts import relative_path_error
 from intertie.model.units import format_size
 from intertie.model.validate import validate
 from intertie.model.validate.variants import smallest_disk
+from intertie.sdk.digest_cache import DigestCache
 from intertie.sdk.workdir import file_ref, pack_directory
-from intertie.tree.bundle import Bundle, bundle_small_files
+from intertie.tree.bundle import (
+    MAX_BUNDLES,
+    MAX_UNBUNDLED,
+    SMALL_BYTES,
+    Bundle,
+    average_bundle_bytes,
+    bundle_small_files,
+)
 from intertie.tree.paths import local_name
 from intertie.tree.reader import RefusedError, TreeReader
+
+_MAX_BUNDLES_OF_INPUTS = 2_048
+"""All inputs share this number, so that the spec stays within its size limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,22 +58,30 @@ def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) ->
     if files:
         blobs |= {file_ref(path, file): file for path, file in files.items()}
         spec = changed(spec, run=changed(spec.run, files=(*spec.run.files, *blobs)))
+    if spec.run.workdir:
+        with DigestCache(base / spec.run.workdir, "run.workdir") as cache:
+            refs = _pack_files(spec, base, blobs, cache)
+    else:
+        refs = _pack_files(spec, base, blobs, None)
+    max_bundles = min(MAX_BUNDLES, 1 + _MAX_BUNDLES_OF_INPUTS // max(1, len(items_of(spec))))
     packed = changed(
         spec,
-        run=changed(spec.run, workdir="", files=_pack_files(spec, base, blobs)),
-        data=_pack_items("data", spec.data, base, blobs),
-        model_weights=_pack_items("model_weights", spec.model_weights, base, blobs),
+        run=changed(spec.run, workdir="", files=refs),
+        data=_pack_items("data", spec.data, base, blobs, max_bundles),
+        model_weights=_pack_items("model_weights", spec.model_weights, base, blobs, max_bundles),
     )
     validate(packed)
     return Packed(with_size(packed), blobs)
 
 
 def _pack_files(
-    spec: TaskSpec, base: Path, blobs: dict[FileRef, Path | Bundle]
+    spec: TaskSpec, base: Path, blobs: dict[FileRef, Path | Bundle], cache: DigestCache | None
 ) -> tuple[FileRef, ...]:
     """Return `run.files` with the work directory, and add what must be uploaded to `blobs`."""
     run, workdir = spec.run, base / spec.run.workdir
-    tree, entries = pack_directory(workdir) if run.workdir else (TreeReader(workdir), ())
+    tree, entries = (
+        pack_directory(workdir, cache=cache) if run.workdir else (TreeReader(workdir), ())
+    )
     files = {ref.path: ref for ref in entries}
     named: dict[str, Path | None] = {}
     for path, field in python_files(run).items():
@@ -83,8 +102,11 @@ def _pack_files(
     above = {str(parent) for path in placed for parent in PurePosixPath(path).parents}
     below = tuple(f"{path}/" for path in placed)
     keep = {*named, *placed, *above, *[path for path in files if path.startswith(below)][:1]}
+    ordered = [files[path] for path in sorted(files)]
+    average = average_bundle_bytes([ref for ref in ordered if ref.size <= SMALL_BYTES])
+    known = cache.bundles if cache else None
     try:
-        refs, bundles = bundle_small_files(tree, [files[path] for path in sorted(files)], keep)
+        refs, bundles = bundle_small_files(tree, ordered, keep, average, known)
     except (OSError, RefusedError) as exc:
         raise invalid("run.workdir", str(exc)) from None
     field, disk = smallest_disk(spec)
@@ -114,16 +136,19 @@ def python_files(run: RunSpec) -> dict[str, str]:
 
 
 def _pack_items(
-    field: str, items: Sequence[DataItem], base: Path, local: dict[FileRef, Path | Bundle]
+    field: str,
+    items: Sequence[DataItem],
+    base: Path,
+    local: dict[FileRef, Path | Bundle],
+    max_bundles: int,
 ) -> tuple[DataItem, ...]:
     """Replace `file:` URIs with digests and add those files to `local`."""
     packed: list[DataItem] = []
     for i, item in enumerate(items):
         path = item.uri.removeprefix(LOCAL)
         if item.uri.startswith(LOCAL) and (base / path).is_dir():
-            bundle = _bundle(f"{field}[{i}].uri", path.removesuffix("/"), base)
-            local[bundle.ref] = bundle
-            item = changed(item, uri=f"{BLOB}{bundle.sha256}/", size=bundle.size)
+            item, blobs = _pack_input_directory(f"{field}[{i}].uri", item, base, max_bundles)
+            local |= blobs
         elif item.uri.startswith(LOCAL):
             ref = _read(f"{field}[{i}].uri", path, base)
             local[ref] = base / ref.path
@@ -132,13 +157,28 @@ def _pack_items(
     return tuple(packed)
 
 
-def _bundle(field: str, path: str, base: Path) -> Bundle:
+def _pack_input_directory(
+    field: str, item: DataItem, base: Path, max_bundles: int
+) -> tuple[DataItem, Mapping[FileRef, Path | Bundle]]:
+    """Split a directory into blobs, so that a change leaves most of them as they are."""
+    path = item.uri.removeprefix(LOCAL).removesuffix("/")
     if problem := relative_path_error(path):
         raise invalid(field, problem)
     try:
-        return Bundle(*pack_directory(base / path, field))
+        with DigestCache(base / path, "data") as cache:
+            tree, entries = pack_directory(base / path, field, cache)
+            average = average_bundle_bytes(entries, max_bundles)
+            if len(entries) <= MAX_UNBUNDLED and tree_size(entries) <= average:
+                whole = Bundle(tree, entries)
+                item = changed(item, uri=f"{BLOB}{whole.sha256}/", size=whole.size)
+                return item, {whole.ref: whole}
+            refs, bundles = bundle_small_files(tree, entries, (), average, cache.bundles, average)
     except (OSError, RefusedError) as exc:
         raise invalid(field, str(exc)) from None
+    blobs: dict[FileRef, Path | Bundle] = {bundle.ref: bundle for bundle in bundles}
+    blobs |= {ref: tree.root / local_name(ref.path) for ref in refs[len(bundles) :] if ref.is_file}
+    uri = f"{BLOB}{tree_digest(refs)}/"
+    return changed(item, uri=uri, size=tree_size(refs), files=tuple(refs)), blobs
 
 
 def _pack_file(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:

@@ -22,6 +22,7 @@ from federation.domain.routing.quote import quote
 from federation.domain.routing.scheduling_class import (
     SchedulingClass,
     bytes_to_move,
+    staging_ms,
     unavailable_inputs,
 )
 from federation.domain.routing.vectorized.columns import BEFORE_JOURNAL, NO_KIND, Columns
@@ -292,13 +293,15 @@ class Candidates:
     ) -> Floats:
         if not scheduling_class.inputs:
             return np.ones(len(rows))
-        moved = np.full(len(self._columns), float(bytes_to_move(scheduling_class.inputs, "")))
-        for region in {region for item in scheduling_class.inputs for region in item.at}:
+        inputs = scheduling_class.inputs
+        bandwidths = self.ratings.bandwidths(facts)
+        times_ms = bytes_to_move(inputs, "") / bandwidths * 1000.0
+        times_ms += sum(item.install_ms for item in inputs)
+        for region in {region for item in inputs for region in (*item.at, *dict(item.cached))}:
             row = self._columns.index.get(region)
             if row is not None:
-                moved[row] = bytes_to_move(scheduling_class.inputs, region)
-        bandwidth = self.ratings.bandwidths(facts)[rows]
-        return weights.gravity(moved[rows], bandwidth, float(scheduling_class.work.ms))
+                times_ms[row] = staging_ms(inputs, region, bandwidths[row])
+        return weights.gravity(times_ms[rows], float(scheduling_class.work.ms))
 
     def _allowed(self, residency: Constraints, facts: RoutingInputs) -> Flags:
         """Return which of the numbered jurisdictions the constraints allow under today's policy."""

@@ -1,13 +1,16 @@
 """Data locality: regions with a copy are preferred, and classified data needs a transfer rule."""
 
+import pytest
+
 from federation.domain.events import PolicyChanged
-from federation.domain.routing.scheduling_class import bytes_to_move
+from federation.domain.routing.scheduling_class import staging_ms
 from intertie.base.values import changed
 from intertie.model.inputs import FEDERATION
 from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.model.task import Verdict, Weight
 from intertie.rules.residency import Policy, TransferRule
-from intertie.rules.residency.cache_keys import cache_keys
+from intertie.rules.residency.cache_keys import cache_keys, source_digests
+from intertie.rules.residency.payload import without_payload
 from tests.support.federation import CoreHarness, make_spec
 
 SHA = "ab" * 32
@@ -97,8 +100,16 @@ def test_region_that_has_cached_the_image_or_data_is_preferred(harness: CoreHarn
     keys = cache_keys(spec, "")
     harness.connect("eu", cached=dict.fromkeys(keys.values(), 10 << 30))
     harness.connect("fr", jurisdiction="FR", cached={keys["run.image"]: 10 << 30})
+    harness.connect("half", cached=dict.fromkeys(keys.values(), 5 << 30))
     harness.connect("us", jurisdiction="US")
-    router = harness.core.router
-    inputs = router.classes.of(spec).inputs
-    moved = [round(bytes_to_move(inputs, region) / (10 << 30)) for region in ("eu", "fr", "us")]
-    assert moved == [0, 1, 2]
+    inputs = harness.core.router.classes.of(spec).inputs
+    times_ms = {r: staging_ms(inputs, r, 1e8) for r in ("eu", "fr", "half", "us")}
+    assert times_ms["eu"] == 0
+    assert times_ms["fr"] == pytest.approx(107_000, rel=0.1)
+    assert times_ms["half"] == pytest.approx(times_ms["us"] / 2)
+    assert staging_ms(inputs, "us", 1e12) > 60_000, "a fast link does not unpack the image"
+    for project, is_seen in (("", True), ("other", False)):
+        planned = harness.core.router.classes.of(
+            without_payload(spec), (), project, source_digests=source_digests(spec)
+        )
+        assert (planned.inputs == inputs) == is_seen

@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 from federation.server.policy.egress import FederationEgress, UserLocations
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import parse
-from intertie.model.inputs import digest_of
-from intertie.model.spec import DataItem, Residency
+from intertie.model.manifest import tree_digest
+from intertie.model.spec import DataItem, FileRef, Residency
 from intertie.rules.residency import EMPTY_POLICY, Policy, TransferRule
 from serverlib.rpc.call import set_forwarder_jurisdiction
 from tests.support.clock import FakeClock
@@ -68,14 +69,17 @@ def test_standby_that_forwards_the_session_counts_as_a_relay(
     assert refused(egress(session_hop), harness.submit(make_spec(residency=WITHIN)), None) == rule
 
 
+@pytest.mark.parametrize("is_directory", [False, True])
 def test_classified_blob_is_not_sent_through_a_forbidden_replica(
-    harness: CoreHarness,
+    harness: CoreHarness, is_directory: bool
 ) -> None:
     rule = TransferRule(name="x", data_classes=("personal",), source=("DE",), to=("DE",))
     policy = Policy(data_classes=(("personal", "of people"),), rules=(rule,))
     item = DataItem(name="d", uri=f"sha256:{A}", size=5, at=("eu",))
+    if is_directory:
+        files = (FileRef(path="a", sha256=A, size=5),)
+        item = changed(item, uri=f"sha256:{tree_digest(files)}/", files=files)
     task = harness.submit(make_spec(data=(item,), residency=Residency(data_class="personal")))
-    assert digest_of(item) == A
 
     def may_send(forwarder: str | None) -> bool:
         if forwarder is not None:
