@@ -13,7 +13,7 @@ from pathlib import Path
 
 
 def main() -> None:
-    """Exit with status 1 and a message if a new package does not fit."""
+    """Exit with status 1 and a message if a new package does not fit the node's driver."""
     packages = sorted(path.stem for entry in sys.path for path in Path(entry).glob("*.dist-info"))
     if len(sys.argv) == 1:
         sys.stdout.write(" ".join(packages))

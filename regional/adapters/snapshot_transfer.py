@@ -146,7 +146,7 @@ class SnapshotTransfer:
         *,
         is_own: bool = False,
     ) -> bool:
-        """Call `fetch` unless the project has the blob here, and return whether it was called.
+        """Call `fetch` unless this region stores the blob for the project. Return True if called.
 
         Concurrent callers share one transfer and its offsets: for example the members of an array,
         or the reader of an output and its second copy.

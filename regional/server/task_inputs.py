@@ -66,7 +66,7 @@ class InputTransfer(Protocol):
         fetch: Callable[[Callable[[int], None]], Awaitable[None]],
         on_offset: Callable[[int], None],
     ) -> bool:
-        """Call `fetch` unless the project has the blob here, and return whether it was called."""
+        """Call `fetch` unless this region stores the blob for the project. Return True if called."""
         ...
 
 
