@@ -66,7 +66,7 @@ class InputTransfer(Protocol):
         fetch: Callable[[Callable[[int], None]], Awaitable[None]],
         on_offset: Callable[[int], None],
     ) -> bool:
-        """Call `fetch` unless this region stores the blob for the project. Return True if called."""
+        """Call `fetch` unless this region stores the blob for the project. True if called."""
         ...
 
 

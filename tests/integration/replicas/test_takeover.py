@@ -18,10 +18,8 @@ ALLOWED_S = 3.0
 """Allowed downtime beyond the lease: 2 s (see `bench.failover`), plus 1 s for a busy machine."""
 
 
-@pytest.mark.alone
-async def test_killed_leader_is_replaced_in_time_and_loses_no_task(
-    replicas: Replicas, pair: tuple[str, str]
-) -> None:
+async def kill_leader_under_load(replicas: Replicas, pair: tuple[str, str]) -> float:
+    """Check that no task is lost or duplicated, and return the longest outage in seconds."""
     leader, standby = pair
     load = replicas.load()
     await eventually(lambda: len(load.acked) >= 50, 20.0, what="tasks before the kill")
@@ -33,7 +31,21 @@ async def test_killed_leader_is_replaced_in_time_and_loses_no_task(
     names = await replicas.names(standby)
     assert len(names) == len(set(names)), "a repeated request made a second task"
     assert set(load.acked) <= set(names)
-    assert load.longest_gap_s() <= LEASE_S + ALLOWED_S
+    return load.longest_gap_s()
+
+
+@pytest.mark.alone
+async def test_killed_leader_is_replaced_and_loses_no_task(
+    replicas: Replicas, pair: tuple[str, str]
+) -> None:
+    await kill_leader_under_load(replicas, pair)
+
+
+@pytest.mark.alone
+@pytest.mark.heavy
+async def test_killed_leader_is_replaced_in_time(replicas: Replicas, pair: tuple[str, str]) -> None:
+    """This needs an idle machine, because any stall of its disk counts as an outage."""
+    assert await kill_leader_under_load(replicas, pair) <= LEASE_S + ALLOWED_S
 
 
 @pytest.mark.alone
