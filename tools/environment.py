@@ -92,7 +92,6 @@ TEST_PROGRAMS = {
     "ssh": ("openssh-client",),
     "runc": ("runc",),
     "skopeo": ("skopeo",),
-    "umoci": ("umoci",),
     "postgres": ("postgresql",),
 }
 BROWSER_PROGRAMS = {"chromium": ("chromium",), "node": ("nodejs",), "npm": ("npm",)}

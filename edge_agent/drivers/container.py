@@ -106,11 +106,10 @@ def work_directory(
         tree = run_tree(directories.work, uid, INSIDE.work)
         mounts = {mount.target.removeprefix(f"{INSIDE.work}/") for mount in prepared.mounts}
         return WorkDirectory(directories=directories, tree=tree, mounts=mounts)
-    original = image.resolve(prepared.image.rootfs, cwd)
-    relative = original.relative_to(prepared.image.rootfs)
+    names, original = image.locate(prepared.image.rootfs, cwd)
     layer = Path(directories.sandbox, WRITABLE_LAYER).resolve()
-    tree = run_tree(layer / relative, uid, cwd)
-    in_image = "".join(f"{portable_name(name)}/" for name in relative.parts)
+    tree = run_tree(layer.joinpath(*names), uid, cwd)
+    in_image = "".join(f"{portable_name(name)}/" for name in names)
     return WorkDirectory(directories=directories, tree=tree, original=original, in_image=in_image)
 
 

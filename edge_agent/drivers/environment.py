@@ -82,7 +82,7 @@ def _command_warning(execution: RunSpec, image: Image | None) -> str:
 
 def shell_of(image: Image | None) -> str:
     """Return the path of bash in an image or on the node, or else that of sh."""
-    root = image.rootfs if image is not None else ""
+    root = image.rootfs if image is not None else ("/",)
     candidates = (f"{directory}/bash" for directory in SYSTEM_PATH.split(":"))
     return next((path for path in candidates if resolve(root, path).is_file()), "/bin/sh")
 

@@ -47,6 +47,7 @@ from edge_agent.supervisor.machine import project_quota
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES, ProjectQuota
 from edge_agent.supervisor.machine.quota import MAX_FAILED_SCANS
 from edge_agent.supervisor.machine.walk import WalkError, walk
+from intertie.base.logs import logger
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.names import TaskName
@@ -59,6 +60,8 @@ _MAX_TAGS = 4
 _MAX_OWNERS = 2_000
 _NOT_RESUMED = frozenset({Reason.CACHE_FULL, Reason.INVALID_FIELD})
 
+_log = logger(__name__)
+
 Build = Callable[[Path], Awaitable[None]]
 """Fills a directory. It raises if the content is incomplete."""
 
@@ -70,6 +73,10 @@ class _Record(Value, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ()
     owners: tuple[str, ...] = ()
     """The IDs of the tasks whose deletion removes it."""
+    parts: tuple[str, ...] = ()
+    """The keys of the entries that belong to it, such as the layers of an image."""
+    seal: int | None = None
+    """For an entry that `find_sealed` returns, the `_seal_of` its content."""
 
 
 @dataclass(slots=True)
@@ -118,7 +125,12 @@ class DirectoryCache:
     def summary(self) -> Mapping[str, int]:
         """Return the cached bytes by cache key (`intertie.rules.residency.cache_keys`)."""
         records = (entry.record for entry in self._entries.values() if entry.record)
-        return {tag: record.size for record in records for tag in record.tags}
+        sizes = {key: entry.size for key, entry in self._entries.items() if entry.record}
+        return {
+            tag: record.size + sum(sizes.get(key, 0) for key in record.parts)
+            for record in records
+            for tag in record.tags
+        }
 
     def available_bytes(self, content: Path) -> int:
         """Return how large the directory that is being built may become."""
@@ -139,6 +151,7 @@ class DirectoryCache:
         family: str = "",
         blob: str = "",
         owned: bool = False,
+        sealed: bool = False,
     ) -> Path:
         """Return a directory that stays until the run is removed. Build it if it is not cached.
 
@@ -156,6 +169,7 @@ class DirectoryCache:
             family: Names the entries of the project that may have equal files; see `relatives`.
             blob: The digest of an upload that the content comes from; see `discard`.
             owned: The content comes from the task that builds it, and is deleted with that task.
+            sealed: Record the state of its files for `find_sealed`. Nothing may link to them.
 
         Raises:
             IntertieError: CACHE_FULL, or the error of `build`.
@@ -174,7 +188,8 @@ class DirectoryCache:
             if entry.record is None:
                 await self._build(field, entry, build, size, resume=resume)
                 owners = (str(task.id),) if owned else ()
-                entry.record = _Record(size=entry.size, blob=blob, owners=owners)
+                seal = await asyncio.to_thread(_seal_of, entry.path / "content") if sealed else None
+                entry.record = _Record(size=entry.size, blob=blob, owners=owners, seal=seal)
                 _write_record(entry)
                 threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
             self._touch(entry, run.command.cache_keys.get(field, ""))
@@ -249,6 +264,53 @@ class DirectoryCache:
             if key in self._entries and self._entries[key].record is None:
                 await self._evict([key])
 
+    async def find_sealed(
+        self, run: StagingContext, identity: Sequence[str], *, shared: bool
+    ) -> tuple[Path, int] | None:
+        """Return a directory and its bytes, unless it is missing or has changed. See `get`."""
+        key = _key("" if shared else TaskName.parse(run.command.task).project, identity)
+        pin = Path(run.directories.root, LOGS, _PIN + key)
+        pin.touch()
+        async with self._locks.setdefault(key, asyncio.Lock()):
+            entry = self._entries.get(key)
+            if entry is None or entry.record is None:
+                return None
+            content = entry.path / "content"
+            if await asyncio.to_thread(_seal_of, content) != entry.record.seal:
+                _log.warning("replacing a damaged cache entry", key=key)
+                self._retire(key, pin)
+                return None
+            self._entries[key] = self._entries.pop(key)
+            self._touch(entry, "")
+            return content, entry.size
+
+    def _retire(self, key: str, own_pin: Path) -> None:
+        """Give an entry a key that nobody asks for. Runs that have mounted it keep its files."""
+        entry = self._entries.pop(key)
+        new_key = secrets.token_hex(20)
+        for pin in {self._runs / pin for pin in self._pins(key)} - {own_pin}:
+            with suppress(FileNotFoundError):
+                pin.with_name(_PIN + new_key).touch()
+        with suppress(FileNotFoundError):
+            entry.path = entry.path.rename(entry.path.with_stem(new_key))
+            self._entries = {new_key: entry, **self._entries}
+
+    def set_parts(self, content: Path, parts: Iterable[Path]) -> None:
+        """Let `summary` add the bytes of other entries to this one, while they are cached."""
+        key = _key_of(content)
+        keys = tuple(map(_key_of, parts))
+        if (entry := self._entries.get(key)) and entry.record:
+            self._entries[key] = self._entries.pop(key)
+            if entry.record.parts != keys:
+                entry.record = changed(entry.record, parts=keys)
+                _write_record(entry)
+
+    async def remove(self, content: Path) -> None:
+        """Remove a directory from `get` that no run has mounted."""
+        entry = self._entries.get(_key_of(content))
+        if entry is not None and entry.path == content.parent:
+            await self._evict([_key_of(content)])
+
     async def _keep(self, field: str, entry: _Entry, owners: set[str], max_bytes: int) -> None:
         content = entry.path / "content"
         entry.size = await asyncio.to_thread(disk_usage, content, max_bytes)
@@ -305,7 +367,8 @@ class DirectoryCache:
             return
         pinned, victims = self._pinned().union(self._borrowed), []
         for key, each in self._entries.items():
-            if excess > 0 and key not in pinned and key not in self._locks:
+            lock = self._locks.get(key)  # A traceback can keep one that is free.
+            if excess > 0 and key not in pinned and not (lock and lock.locked()):
                 victims.append(key)
                 excess -= each.size
         if excess > 0:
@@ -413,6 +476,19 @@ def _key(project: str, identity: Sequence[str]) -> str:
     # Unlike msgspec, json accepts the names of files that are not UTF-8.
     text = json.dumps([project, *identity], separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()[:40]
+
+
+def _key_of(content: Path) -> str:
+    return content.parent.stem
+
+
+def _seal_of(content: Path) -> int:
+    """Return a number that changes when a file is written, added, renamed or removed. Blocks."""
+    try:
+        statuses = filter(None, walk(str(content)))
+        return hash(sum(each.st_ctime_ns + each.st_size for each in statuses))
+    except WalkError:
+        return secrets.randbits(60)
 
 
 def _write_record(entry: _Entry) -> None:

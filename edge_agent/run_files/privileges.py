@@ -8,6 +8,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from edge_agent.supervisor.container.layers import is_whiteout
 from intertie.errors import invalid
 
 _SET_ID = stat.S_ISUID | stat.S_ISGID
@@ -28,7 +29,9 @@ def strip_privileges(root: Path, field: str) -> None:
         while pending:
             with os.scandir(pending.pop()) as entries:
                 for entry in entries:
-                    _strip(entry.path, entry.stat(follow_symlinks=False).st_mode)
+                    status = entry.stat(follow_symlinks=False)
+                    if not is_whiteout(status):
+                        _strip(entry.path, status.st_mode)
                     if entry.is_dir(follow_symlinks=False):
                         pending.append(entry.path)
     except OSError as exc:

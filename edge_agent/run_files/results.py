@@ -15,6 +15,7 @@ from pathlib import Path
 
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import RunDirectories, has_entries
+from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import Masker
 from intertie.model.agent_session import StartRun
@@ -69,14 +70,14 @@ class WorkDirectory:
     Attributes:
         directories: The run's directories.
         tree: The directory. For one in an image, its part of the container's writable layer.
-        original: The same directory in the image, or None.
+        original: The same directory in the layers of the image.
         in_image: For one in an image, its path there, such as `app/`; empty for `/`.
         mounts: The paths at which inputs are mounted or linked.
     """
 
     directories: RunDirectories
     tree: TreeReader
-    original: Path | None = None
+    original: Layers = ()
     in_image: str | None = None
     mounts: Collection[str] = ()
 
@@ -267,14 +268,13 @@ class WorkDirectory:
             if tree is None:
                 return ()
             parents = stack.enter_context(ParentCache(tree.root))
-            originals = stack.enter_context(ParentCache(self.original)) if self.original else None
 
             def is_new(path: str) -> bool:
                 status = _status(parents, path)
                 if status is None or status.st_ctime_ns < staged_ns:
                     return False
                 # A change of owner or mode also copies a file of the image to the writable layer.
-                old = _status(originals, path) if originals is not None else None
+                old = status_of(self.original, local_name(path))
                 return not old or (old.st_size, old.st_mtime) != (status.st_size, status.st_mtime)
 
             def select_new(path: str, is_directory: bool) -> bool:

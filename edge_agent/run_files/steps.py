@@ -16,6 +16,7 @@ import msgspec
 from edge_agent.devices.cdi import ContainerEdits
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.progress import ProgressSink
+from edge_agent.supervisor.container.layers import Layers
 from intertie.base.values import Value, field
 from intertie.model.agent_session import StartRun
 
@@ -32,7 +33,7 @@ class Image(Value, frozen=True, kw_only=True):
     """An unpacked image and its configuration (OCI Image Format Specification, config.md)."""
 
     digest: str
-    rootfs: str
+    rootfs: Layers
     entrypoint: tuple[str, ...] = ()
     command: tuple[str, ...] = ()
     env: Mapping[str, str] = field(default_factory=dict)

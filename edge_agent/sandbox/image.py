@@ -1,15 +1,15 @@
 """Read the files of an unpacked image. The image is untrusted, so no link may lead out of it."""
 
-import errno
 import os
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.sandbox.host import read_text
+from edge_agent.supervisor.container.layers import Layers, follow, names_in
 from intertie.errors import invalid
 
-_MAX_STEPS = 256
 _MAX_GROUPS = 1024
 _MAX_ID = 2**32 - 2
 
@@ -30,38 +30,36 @@ class SandboxUser:
     """The groups that list the user as a member."""
 
 
-def resolve(rootfs: str, path: str) -> Path:
-    """Return where a path of the image is on the host, following links as the container would.
+def locate(rootfs: Layers, path: str) -> tuple[list[str], Layers]:
+    """Return the components of the real path in the image, and its paths on the host.
 
     Raises:
         CallerError: The path cannot be resolved.
     """
-    pending, resolved = path.split("/")[::-1], "/"
-    for _ in range(_MAX_STEPS):
-        if not pending:
-            return Path(rootfs + resolved)
-        step = os.path.normpath(f"{resolved.rstrip('/')}/{pending.pop()}")
-        try:
-            target = os.readlink(rootfs + step)  # noqa: PTH115 - a Path costs more than the call
-        except OSError as error:
-            if error.errno not in (errno.EINVAL, errno.ENOENT, errno.ENOTDIR):
-                raise invalid(
-                    "run.image", f"cannot read {path[:200]!r}: {error.strerror}"
-                ) from None
-            resolved = step
-            continue
-        pending += target.split("/")[::-1]
-        resolved = "/" if target.startswith("/") else resolved
-    raise invalid("run.image", f"{path[:200]!r} has too many symbolic links or components")
+    try:
+        return follow(rootfs, path)
+    except OSError as error:
+        raise invalid("run.image", f"cannot read {path[:200]!r}: {error.strerror}") from None
 
 
-def read_file(rootfs: str, path: str) -> str:
+def resolve(rootfs: Layers, path: str) -> Path:
+    """Return where a file of the image is on the host, or the null device if it is missing."""
+    _, paths = locate(rootfs, path)
+    return Path(paths[0] if paths else os.devnull)
+
+
+def list_directory(rootfs: Layers, path: str) -> Iterator[str]:
+    """Yield the names in a directory of the image. Raises OSError for another kind of file."""
+    return names_in(locate(rootfs, path)[1])
+
+
+def read_file(rootfs: Layers, path: str) -> str:
     """Return the text of a regular file of the image, or "" if there is none."""
     file = resolve(rootfs, path)
     return read_text(file) if file.is_file() else ""
 
 
-def find_user(rootfs: str, text: str) -> SandboxUser:
+def find_user(rootfs: Layers, text: str) -> SandboxUser:
     """Resolve an image's `User`, which is `USER[:GROUP]` by name or number, or empty for root.
 
     Raises:
@@ -80,7 +78,7 @@ def find_user(rootfs: str, text: str) -> SandboxUser:
     return SandboxUser(login or (f"intertie-{uid}" if uid else "root"), uid, gid, home, groups)
 
 
-def _groups_of(rootfs: str, login: str) -> tuple[int, ...]:
+def _groups_of(rootfs: Layers, login: str) -> tuple[int, ...]:
     pattern = r"^[^:\n]*+:[^:\n]*+:([0-9]{1,10}):(.+)$"
     entries = re.findall(pattern, read_file(rootfs, "/etc/group"), re.MULTILINE)
     groups = {int(gid) for gid, members in entries if login in members.split(",")}
@@ -95,7 +93,7 @@ def _parse_id(text: str) -> int:
     return int(text)
 
 
-def _find_entry(rootfs: str, path: str, key: str) -> list[str]:
+def _find_entry(rootfs: Layers, path: str, key: str) -> list[str]:
     skipped_fields = r"[^:\n]*+:[^:\n]*+:" if key.isdigit() else ""
     pattern = rf"^{skipped_fields}{re.escape(key)}(?::.*)?$"
     if found := re.search(pattern, read_file(rootfs, path), re.MULTILINE):

@@ -33,6 +33,7 @@ from edge_agent.sandbox.overlay import Overlay
 from edge_agent.supervisor import container
 from edge_agent.supervisor.container import id_ranges, sockets, veth
 from edge_agent.supervisor.container.launcher import ContainerCommand
+from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.container.limited_helper import KERNEL, NOT_STARTED
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
@@ -196,7 +197,7 @@ class Sandbox:
         state_dir: str,
         uid: int | None,
         user: SandboxUser,
-        rootfs: str | None,
+        rootfs: Layers | None,
         network: str,
         shm_bytes: int,
         mounts: Sequence[oci.Config],
@@ -330,7 +331,7 @@ class Sandbox:
         env: Mapping[str, str] | None = None,
         cwd: str = TMP,
         stdin: bytes = b"",
-        rootfs: str | None = None,
+        rootfs: Layers | None = None,
         network: bool = True,
         policy: EgressPolicy | None = None,
         on_line: Callable[[str], None] | None = None,
@@ -486,7 +487,7 @@ def _agent_directories() -> list[str]:
     return [path for path in paths if not path.startswith("/usr/")]
 
 
-def _etc_files(user: SandboxUser, rootfs: str | None, *, has_range: bool) -> dict[str, str]:
+def _etc_files(user: SandboxUser, rootfs: Layers | None, *, has_range: bool) -> dict[str, str]:
     """Return the files that give the user a name, which whoami, git and getpass need."""
     account = f"{user.uid}:{user.gid}:{user.name}:{user.home}"  # git needs the full-name field.
     entries = {

@@ -91,7 +91,7 @@ def _check_installation(settings: TrialSettings) -> Support:
     return Support(
         installation="" if settings.uid is None else remedies.unreadable_installation(),
         network=network,
-        images=remedies.missing_programs("skopeo", "umoci"),
+        images=remedies.missing_programs("skopeo"),
     )
 
 

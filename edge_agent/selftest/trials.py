@@ -215,7 +215,7 @@ class Trials:
             prepared = Prepared(
                 image=Image(
                     digest="",
-                    rootfs=self._empty_image(),
+                    rootfs=(self._empty_image(),),
                     user=_IMAGE_USER,
                     has_owners=self.sandbox.has_image_users,
                 ),

@@ -19,7 +19,7 @@ from intertie.model.spec import PythonSpec
 
 BUILD_HOME = "/intertie/build"
 _PYPI = "https://pypi.org/simple"
-_INSTALL = ("pip", "install", "--compile-bytecode")
+_INSTALL = ("pip", "install")
 _ALL_INDEXES = "--index-strategy=unsafe-best-match"
 _OTHER_FORMAT = re.compile(r"pylock\.(.+\.)?toml|setup\.cfg|.+\.py")
 _METADATA = re.compile(
@@ -124,7 +124,7 @@ def plan_build(
         plan,
         is_local=plan.is_local or pip.is_local,
         commands=(*plan.commands, *([(*install, *targets)] if targets else [])),
-        rebuild=(*install, "--no-deps"),
+        rebuild=(*install, "--no-deps", "--compile-bytecode"),
         variables=tuple(sorted(set(VARIABLE_REFERENCE.findall(text)))),
         has_index=plan.has_index or pip.has_index,
         origins=tuple(sorted(origins_in(text))),

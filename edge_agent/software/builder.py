@@ -1,8 +1,8 @@
 """Run one build of a Python environment, or of its project layer, with uv.
 
 Installing a package can run the task's code. The build therefore runs in the sandbox, and only the
-same project uses its result and its downloads. The agent neither opens nor mounts a path inside
-them. A node without a sandbox builds only if its tasks have the agent's user anyway.
+same project uses its result, and the same user its downloads. The agent neither opens nor mounts a
+path inside them. A node without a sandbox builds only if its tasks have the agent's user anyway.
 """
 
 import asyncio
@@ -12,7 +12,8 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -47,7 +48,10 @@ LOCAL = "/intertie/local"
 """Where a run has the cache entry with its project layer."""
 LAYER = f"{LOCAL}/project"
 TOOLS = "/intertie/tools"
+_UV = f"{TOOLS}/uv"
 _DOWNLOADS = "/intertie/downloads"
+_BYTECODE = "/intertie/bytecode"
+_INTERPRETERS = f"{ROOT}/interpreters"
 _MAX_REPORT_BYTES = 64 << 10
 _PIP_VARIABLES = {
     "PIP_INDEX_URL": "UV_DEFAULT_INDEX",
@@ -122,6 +126,9 @@ class _Job:
     rebuild: Sequence[str]
     progress: BuildProgress
 
+    def with_mount(self, mount: Mount) -> "_Job":
+        return replace(self, mounts=[*self.mounts, mount])
+
 
 class PythonBuilder:
     """Fills cache entries. `host_path` is the PATH of tasks without an image."""
@@ -156,11 +163,7 @@ class PythonBuilder:
         # Without mounts, an editable package keeps the path of this copy, so the copy must stay.
         source = entry / "source" if self._sandbox.unavailable else entry.with_name("source")
         max_bytes, _ = build_size_limit(run.command.disk, self._settings.max_bytes)
-        # Wheels that uv has compiled suit only one platform. What a build without a network has
-        # written must not reach a build with one.
-        identity = ["downloads", build.platform, str(self._offline_servers(build) is None)]
-        kept_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
-        async with self._cache.borrow(run, "run.python", identity, kept_bytes) as (downloads, used):
+        async with self._borrow(build, "downloads") as (downloads, used):
             writable = {
                 LOCAL if base else ROOT: entry,
                 INSIDE.work: source,
@@ -183,6 +186,17 @@ class PythonBuilder:
         changed(report, code_digest=build.code_digest).write(entry)
         for path in (home, entry.with_name("source")):
             await asyncio.to_thread(remove_tree, str(path))
+
+    def _borrow(
+        self, build: PythonBuild, *name: str
+    ) -> AbstractAsyncContextManager[tuple[Path, int]]:
+        """Lend a directory that the builds of one user share. See `DirectoryCache.borrow`."""
+        # What has been compiled suits only one platform. What a build without a network has
+        # written must not reach a build with one.
+        has_network = self._offline_servers(build) is None
+        identity = [*name, build.platform, str(has_network)]
+        kept_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
+        return self._cache.borrow(build.run, "run.python", identity, kept_bytes)
 
     async def _install_within_limits(self, job: _Job, downloads: Path, used: int) -> BuildReport:
         run = job.build.run
@@ -257,19 +271,52 @@ class PythonBuilder:
         return result.code == probe.DOWN
 
     async def _try_install(self, job: _Job) -> HelperResult:
+        if job.rebuild:
+            return await self._install_packages(job)
         plan = job.build.plan
-        program = f"{TOOLS}/uv"
-        output = b""
-        if not job.rebuild:
-            version = job.build.request.python.version
-            options = ["--python", version] if version else []
-            options += ["--directory", plan.project] if plan.project else _NO_PROJECT
-            created = await self._run(job, (program, "venv", "--clear", *options, VENV), {})
-            if created.code:
-                return created
-            output = created.stderr
+        version = job.build.request.python.version
+        options = ["--python", version] if version else []
+        options += ["--directory", plan.project] if plan.project else _NO_PROJECT
+        # A Python that uv downloads compiles for later builds, so this build may not change it.
+        final = job.entry / "interpreters"
+        interpreters = final if self._sandbox.unavailable else job.entry.with_name(final.name)
+        interpreters.mkdir(exist_ok=True)
+        interpreters.chmod(0o755)
+        read_only = Mount(source=str(interpreters), target=_INTERPRETERS)
+        writable = job.with_mount(changed(read_only, writable=True))
+        created = await self._run(writable, (_UV, "venv", "--clear", *options, VENV), {})
+        if created.code:
+            return created
+        try:
+            python = str((job.entry / "venv/bin/python").readlink())
+        except OSError:
+            raise invalid("run.python", "uv has created no link to its interpreter") from None
+        result = await self._install_packages(job.with_mount(read_only))
+        if not result.code:
+            await self._compile(writable, python)
+            try:
+                interpreters.rename(final)
+            except OSError:
+                raise invalid("run.python", f"the build has made {ROOT} read-only") from None
+        return HelperResult(result.code, result.stdout, created.stderr + result.stderr)
+
+    async def _compile(self, job: _Job, python: str) -> None:
+        """Add bytecode with the base interpreter `python`. See `compile_bytecode.py`."""
+        build = replace(job.build, variables={})
+        script = (python, "-I", "-S", f"{TOOLS}/compile_bytecode.py")
+        workers = str(build_limits(build.run).workers)
+        argv = (*script, _BYTECODE, workers, VENV, LAYER.replace(LOCAL, ROOT))
+        name = python.removeprefix(str(job.entry))
+        async with self._borrow(build, "bytecode", name) as (store, _):
+            mount = Mount(source=str(store), target=_BYTECODE, writable=True)
+            # An image's LD_LIBRARY_PATH often includes the current directory.
+            result = await self._run(replace(job.with_mount(mount), build=build), argv, {}, cwd="/")
+        if result.code:
+            raise invalid("run.python", f"compiling failed: {error_output(result)[-300:]}")
+
+    async def _install_packages(self, job: _Job) -> HelperResult:
         request = {
-            "uv": program,
+            "uv": _UV,
             "commands": self._commands(job),
             "inherit": job.build.image is not None,
             "rebuild": job.rebuild,
@@ -279,8 +326,7 @@ class PythonBuilder:
         }
         python = f"{VENV}/bin/python"
         install = (python, "-I", f"{TOOLS}/install_packages.py")
-        result = await self._run(job, install, {"UV_PYTHON": python}, json.dumps(request))
-        return HelperResult(result.code, result.stdout, output + result.stderr)
+        return await self._run(job, install, {"UV_PYTHON": python}, json.dumps(request))
 
     def _commands(self, job: _Job) -> list[tuple[list[str], dict[str, str]]]:
         """Return the arguments and the variables of each call of uv. An empty variable is unset."""
@@ -302,13 +348,19 @@ class PythonBuilder:
         return commands
 
     async def _run(
-        self, job: _Job, argv: Sequence[str], env: Mapping[str, str], stdin: str = ""
+        self,
+        job: _Job,
+        argv: Sequence[str],
+        env: Mapping[str, str],
+        stdin: str = "",
+        cwd: str = INSIDE.work,
     ) -> HelperResult:
         build = job.build
         image = build.image
         tools = {
             "uv": uv.find_uv_bin(),
             "install_packages.py": str(Path(__file__).with_name("install_packages.py")),
+            "compile_bytecode.py": str(Path(__file__).with_name("compile_bytecode.py")),
             # An image may have no certificates, or lack the CA of the operator's index.
             "ca.pem": system_ca_file(),
             "wheels": self._settings.wheel_dir,
@@ -326,7 +378,7 @@ class PythonBuilder:
                     [on_host(each) for each in argv],
                     limits=limits,
                     env={name: on_host(value) for name, value in env.items()},
-                    cwd=on_host(INSIDE.work),
+                    cwd=on_host(cwd),
                     stdin=on_host(stdin).encode(),
                     on_line=job.progress.on_line,
                 )
@@ -335,7 +387,7 @@ class PythonBuilder:
                 limits=limits,
                 mounts=mounts,
                 env=env,
-                cwd=INSIDE.work,
+                cwd=cwd,
                 stdin=stdin.encode(),
                 rootfs=image.rootfs if image else None,
                 policy=policy,
@@ -399,7 +451,7 @@ class PythonBuilder:
             # Through a hard link, a later build could change an environment that is in use.
             "UV_LINK_MODE": "copy",
             "UV_NO_WRAP": "1",
-            "UV_PYTHON_INSTALL_DIR": f"{ROOT}/interpreters",
+            "UV_PYTHON_INSTALL_DIR": _INTERPRETERS,
         }
 
 

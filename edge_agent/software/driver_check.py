@@ -5,7 +5,6 @@ Such a program often falls back to the CPU and succeeds, so the check cannot wai
 
 import asyncio
 import json
-import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
@@ -14,7 +13,7 @@ from pathlib import Path
 from edge_agent.domain.runtimes import MARKERS, compat_supports, find_runtimes
 from edge_agent.run_files.steps import DriverMismatchError, Image, Mount, Prepared, StagingContext
 from edge_agent.sandbox.host import SYSTEM_PATH
-from edge_agent.sandbox.image import resolve
+from edge_agent.sandbox.image import list_directory
 from edge_agent.software.builder import TOOLS
 from intertie.base.values import changed
 from intertie.errors import IntertieError
@@ -146,7 +145,6 @@ def _packages_in(image: Image) -> Iterator[str]:
 def _list(image: Image, path: str) -> list[str]:
     """An unreadable directory counts as empty: a tenant's image must not count against the node."""
     try:
-        with os.scandir(resolve(image.rootfs, path)) as entries:
-            return [entry.name for entry in islice(entries, _MAX_NAMES)]
+        return list(islice(list_directory(image.rootfs, path), _MAX_NAMES))
     except (OSError, IntertieError):
         return []

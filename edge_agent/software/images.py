@@ -1,18 +1,19 @@
-"""Pull the image of a run with skopeo, and unpack it with umoci (docs/tasks/environments.md).
+"""Pull the image of a run with skopeo, and cache it by layer (ADR 37).
 
-Both run in the sandbox, so they obey the egress policy and a hostile image cannot reach the host.
-A cache entry holds the root file system and the configuration of one digest.
+Skopeo and `unpack.py` run in the sandbox, so they obey the egress policy and a hostile image cannot
+reach the host. The cache has an entry for the description of each image, one for each layer, and
+one for each unfinished download.
 """
 
 import asyncio
 import base64
-import hashlib
 import json
-import platform
+import os
 import re
-import signal
+import stat
+import sys
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -23,9 +24,17 @@ from edge_agent.domain.settings import ImageSettings
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
-from edge_agent.sandbox.image_files import create_directories, restore_owners
+from edge_agent.sandbox.layer_writer import WHITEOUT
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.software import unpack
+from edge_agent.software.image_manifest import (
+    ImageDescription,
+    choose_platform,
+    describe_image,
+    digest_of,
+    signal_number,
+)
 from edge_agent.software.limits import error_output, with_size_limit
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
@@ -36,20 +45,16 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 
 QUERY_TIMEOUT_S = 60
 STALL_S = 300
-MAX_STRINGS = 250
 RETRY_DELAYS_S = (1, 3)
+HOST_DIRECTORY = Path("/etc/containers")
 
-_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-_MAX_USER_CHARS = 512
-_ENTRY = "/intertie/image"
 _HOST_CONFIGURATION = ("registries.conf", "registries.conf.d", "certs.d")
 _FATAL = re.compile(r'level=fatal msg="(?:Error parsing image name \\"\S*\\": )?(.*)"')
-_LIST_ESCAPES = (
-    f'for blob in {_ENTRY}/layout/blobs/*/*; do tar -tf "$blob"; done 2>/dev/null'
-    ' | grep -Em1 "(^|/)[.][.](/|$)" & "$@" >&2; code=$?; wait; exit $code'
+_SKIP_BLOBS = (
+    f"mkdir -p {unpack.LAYOUT}/blobs/sha256; find {unpack.LAYOUT} -type f -empty -delete; "
+    'for blob in $0; do : > "$blob"; done; exec "$@"'
 )
-"""Prints the first path with `..` while its arguments run. umoci confines such a path silently."""
-_WRONG_ARCHITECTURE = "Use a multi-architecture image, or set resources.architecture."
+"""Skopeo skips a blob whose file exists. This creates those of `$0`, then runs its arguments."""
 _USER_ERRORS = (
     (
         r"unauthorized|denied:|access .*denied|invalid username|40[13] \(",
@@ -61,7 +66,6 @@ _USER_ERRORS = (
         Reason.NOT_FOUND,
         "Check the registry, the name and the tag.",
     ),
-    (r"no image found in", Reason.INVALID_FIELD, _WRONG_ARCHITECTURE),
     (
         r"HTTP response to HTTPS|x509: ",
         Reason.PERMISSION_DENIED,
@@ -70,24 +74,6 @@ _USER_ERRORS = (
     (r"unsupported|is blocked", Reason.INVALID_FIELD, ""),
 )
 """Messages of skopeo that another attempt would not change. It has no exit codes for them."""
-
-
-class _Process(msgspec.Struct, rename="pascal"):
-    entrypoint: tuple[str, ...] | None = None
-    cmd: tuple[str, ...] | None = None
-    env: tuple[str, ...] | None = None
-    user: str = ""
-    working_dir: str = ""
-    stop_signal: str = ""
-    volumes: dict[str, object] | None = None
-
-
-class _Configuration(msgspec.Struct):
-    """The part of an image's configuration that a node uses (OCI Image Format, config.md)."""
-
-    architecture: str = ""
-    os: str = ""
-    config: _Process | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,13 +86,29 @@ class _Source:
 
     @property
     def env(self) -> dict[str, str]:
-        """Skopeo and umoci would size their buffers by the host's cores."""
+        """Skopeo would size its buffers by the host's cores."""
         return {"GOMAXPROCS": str(self.limits.workers)}
 
 
-def node_architecture() -> str:
-    """Return this machine's CPU architecture as images name it."""
-    return _ARCHITECTURES.get(platform.machine(), platform.machine())
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Pull:
+    """The layers of one image. `found` has the directory and bytes of the cached ones, by index."""
+
+    run: StagingContext
+    source: _Source
+    description: ImageDescription
+    identities: list[tuple[str, ...]]
+    is_shared: bool
+    has_owners: bool
+    found: dict[int, tuple[Path, int]]
+
+    @property
+    def missing(self) -> list[int]:
+        return [index for index in range(len(self.identities)) if index not in self.found]
+
+    @property
+    def cached_bytes(self) -> int:
+        return sum(size for _, size in self.found.values())
 
 
 class ImageStep:
@@ -139,33 +141,52 @@ class ImageStep:
         scope, auths = self._credentials(run, image)
         limits = HelperLimits.of(run.command, "run.image", MIN_TRANSFER_BYTES)
         source = _Source(image, json.dumps({"auths": auths}).encode(), limits)
+        manifest = b""
         if not image.digest:
             run.progress(StagingProgress(ProgressStep.RESOLVING, "run.image"))
             # For a multi-architecture image this is the index, which is the same on every node.
             manifest = await self._inspect(source, "--raw")
-            image = changed(image, digest=f"sha256:{hashlib.sha256(manifest).hexdigest()}")
+            image = changed(image, digest=digest_of(manifest))
         run.pin_image(image.digest)
         has_owners = self._sandbox.has_image_users
+        is_shared = scope != "project"
+        describe = partial(self._describe, replace(source, image=image), manifest)
+        identity = ("manifest", scope, str(image))
+        await self._cache.find_sealed(run, identity, shared=is_shared)
         entry = await self._cache.get(
-            run,
-            "run.image",
-            ("image", scope, str(image), "all owners" if has_owners else "one owner"),
-            partial(self._pull, run, _Source(image, source.auth, limits), has_owners=has_owners),
-            shared=scope != "project",
-            resume=True,
+            run, "run.image", identity, describe, shared=is_shared, sealed=True
         )
-        process: _Process = msgspec.json.decode(
-            (entry / "process.json").read_bytes(), type=_Process
+        description: ImageDescription = msgspec.json.decode(
+            (entry / "image.json").read_bytes(), type=ImageDescription
         )
+        # Anyone can name any digest in a manifest on a registry of their own.
+        origin = (scope, image.registry, "all owners" if has_owners else "one owner")
+        pull = _Pull(
+            # Only the description gets the image's cache key.
+            run=replace(run, command=changed(run.command, cache_keys={})),
+            source=replace(source, image=changed(image, digest=description.digest)),
+            description=description,
+            identities=[("layer", *origin, each) for each in description.chain_ids()],
+            is_shared=is_shared,
+            has_owners=has_owners,
+            found={},
+        )
+        try:
+            layers = await self._find_or_pull(pull)
+        except CallerError:
+            await self._cache.remove(entry)
+            raise
+        self._cache.set_parts(entry, layers)
+        process = description.process
         unpacked = Image(
             digest=image.digest,
-            rootfs=str(entry / "files" / "rootfs"),
+            rootfs=tuple(str(layer / "files") for layer in reversed(layers)),
             entrypoint=process.entrypoint or (),
             command=process.cmd or (),
             env={name: value for name, _, value in (e.partition("=") for e in process.env or ())},
             user=run.command.execution.user or process.user,
             working_dir=process.working_dir,
-            stop_signal=_signal_number(process.stop_signal),
+            stop_signal=signal_number(process.stop_signal),
             has_owners=has_owners,
         )
         return changed(prepared, image=unpacked)
@@ -183,70 +204,139 @@ class ImageStep:
         except (OSError, ValueError, LookupError, TypeError):
             raise OSError(0, "images.auth_file is not a readable JSON file with `auths`") from None
 
-    async def _pull(
-        self, run: StagingContext, source: _Source, entry: Path, *, has_owners: bool
-    ) -> None:
-        process = _process_of(await self._inspect(source, "--config"))
-        files = entry / "files"
-        files.mkdir(exist_ok=True)
-        mounts = (Mount(source=str(files), target=_ENTRY, writable=True),)
-        limit = partial(
-            with_size_limit, max_bytes=self._settings.max_bytes, cache_bytes=self._cache.max_bytes
-        )
-        layout = f"{_ENTRY}/layout:image"
-        # umoci cannot read zstd layers, so skopeo converts them.
-        copy = (
-            *("copy", "--quiet", "--remove-signatures", "--dest-compress-format=gzip"),
-            *(f"--src-tls-verify={self._verifies(source)}", "--src-authfile=/dev/stdin"),
-        )
-        unpack = ("umoci", "--log=error", "raw", "unpack", "--rootless", "--image", layout)
-        try:
-            await asyncio.to_thread(remove_tree, str(files / "rootfs"))
-            for delay_s in (*RETRY_DELAYS_S, None):
-                arguments = (*copy, f"docker://{source.image}", f"oci:{layout}")
-                download = self._skopeo(source, arguments, mounts)
-                try:
-                    step = StagingProgress(ProgressStep.DOWNLOADING, "run.image")
-                    await limit(
-                        download, files, run, "run.image: downloading", step=step, stall_s=STALL_S
-                    )
-                    break
-                except IntertieError as exc:
-                    if exc.reason is not Reason.UNREACHABLE or delay_s is None:
-                        raise
-                await asyncio.sleep(delay_s)
-            helper = self._sandbox.run_helper(
-                ("sh", "-c", _LIST_ESCAPES, "sh", *unpack, f"{_ENTRY}/rootfs"),
-                limits=source.limits,
-                env=source.env,
-                mounts=mounts,
-                network=False,
-            )
-            step = StagingProgress(ProgressStep.UNPACKING, "run.image")
-            result = await limit(helper, files / "rootfs", run, "run.image: unpacking", step=step)
-            if path := result.stdout.decode(errors="replace").strip()[:200]:
-                raise invalid("run.image", f"has a layer with the unsafe path {path!r}")
-            if result.code:
-                detail = error_output(result).lstrip("\u2a2f ")[-500:]
-                raise invalid("run.image", f"has a layer that cannot be unpacked: {detail}")
-            await _complete_in_thread(files / "rootfs", process, has_owners=has_owners)
-        except CallerError:
-            await asyncio.to_thread(remove_tree, str(files))  # There is nothing to resume.
-            raise
-        except BaseException:  # Only the download is resumed. These files may still be setuid.
-            await asyncio.to_thread(remove_tree, str(files / "rootfs"))
-            raise
-        await asyncio.to_thread(remove_tree, str(files / "layout"))
-        (entry / "process.json").write_bytes(msgspec.json.encode(process))
+    async def _describe(self, source: _Source, manifest: bytes, entry: Path) -> None:
+        manifest = manifest or await self._inspect(source, "--raw")
+        if digest_of(manifest) == source.image.digest and (digest := choose_platform(manifest)):
+            source = replace(source, image=changed(source.image, digest=digest))
+            manifest = await self._inspect(source, "--raw")
+        if digest_of(manifest) != source.image.digest:
+            raise registry_error(source.image, "its manifest does not match this digest")
+        description = describe_image(manifest, await self._inspect(source, "--config"))
+        (entry / "image.json").write_bytes(msgspec.json.encode(description))
 
-    def _verifies(self, source: _Source) -> bool:
+    async def _find_or_pull(self, pull: _Pull) -> list[Path]:
+        """Return the cache entries of all layers, the lowest first."""
+        await self._find_layers(pull)
+        while pull.missing:  # An agent that crashed may have left a finished, empty download.
+            identity = ("download", *pull.identities[-1])
+            build = partial(self._pull, pull)
+            download = await self._cache.get(
+                pull.run, "run.image", identity, build, shared=pull.is_shared, resume=True
+            )
+            await self._cache.remove(download)
+        return [pull.found[index][0] for index in sorted(pull.found)]
+
+    async def _find_layers(self, pull: _Pull) -> None:
+        for index in pull.missing:
+            identity = pull.identities[index]
+            if layer := await self._cache.find_sealed(pull.run, identity, shared=pull.is_shared):
+                pull.found[index] = layer
+
+    async def _pull(self, pull: _Pull, entry: Path) -> None:
+        """Put the missing layers into the cache. Only complete blobs outlast a failure."""
+        await self._find_layers(pull)  # This run may have waited for another's pull.
+        if not pull.missing:
+            return
+        layout = entry / "layout"
+        new = entry / "layers"
+        layout.mkdir(exist_ok=True)
+        try:
+            await self._download(pull, layout)
+            await self._unpack(pull, layout, new)
+            for index in pull.missing:
+                identity = pull.identities[index]
+                move = partial(_move_layer, new / str(index))
+                layer = await self._cache.get(
+                    pull.run, "run.image", identity, move, shared=pull.is_shared, sealed=True
+                )
+                pull.found[index] = (layer, 0)
+        except CallerError:
+            await asyncio.to_thread(remove_tree, str(layout))  # There is nothing to resume.
+            raise
+        finally:
+            await asyncio.to_thread(remove_tree, str(new))
+
+    async def _download(self, pull: _Pull, layout: Path) -> None:
+        source = pull.source
+        blobs = [unpack.blob_path(digest) for digest, _ in pull.description.layers]
+        needed = {blob for index, blob in enumerate(blobs) if index not in pull.found}
+        arguments = (
+            *("copy", "--quiet", "--remove-signatures", "--dest-oci-accept-uncompressed-layers"),
+            *(*self._tls_options(source, "--src-tls-verify"), "--src-authfile=/dev/stdin"),
+            *(f"docker://{source.image}", f"oci:{unpack.LAYOUT}:image"),
+        )
+        mounts = (Mount(source=str(layout), target=unpack.LAYOUT, writable=True),)
+        wrapper = ("sh", "-ec", _SKIP_BLOBS, " ".join(set(blobs) - needed))
+        for delay_s in (*RETRY_DELAYS_S, None):
+            try:
+                await with_size_limit(
+                    self._skopeo(source, arguments, mounts, wrapper),
+                    layout,
+                    pull.run,
+                    "run.image: downloading",
+                    max_bytes=self._settings.max_bytes,
+                    cache_bytes=self._cache.max_bytes,
+                    step=StagingProgress(ProgressStep.DOWNLOADING, "run.image"),
+                    stall_s=STALL_S,
+                )
+                break
+            except IntertieError as exc:
+                if exc.reason is not Reason.UNREACHABLE or delay_s is None:
+                    raise
+            await asyncio.sleep(delay_s)
+
+    async def _unpack(self, pull: _Pull, layout: Path, new: Path) -> None:
+        """Unpack each missing layer into a directory of `new`, then remove the download."""
+        request = unpack.UnpackRequest(
+            layers=pull.description.layers,
+            missing=pull.missing,
+            directories=pull.description.directories,
+            user=pull.description.process.user,
+            has_owners=pull.has_owners,
+        )
+        mounts = await asyncio.to_thread(_layer_mounts, pull, new, self._sandbox.helper_uid)
+        written = 0
+
+        def on_line(line: str) -> None:
+            nonlocal written
+            if re.fullmatch("[0-9]{1,30}", line):
+                written = max(written, int(line))
+
+        helper = self._sandbox.run_helper(
+            (sys.executable, "-P", "-m", unpack.__name__),
+            limits=pull.source.limits,
+            mounts=(*mounts, Mount(source=str(layout), target=unpack.LAYOUT)),
+            stdin=msgspec.json.encode(request),
+            network=False,
+            on_line=on_line,
+            as_root=pull.has_owners,
+        )
+        result = await with_size_limit(
+            helper,
+            lambda: pull.cached_bytes + written,
+            pull.run,
+            "run.image: unpacking",
+            max_bytes=self._settings.max_bytes,
+            cache_bytes=self._cache.max_bytes,
+            step=StagingProgress(ProgressStep.UNPACKING, "run.image"),
+            stall_s=STALL_S,
+        )
+        await asyncio.to_thread(remove_tree, str(layout))
+        if result.code == unpack.NODE_FAILED:
+            raise error(Reason.UNREACHABLE, f"run.image: {error_output(result)[-700:]}.")
+        if result.code:
+            raise invalid("run.image", error_output(result)[-700:])
+
+    def _tls_options(self, source: _Source, option: str) -> list[str]:
+        """`--tls-verify=true` would override `insecure` of a mirror in registries.conf."""
         # As in Docker, a registry on the node itself needs no TLS: its traffic crosses no network.
         registry = source.image.registry
         is_local = registry.partition(":")[0] in ("localhost", "127.0.0.1")
-        return not is_local and registry not in self._settings.insecure_registries
+        is_insecure = is_local or registry in self._settings.insecure_registries
+        return [f"{option}=false"] if is_insecure else []
 
     async def _inspect(self, source: _Source, what: str) -> bytes:
-        options = (f"--tls-verify={self._verifies(source)}", "--authfile=/dev/stdin", "--no-tags")
+        options = (*self._tls_options(source, "--tls-verify"), "--authfile=/dev/stdin", "--no-tags")
         try:
             async with asyncio.timeout(QUERY_TIMEOUT_S):
                 arguments = ("inspect", what, *options, f"docker://{source.image}")
@@ -255,12 +345,20 @@ class ImageStep:
             raise registry_error(source.image, f"no answer in {QUERY_TIMEOUT_S}s") from None
 
     async def _skopeo(
-        self, source: _Source, arguments: tuple[str, ...], mounts: tuple[Mount, ...] = ()
+        self,
+        source: _Source,
+        arguments: tuple[str, ...],
+        mounts: tuple[Mount, ...] = (),
+        wrapper: tuple[str, ...] = (),
     ) -> bytes:
-        paths = (Path("/etc/containers", name) for name in _HOST_CONFIGURATION)
-        host = [Mount(source=str(path), target=str(path)) for path in paths if path.exists()]
+        paths = (HOST_DIRECTORY / name for name in _HOST_CONFIGURATION)
+        host = [
+            Mount(source=str(path), target=f"/etc/containers/{path.name}")
+            for path in paths
+            if path.exists()
+        ]
         result = await self._sandbox.run_helper(
-            ("skopeo", "--insecure-policy", "--tmpdir=/tmp", *arguments),
+            (*wrapper, "skopeo", "--insecure-policy", "--tmpdir=/tmp", *arguments),
             limits=source.limits,
             env=source.env,
             mounts=(*host, *mounts),
@@ -272,35 +370,25 @@ class ImageStep:
         return result.stdout
 
 
-async def _complete_in_thread(rootfs: Path, process: _Process, *, has_owners: bool) -> None:
-    """Outlast a cancellation: the thread may be root, and must not meet the next unpacker."""
-    work = asyncio.create_task(asyncio.to_thread(_complete, rootfs, process, has_owners=has_owners))
-    try:
-        await asyncio.shield(work)
-    finally:
-        await asyncio.wait([work])
+def _layer_mounts(pull: _Pull, new: Path, uid: int | None) -> list[Mount]:
+    """Create the directories of the missing layers. The cached ones are read-only. Blocks."""
+    remove_tree(str(new))
+    paths = {index: layer / "files" for index, (layer, _) in pull.found.items()}
+    for index in pull.missing:
+        paths[index] = new / str(index)
+        paths[index].mkdir(parents=True)
+        for directory in (new, paths[index]):
+            directory.chmod(0o755)
+        os.mknod(paths[index] / WHITEOUT, stat.S_IFCHR)
+        os.chown(paths[index] / WHITEOUT, uid or -1, uid or -1)
+    return [
+        Mount(source=str(path), target=f"{unpack.LAYERS}/{index}", writable=index not in pull.found)
+        for index, path in paths.items()
+    ]
 
 
-def _complete(rootfs: Path, process: _Process, *, has_owners: bool) -> None:
-    if rootfs.is_symlink() or not rootfs.is_dir():
-        raise invalid("run.image", "has a layer that replaces its root directory")
-    if has_owners:
-        restore_owners(str(rootfs), rootfs.stat().st_uid)
-    paths = (process.working_dir, *(process.volumes or ()))
-    create_directories(str(rootfs), paths, process.user, has_owners=has_owners)
-
-
-def _signal_number(text: str) -> int:
-    """Parse a `StopSignal`, such as `SIGQUIT`, `quit`, `3` or `SIGRTMIN+3`."""
-    numbers = {name[3:]: int(number) for name, number in signal.Signals.__members__.items()}
-    numbers |= {str(number): number for number in range(1, signal.NSIG)}
-    for offset in range(1, signal.SIGRTMAX - signal.SIGRTMIN):
-        numbers[f"RTMIN+{offset}"] = signal.SIGRTMIN + offset
-        numbers[f"RTMAX-{offset}"] = signal.SIGRTMAX - offset
-    try:
-        return numbers[text.upper().removeprefix("SIG") or "TERM"]
-    except KeyError:
-        raise invalid("run.image", f"has the unknown StopSignal {text[:40]!r}") from None
+async def _move_layer(layer: Path, entry: Path) -> None:
+    await asyncio.to_thread(layer.rename, entry / "files")
 
 
 def registry_error(image: ImageReference, output: str, egress_remedy: str = "") -> IntertieError:
@@ -336,38 +424,3 @@ def _with_auth(entry: Mapping[str, str]) -> Mapping[str, str]:
     """Kubernetes secrets may have `username` and `password`, which skopeo does not read."""
     pair = f"{entry.get('username', '')}:{entry.get('password', '')}"
     return {"auth": base64.b64encode(pair.encode()).decode(), **entry}
-
-
-def _process_of(configuration: bytes) -> _Process:
-    try:
-        image: _Configuration = msgspec.json.decode(configuration, type=_Configuration)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as exc:
-        raise invalid("run.image", f"has an invalid configuration: {exc}") from None
-    found, needed = f"{image.os}/{image.architecture}", f"linux/{node_architecture()}"
-    if found != needed:
-        description = f"is for {found[:40]}, but the node is {needed}."
-        raise invalid("run.image", description, remedy=_WRONG_ARCHITECTURE)
-    process = image.config or _Process()
-    _check_process(process)
-    _signal_number(process.stop_signal)
-    return process
-
-
-def _check_process(process: _Process) -> None:
-    fields = {
-        "User": (process.user,),
-        "WorkingDir": (process.working_dir,),
-        "Env": process.env or (),
-        "Entrypoint": process.entrypoint or (),
-        "Cmd": process.cmd or (),
-        "Volumes": tuple(process.volumes or ()),
-    }
-    if sum(map(len, fields.values())) > MAX_STRINGS:
-        raise invalid("run.image", f"has more than {MAX_STRINGS} variables and arguments")
-    for name, texts in fields.items():
-        if any("\0" in text for text in texts):
-            raise invalid("run.image", f"has a NUL byte in the field {name} of its configuration")
-    if any(text[:1] in "=" for text in fields["Env"]):
-        raise invalid("run.image", "has a variable without a name in the field Env")
-    if len(process.user) > _MAX_USER_CHARS:
-        raise invalid("run.image", f"has more than {_MAX_USER_CHARS} characters in the field User")

@@ -118,6 +118,28 @@ def _keep_generated(before: dict[str, int], target: Path) -> None:
                 copy.chmod(copy.stat().st_mode | 0o644)
 
 
+def _last_change_ns(root: Path) -> int:
+    latest = 0
+    for directory, children, names in os.walk(root):
+        for name in (".", *children, *names):
+            latest = max(latest, os.lstat(f"{directory}/{name}").st_ctime_ns)
+    return latest
+
+
+def _remove_changed_wheels(cache: Path) -> None:
+    """Make uv fetch a wheel again if its files have changed since uv unpacked and linked them."""
+    linked_ns: dict[str, int] = {}
+    for bucket in (*cache.glob("wheels-*"), *cache.glob("sdists-*")):
+        for link in filter(Path.is_symlink, bucket.rglob("*")):
+            name = Path(os.path.realpath(link)).name
+            linked_ns[name] = min(link.lstat().st_ctime_ns, linked_ns.get(name, sys.maxsize))
+    for wheel in list(cache.glob("archive-*/*")):
+        if wheel.is_symlink() or not wheel.is_dir():
+            wheel.unlink()
+        elif _last_change_ns(wheel) > linked_ns.get(wheel.name, 0):
+            shutil.rmtree(wheel)
+
+
 def _run_commands(request: dict[str, Any]) -> None:
     # uv would reuse the wheel of a directory with other code, if its `cache-keys` are the same.
     cache = Path(os.environ["UV_CACHE_DIR"])
@@ -126,6 +148,7 @@ def _run_commands(request: dict[str, Any]) -> None:
         shutil.rmtree(path)
     if built:
         subprocess.call([request["uv"], "cache", "prune", "--quiet", "--no-config"])
+    _remove_changed_wheels(cache)
     for arguments, changes in request["commands"]:
         env = {name: value for name, value in {**os.environ, **changes}.items() if value}
         if code := subprocess.call([request["uv"], *arguments], env=env, stdout=subprocess.DEVNULL):

@@ -20,6 +20,7 @@ from intertie.model.units import format_size
 T = TypeVar("T")
 
 _MIN_INTERVAL_S = 0.25
+_FAST_BYTES_PER_S = 1 << 30
 _MIN_FREE_BYTES = 256 << 20
 BUILD_DISK_FACTOR = 8
 DEFAULT_BUILD_BYTES = 16 << 30
@@ -85,8 +86,11 @@ async def with_size_limit(
             is_done, _ = await asyncio.wait([task], timeout=interval_s)
             started = clock()
             size = await asyncio.to_thread(measure)
-            # Measuring a large tree is slow, so it gets at most a fifth of the time.
-            interval_s = max(_MIN_INTERVAL_S, 4 * (clock() - started))
+            # Measuring a large tree is slow. It gets a twentieth of the time, or up to a fifth if
+            # the work could otherwise exceed its limit by much.
+            took_s = clock() - started
+            safe_s = (min(max_bytes, cache_bytes) - size) / _FAST_BYTES_PER_S
+            interval_s = max(_MIN_INTERVAL_S, 4 * took_s, min(19 * took_s, safe_s))
             if size > max_bytes:
                 if limit_text:
                     message = f"{activity} exceeded {limit_text}."

@@ -169,3 +169,43 @@ DEBIAN = {
     ),
 }
 """These share one Debian image."""
+
+
+def _symlink(name: str, target: str) -> tuple[tarfile.TarInfo, bytes]:
+    return entry(name, type=tarfile.SYMTYPE, linkname=target, uid=7)
+
+
+def _link(name: str, target: str) -> tuple[tarfile.TarInfo, bytes]:
+    return entry(name, type=tarfile.LNKTYPE, linkname=target)
+
+
+TREE = (
+    _directory("t"),
+    _directory("t/dir", uid=70, gid=44, mode=0o750),
+    _directory("t/dir/sub", mode=0o555),
+    entry("t/dir/old", b"old", mtime=1_000),
+    entry("t/dir/sub/deep", b"deep"),
+    entry("t/file", b"file"),
+    entry("t/pipe", type=tarfile.FIFOTYPE),
+    _symlink("t/relative", "dir/sub/.."),
+    _symlink("t/absolute", "/../t/dir"),
+)
+LIST_TREE = """for path in $(find /t | sort); do stat -c '%N %F %a %u %g' $path
+    if [ -f $path ]; then stat -Lc '%h %Y' $path; cat $path; fi; done"""
+LAYERS: Mapping[str, Sequence[Sequence[tuple[tarfile.TarInfo, bytes]]]] = {
+    "unchanged": [[]],
+    "whiteouts": [[entry("t/.wh.file"), entry("t/dir/.wh.sub"), entry("t/.wh.absent")]],
+    "whiteout of a link": [[entry("t/.wh.absolute")]],
+    "removed and added": [[entry("t/.wh.dir")], [_directory("t/dir"), entry("t/dir/new")]],
+    "removed and added at once": [[entry("t/.wh.dir"), *TREE[1:3], entry("t/dir/sub/new")]],
+    "opaque": [[TREE[1], entry("t/dir/.wh..wh..opq"), TREE[2], entry("t/dir/new")]],
+    "opaque last": [[*TREE[1:3], entry("t/dir/sub/new"), entry("t/dir/.wh..wh..opq")]],
+    "changed types": [[entry("t/dir", b"x"), _directory("t/file"), _directory("t/relative")]],
+    "directory again": [[_symlink("t/dir", "file")], [_directory("t/dir")]],
+    "repeated layer": [[entry("t/a")], [entry("t/.wh.a")], [entry("t/a")]],
+    "hard link across layers": [[_link("t/second", "t/dir/sub/deep")]],
+    "through links": [[entry("t/relative/a"), entry("t/absolute/b"), entry("t/absolute/.wh.old")]],
+    "implicit parents": [[entry("t/dir/sub/new"), entry("t/a/b/" + "long" * 50)]],
+    "120 layers": [[entry(f"t/{n}", b"x"), entry(f"t/.wh.{n - 3}")] for n in range(118)],
+}
+"""The layers above `TREE`."""

@@ -17,7 +17,18 @@ from intertie.formats.specfile import parse_spec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
-from tests.differential.image_cases import DEBIAN, FAST, FILES, SLOW, ImageCase, dropping
+from tests.differential.image_cases import (
+    DEBIAN,
+    FAST,
+    FILES,
+    LAYERS,
+    LIST_TREE,
+    SLOW,
+    TREE,
+    ImageCase,
+    dropping,
+    script,
+)
 from tests.support.cluster import User, last_run
 from tests.support.podman import Podman, debian_layer, program_layer
 from tests.support.registry import busybox_layer, entry, layer
@@ -135,6 +146,17 @@ async def test_image_runs_as_in_podman(
 ) -> None:
     case = (FAST | SLOW)[name]
     await compare(case, push(site, case.config, case.program), user, podman, tmp_path)
+
+
+@pytest.mark.parametrize("name", LAYERS)
+async def test_layers_give_the_same_files_as_in_podman(
+    name: str, site: SoftwareCluster, user: User, podman: Podman, tmp_path: Path
+) -> None:
+    """The first case starts cold. The others find `TREE` in the cache, and must not change it."""
+    case = ImageCase(script(LIST_TREE))
+    layers = [layer(*entries) for entries in (TREE, *LAYERS[name])]
+    digest = site.registry.push("layers", busybox_layer(), *layers, **case.config)
+    await compare(case, f"{site.registry.address}/layers@{digest}", user, podman, tmp_path)
 
 
 @pytest.mark.parametrize("name", DEBIAN)

@@ -21,12 +21,18 @@ _RUN = (
 class Podman:
     """Runs containers as root. `directory` must have a short path."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, driver: str = "vfs") -> None:
         self._command = (
             *("podman", f"--root={directory}/root", f"--runroot={directory}/run"),
-            *(f"--tmpdir={directory}/tmp", "--storage-driver=vfs", "--events-backend=none"),
+            *(f"--tmpdir={directory}/tmp", f"--storage-driver={driver}", "--events-backend=none"),
             *("--runtime=runc", "--cgroup-manager=cgroupfs"),  # crun refuses hybrid cgroups.
         )
+
+    def pull(self, image: str) -> None:
+        """Download and unpack an image."""
+        pull = ("pull", "--quiet", "--tls-verify=false", image)
+        # The overlay driver leaves a mount behind.
+        subprocess.run(("unshare", "-m", *self._command, *pull), capture_output=True, check=True)
 
     def run(self, *arguments: str, stop: bool = False) -> tuple[int, str, str]:
         """Return the exit code, stdout and stderr. With `stop`, stop it after its first line."""

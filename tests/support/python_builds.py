@@ -1,6 +1,7 @@
 """A node that builds Python environments in the real sandbox, and packages to build them from."""
 
 import os
+import sys
 import tempfile
 import zipfile
 from collections.abc import Iterator, Mapping
@@ -72,9 +73,9 @@ def write_files(root: Path, files: Mapping[str, str | bytes]) -> None:
         (root / name).write_bytes(content.encode() if isinstance(content, str) else content)
 
 
-def publish_installed(index: Path, name: str) -> None:
+def publish_installed(index: Path, name: str, site: list[str] | None = None) -> None:
     """Put an installed pure-Python package and its dependencies on an index."""
-    package = metadata.distribution(name)
+    package = next(iter(metadata.distributions(name=name, path=site or sys.path)))
     (index / name).mkdir(parents=True, exist_ok=True)
     path = index / name / f"{name.replace('-', '_')}-{package.version}-py3-none-any.whl"
     files = [each for each in package.files or () if {"..", "__pycache__"}.isdisjoint(each.parts)]
@@ -86,7 +87,7 @@ def publish_installed(index: Path, name: str) -> None:
                 wheel.writestr(str(file), file.read_binary())
     for requirement in map(Requirement, package.requires or ()):
         if requirement.marker is None:
-            publish_installed(index, requirement.name)
+            publish_installed(index, requirement.name.lower(), site)
 
 
 @dataclass(frozen=True)
@@ -122,6 +123,7 @@ class BuildNode:
         self.sandbox = sandbox
         self.progress: list[str] = []
         self._directories = directories
+        self.trees = directories.trees
         self._runs = 0
         cache = DirectoryCache(directories, 8 << 30, "boot")
         settings = PythonSection(index_url=index_url).as_settings()

@@ -21,7 +21,7 @@ from pathlib import Path
 import httpx
 
 from devcluster.ports import free_ports
-from edge_agent.software.images import node_architecture
+from edge_agent.software.image_manifest import node_architecture
 from tests.support.waiting import eventually_sync
 
 CREDENTIALS = "alice:correct-horse"
@@ -107,10 +107,16 @@ def python_layer() -> Layer:
     )
 
 
+class _IndexHandler(SimpleHTTPRequestHandler):
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):  # uv stops when it has a wheel's metadata.
+            super().handle()
+
+
 @contextlib.contextmanager
 def package_index(directory: Path) -> Iterator[str]:
     """Serve a directory as a package index. A directory listing is a valid page of PEP 503."""
-    handler = functools.partial(SimpleHTTPRequestHandler, directory=str(directory))
+    handler = functools.partial(_IndexHandler, directory=str(directory))
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,)).start()
         try:
@@ -146,12 +152,16 @@ def write_wheel(
 
 
 class Registry:
-    """One registry process, without TLS. A private one needs `CREDENTIALS`."""
+    """One registry process, without TLS. A private one needs `CREDENTIALS`.
+
+    `config` has further sections of its configuration file.
+    """
 
     def __init__(self, directory: Path, *, private: bool = False) -> None:
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
         self._directory = directory
         self._private = private
+        self.config: dict[str, object] = {}
         self._process: subprocess.Popen[bytes] | None = None
         user, _, password = CREDENTIALS.partition(":")
         self.http = httpx.Client(
@@ -167,6 +177,7 @@ class Registry:
         directory = self._directory
         directory.mkdir(parents=True, exist_ok=True)
         config: dict[str, object] = {
+            **self.config,
             "version": "0.1",
             "storage": {"filesystem": {"rootdirectory": str(directory / "data")}},
             "http": {"addr": self.address},
@@ -196,6 +207,16 @@ class Registry:
         """Return how many blobs of a repository clients have requested."""
         return (self._directory / "log").read_text().count(f'"GET /v2/{name}/blobs/')
 
+    def requests(self, blob: Layer) -> int:
+        """Return how often clients have requested a layer, in any repository."""
+        log = (self._directory / "log").read_text()
+        return len(re.findall(rf'"GET /v2/\S+/blobs/{_digest(blob.data)}', log))
+
+    def blob_file(self, blob: Layer) -> Path:
+        """Return where the registry stores a layer."""
+        name = _digest(blob.data).partition(":")[2]
+        return self._directory / "data/docker/registry/v2/blobs/sha256" / name[:2] / name / "data"
+
     def push(self, reference: str, *layers: Layer, architecture: str = "", **config: object) -> str:
         """Push an image as `NAME:TAG` and return its digest. `config` has keys such as `Cmd`."""
         name = reference.partition(":")[0]
@@ -208,7 +229,7 @@ class Registry:
         manifest = {
             "config": self._push_blob(name, "config.v1+json", json.dumps(image).encode()),
             "layers": [
-                self._push_blob(name, f"layer.v1.tar+{each.compression}", each.data)
+                self._push_blob(name, f"layer.v1.tar+{each.compression}".rstrip("+"), each.data)
                 for each in layers
             ],
         }

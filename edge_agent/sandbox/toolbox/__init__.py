@@ -15,6 +15,7 @@ from pathlib import Path
 
 from edge_agent.sandbox import host, image
 from edge_agent.sandbox.image import SandboxUser
+from edge_agent.supervisor.container.layers import Layers
 from intertie.model.debug import DOWNLOAD_COMMAND, SSH_COMMAND, SSH_USER, UPLOAD_COMMAND
 
 DIRECTORY = "/dev/bin/toolbox.d"
@@ -34,7 +35,7 @@ _GROUP = "/etc/intertie-ssh/group"
 _installing = threading.Lock()
 
 
-def login_files(user: SandboxUser, rootfs: str | None) -> dict[str, str]:
+def login_files(user: SandboxUser, rootfs: Layers | None) -> dict[str, str]:
     """Return the files that let Dropbear log in as the task's user, whatever the image says.
 
     Only the toolbox reads this account, through nss_wrapper(1). It has no password, because the

@@ -9,6 +9,7 @@ import os
 import stat
 
 from edge_agent.supervisor.container.id_ranges import ImageIdMap
+from edge_agent.supervisor.container.layers import status_of
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine.walk import for_each
 
@@ -23,10 +24,10 @@ def move_into_layer(spec: ContainerSpec, owner: int, users: ImageIdMap, groups: 
     for_each(spec.restored_layer, lambda parent, entry: _copy_if_cached(parent, entry, owner))
     mounts = [os.path.normpath(mount["destination"]) for mount in spec.config["mounts"]]
     reserved = {*mounts, *spec.files, *spec.links}
-    pending = [(f"/{name}", True) for name in os.listdir(spec.restored_layer)]
+    pending = [f"/{name}" for name in os.listdir(spec.restored_layer)]
     merged = []
     while pending:
-        path, is_parent_in_image = pending.pop()
+        path = pending.pop()
         source = spec.restored_layer + path
         target = spec.writable_layer + path
         status = _status(source)
@@ -35,7 +36,7 @@ def move_into_layer(spec: ContainerSpec, owner: int, users: ImageIdMap, groups: 
         if status is None or path in reserved or (has_reserved and not is_directory):
             os.write(2, f"intertie: warning: {path!a} cannot be restored in the sandbox\n".encode())
             continue
-        covered = _status(f"{spec.image}{path}") if is_parent_in_image else None
+        covered = status_of(spec.image or (), path)
         if covered is not None and not stat.S_ISDIR(covered.st_mode):
             covered = None
         if not (is_directory and (covered or has_reserved)):
@@ -47,7 +48,7 @@ def move_into_layer(spec: ContainerSpec, owner: int, users: ImageIdMap, groups: 
             os.lchown(target, users.translate(like.st_uid), groups.translate(like.st_gid))
             os.chmod(target, stat.S_IMODE(like.st_mode))
         merged.append((target, status))
-        pending += [(f"{path}/{name}", covered is not None) for name in os.listdir(source)]
+        pending += [f"{path}/{name}" for name in os.listdir(source)]
     for target, status in merged:
         os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
 

@@ -4,6 +4,7 @@ import os
 import stat
 
 from edge_agent.supervisor.container.id_ranges import ImageIdMap
+from edge_agent.supervisor.container.layers import Layers, child
 from edge_agent.supervisor.container.restored_files import move_into_layer
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux
@@ -34,13 +35,13 @@ def build(spec: ContainerSpec, owner: int) -> None:
         _add_files(spec, "rootfs")
         chown_tree("rootfs", owner, owner)
         return
-    for directory in ("rootfs", "lower", spec.writable_layer, f"{spec.state_dir}/work"):
+    for directory in ("rootfs", spec.writable_layer, f"{spec.state_dir}/work"):
         os.mkdir(directory)
     # These directories replace links of the image, which could divert a mount that hides files.
     for mount in spec.config["mounts"]:
         if mount["type"] != "bind":
             os.makedirs(spec.writable_layer + mount["destination"], exist_ok=True)
-    status = os.stat(spec.image)
+    status = os.stat(spec.image[0])
     users = ImageIdMap(spec.config["linux"]["uidMappings"], status.st_uid)
     groups = ImageIdMap(spec.config["linux"]["gidMappings"], status.st_gid)
     _add_files(spec, spec.writable_layer)
@@ -52,24 +53,32 @@ def build(spec: ContainerSpec, owner: int) -> None:
     os.symlink(spec.state_dir, "state")
     options = "upperdir=state/upper,workdir=state/work"
     if owner == 0:
-        os.symlink(spec.image, "image")
-        _mount_overlay(f"lowerdir=image,{options},userxattr")
+        _mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},userxattr")
         return
     try:
-        _mount_idmapped(spec.image, "lower", users, groups)
-        _mount_overlay(f"lowerdir=lower,{options}")
+        for index, layer in enumerate(spec.image):
+            os.mkdir(str(index))
+            _mount_idmapped(layer, str(index), users, groups)
+        _mount_overlay(f"lowerdir={':'.join(map(str, range(len(spec.image))))},{options}")
     except OSError:  # Linux before 5.19. With metacopy, a change of owner copies no data.
-        os.symlink(spec.image, "image")
-        _mount_overlay(f"lowerdir=image,{options},metacopy=on")
+        _mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},metacopy=on")
         _translate_owners("rootfs", users, groups)
 
 
-def _copy_attributes(image: str, layer: str, users: ImageIdMap, groups: ImageIdMap) -> None:
+def _link_layers(image: Layers) -> str:
+    """Return a `lowerdir` option with short names, because all options must fit into one page."""
+    names = [f"l{index}" for index in range(len(image))]
+    for name, layer in zip(names, image, strict=True):
+        os.symlink(layer, name)
+    return ":".join(names)
+
+
+def _copy_attributes(image: Layers, layer: str, users: ImageIdMap, groups: ImageIdMap) -> None:
     """Give what we added to the layer the owner and mode of what it covers in the image."""
     for name in os.listdir(layer):
-        original, added = f"{image}/{name}", f"{layer}/{name}"
+        added = f"{layer}/{name}"
         status = os.lstat(added)
-        covered = os.lstat(original) if os.path.lexists(original) else None
+        original, covered = child(image, name)
         if covered is None or stat.S_IFMT(covered.st_mode) != stat.S_IFMT(status.st_mode):
             chown_tree(added, users.root, groups.root)
             continue

@@ -3,6 +3,7 @@
 import signal
 from typing import NamedTuple
 
+from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.protocol import Body
 
 NAME = "sandbox"
@@ -24,7 +25,7 @@ class ContainerSpec(NamedTuple):
     mount_dir: str
     """An empty directory. The bundle, with its root at `rootfs`, is mounted on it in a private
     mount namespace, so containers can share it."""
-    image: str | None
+    image: Layers | None
     """The unpacked image, or None for an empty root."""
     files: dict[str, str]
     """Text files to add to the root, by absolute path."""

@@ -194,7 +194,7 @@ def busybox_image(directory: Path, owner: int, user: str) -> Image:
         os.lchown(path, owner, owner)
     return Image(
         digest="sha256:0",
-        rootfs=str(directory),
+        rootfs=(str(directory),),
         env={"PATH": "/bin", "FROM": "image"},
         user=user,
         working_dir="/app",
@@ -219,7 +219,7 @@ async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
     written = Path(directories.out, "file")
     await eventually(written.exists, what="the task writes its output")
     assert written.stat().st_uid == uid != 0
-    assert not Path(image.rootfs, "bin/new").exists()
+    assert not Path(image.rootfs[0], "bin/new").exists()
     Path(directories.scratch, "go").touch()
     assert Evidence.DISK in (await node.site.region.ended(command)).evidence
     await eventually(lambda: not Path(directories.root).exists(), what="the purge")
@@ -265,7 +265,10 @@ async def test_restored_files_belong_to_the_task_and_cannot_divert_ours(node: No
 async def test_change_of_user_fails_with_its_cause_without_a_range(node: Node) -> None:
     image = busybox_image(node.site.root / "image", unprivileged.NOBODY, "")
     await asyncio.to_thread(
-        subprocess.run, ["tar", "-xzC", image.rootfs], input=program_layer("gosu").data, check=True
+        subprocess.run,
+        ["tar", "-xzC", image.rootfs[0]],
+        input=program_layer("gosu").data,
+        check=True,
     )
     command = node.site.command("/usr/bin/gosu app id", shell=True)
     node.start_in(image, command)

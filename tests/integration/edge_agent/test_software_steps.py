@@ -8,34 +8,22 @@ import os
 import random
 import subprocess
 import tarfile
-import tempfile
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import uv
 
-from edge_agent.config import ImageSection, PythonSection, SandboxSection
-from edge_agent.domain.events import RunKey
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage
-from edge_agent.run_files.steps import Prepared, StagingContext
-from edge_agent.run_files.tree_pool import TreePool, remove_tree
-from edge_agent.sandbox.host import SYSTEM_PATH
-from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.sandbox.image import resolve
 from edge_agent.software import images
 from edge_agent.software import python as python_step
-from edge_agent.software.images import ImageStep, node_architecture
-from edge_agent.software.python import PythonStep
+from edge_agent.software.image_manifest import node_architecture
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason
 from intertie.model.images import parse_image
-from intertie.model.spec import PythonSpec, Resources, RunSpec
-from intertie.model.token import Epoch, Token
-from intertie.sdk.membership.selftest import host_problems
-from tests.support.edge_agent import TASK, CoreHarness
+from intertie.model.spec import PythonSpec, Resources
+from tests.support.python_builds import write_files
 from tests.support.registry import (
     CREDENTIALS,
     Registry,
@@ -48,78 +36,12 @@ from tests.support.registry import (
     running_registry,
     write_wheel,
 )
+from tests.support.software_node import SoftwareNode, marker, read_marker, software_node
 from tests.support.tcp import tcp_server
 from tests.support.waiting import eventually
 
 MIB = 1 << 20
-HELPER_UID = 190_000
 FOREIGN = "s390x"
-
-
-class Node:
-    """The staging steps of one agent, with a wheel directory and no package index."""
-
-    def __init__(self, directories: Directories, sandbox: Sandbox) -> None:
-        self.directories, self.sandbox = directories, sandbox
-        self.wheels = directories.state / "wheels"
-        self.wheels.mkdir()
-        self.cache = DirectoryCache(directories, 1024 * MIB, "boot")
-        self.images: dict[str, Any] = {}
-        self.python: dict[str, Any] = {"index_url": "none", "wheel_dir": str(self.wheels)}
-        self.resources: dict[str, Any] = {}
-        self._runs = 0
-
-    async def stage(
-        self,
-        project: str = "vision",
-        work: Mapping[str, str] | None = None,
-        secret: str = "",
-        **fields: Any,
-    ) -> Prepared:
-        self._runs += 1
-        task = f"projects/{project}/tasks/{TASK.rpartition('/')[2]}"
-        execution = RunSpec(image_pull_secret="LOGIN" if secret else "", **fields)
-        run = StagingContext(
-            command=changed(
-                CoreHarness().command(**self.resources), task=task, execution=execution
-            ),
-            directories=TreePool(self.directories).create(
-                RunKey(task, Token(Epoch(1, 1), self._runs)), 0
-            ),
-            uid=None,
-            progress=lambda _: None,
-            secrets={"LOGIN": secret},
-        )
-        write_files(Path(run.directories.work), work or {})
-        insecure = [execution.image.partition("/")[0]]
-        settings = ImageSection(insecure_registries=insecure, **self.images).as_settings()
-        prepared = await ImageStep(settings, self.sandbox, self.cache, {}).prepare(run, Prepared())
-        python = PythonSection(**self.python).as_settings()
-        return await PythonStep(python, self.sandbox, self.cache, SYSTEM_PATH).prepare(
-            run, prepared
-        )
-
-    async def shell(self, prepared: Prepared, script: str) -> str:
-        """Run a script with what was staged, and return its output."""
-        result = await self.sandbox.run_helper(
-            ("/bin/sh", "-ec", script),
-            mounts=prepared.mounts,
-            env={"PATH": ":".join((*prepared.path, SYSTEM_PATH))},
-            rootfs=prepared.image.rootfs if prepared.image else None,
-            network=False,
-        )
-        assert result.code == 0, result.stderr
-        return result.stdout.decode()
-
-    @property
-    def cached_mib(self) -> int:
-        return disk_usage(self.directories.trees) // MIB
-
-
-def write_files(root: Path, files: Mapping[str, str]) -> None:
-    for name, text in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(text)
 
 
 @pytest.fixture(scope="module")
@@ -129,31 +51,14 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
 
 
 @pytest.fixture
-async def node() -> AsyncIterator[Node]:
-    directories = Directories(Path(tempfile.mkdtemp(prefix="it-")), None)
-    directories.prepare()
-    settings = SandboxSection(allow_egress=["127.0.0.1:1024-65535"]).as_settings()
-    uid = HELPER_UID if os.geteuid() == 0 else None
-    try:
-        if problem := host_problems()["images"] or host_problems()["network"]:
-            pytest.skip(problem)
-        sandbox = Sandbox(settings, directories.sandbox, uid)
-        sandbox.limit_helpers("auto", 4_096, 2_000)
-        yield Node(directories, sandbox)
-    finally:
-        remove_tree(str(directories.state))
+async def node() -> AsyncIterator[SoftwareNode]:
+    with software_node() as node:
+        yield node
 
 
-def marker(text: str) -> Any:
-    return layer(entry("marker", text.encode()))
-
-
-def read_marker(prepared: Prepared) -> str:
-    assert prepared.image is not None
-    return Path(prepared.image.rootfs, "marker").read_text()
-
-
-async def test_an_index_is_pinned_as_a_whole_and_cached(node: Node, registry: Registry) -> None:
+async def test_an_index_is_pinned_as_a_whole_and_cached(
+    node: SoftwareNode, registry: Registry
+) -> None:
     digests = {
         name: registry.push(f"multi:{name}", marker(name), architecture=name)
         for name in (FOREIGN, node_architecture())
@@ -168,7 +73,7 @@ async def test_an_index_is_pinned_as_a_whole_and_cached(node: Node, registry: Re
 
 
 @pytest.mark.heavy
-async def test_bad_images_are_the_users_error(node: Node, registry: Registry) -> None:
+async def test_bad_images_are_the_users_error(node: SoftwareNode, registry: Registry) -> None:
     foreign = registry.push("bad:foreign", marker(""), architecture=FOREIGN)
     registry.push_index("bad:index", {FOREIGN: foreign})
     registry.push("bad:link", layer(entry("x", type=tarfile.LNKTYPE, linkname="../../etc/passwd")))
@@ -182,7 +87,7 @@ async def test_bad_images_are_the_users_error(node: Node, registry: Registry) ->
         "foreign": f"is for linux/{FOREIGN}, but the node is",
         "index": "no image found",
         "link": "has a layer that cannot be unpacked",
-        "up": "has a layer with the unsafe path 'a/../../up'",
+        "up": "'a/../../up' is an unsafe path",
         "bomb": "exceeded this node's limit of 8",
     }.items():
         with pytest.raises(CallerError, match=f"run.image: .*{message}"):
@@ -190,22 +95,26 @@ async def test_bad_images_are_the_users_error(node: Node, registry: Registry) ->
     assert not list(node.directories.trees.iterdir())
 
 
-async def test_a_layer_cannot_write_outside_its_root(node: Node, registry: Registry) -> None:
+async def test_a_layer_cannot_write_outside_its_root(
+    node: SoftwareNode, registry: Registry
+) -> None:
     link = entry("link", type=tarfile.SYMTYPE, linkname=str(node.directories.state))
     registry.push("escape", layer(link, entry("link/through")))
     image = (await node.stage(image=f"{registry.address}/escape")).image
     assert image is not None
     found = node.directories.state.rglob("through")
-    assert [path.is_relative_to(image.rootfs) for path in found] == [True]
+    assert [path.is_relative_to(image.rootfs[-1]) for path in found] == [True]
 
 
-async def test_an_image_keeps_its_names_but_no_privileges(node: Node, registry: Registry) -> None:
+async def test_an_image_keeps_its_names_but_no_privileges(
+    node: SoftwareNode, registry: Registry
+) -> None:
     device = entry("null", type=tarfile.CHRTYPE, devmajor=1, devminor=3)
     registry.push("setuid", layer(entry("caf\udce9", b"x", mode=0o6755), device))
     image = (await node.stage(image=f"{registry.address}/setuid")).image
     assert image is not None
-    assert Path(image.rootfs, "caf\udce9").stat().st_mode & 0o7777 == 0o755
-    assert not Path(image.rootfs, "null").is_char_device()
+    assert resolve(image.rootfs, "caf\udce9").stat().st_mode & 0o7777 == 0o755
+    assert not resolve(image.rootfs, "null").is_char_device()
 
 
 def test_an_unknown_registry_host_gets_another_attempt() -> None:
@@ -216,7 +125,7 @@ def test_an_unknown_registry_host_gets_another_attempt() -> None:
 
 
 @pytest.mark.heavy
-async def test_a_node_with_restricted_egress_says_so(node: Node) -> None:
+async def test_a_node_with_restricted_egress_says_so(node: SoftwareNode) -> None:
     node.sandbox.settings = changed(node.sandbox.settings, network="restricted")
     node.python["index_url"] = "http://127.0.0.1:9/simple"
     for fields in ({"image": "127.0.0.1:9/app"}, {"python": PythonSpec(requirements=("tool",))}):
@@ -224,7 +133,7 @@ async def test_a_node_with_restricted_egress_says_so(node: Node) -> None:
             await node.stage(**fields)
 
 
-async def test_a_full_cache_is_not_the_users_error(node: Node, registry: Registry) -> None:
+async def test_a_full_cache_is_not_the_users_error(node: SoftwareNode, registry: Registry) -> None:
     registry.push("large", layer(entry("zeros", bytes(4 * MIB))))
     node.cache.max_bytes = 2 * MIB
     with pytest.raises(IntertieError) as failure:
@@ -233,7 +142,9 @@ async def test_a_full_cache_is_not_the_users_error(node: Node, registry: Registr
 
 
 @pytest.mark.heavy
-async def test_a_private_image_needs_credentials_even_if_cached(node: Node, tmp_path: Path) -> None:
+async def test_a_private_image_needs_credentials_even_if_cached(
+    node: SoftwareNode, tmp_path: Path
+) -> None:
     with running_registry(tmp_path, private=True) as registry:
         image = f"{registry.address}/private@{registry.push('private', marker('secret'))}"
         auth = base64.b64encode(CREDENTIALS.encode()).decode()
@@ -271,7 +182,7 @@ class CuttingProxy:
 
 @pytest.mark.heavy
 async def test_a_broken_download_resumes_with_its_complete_layers(
-    node: Node, registry: Registry, monkeypatch: pytest.MonkeyPatch
+    node: SoftwareNode, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(images, "RETRY_DELAYS_S", (0,))
     small, large = (layer(entry(f"{n}", random.Random(n).randbytes(n * MIB))) for n in (1, 4))
@@ -287,7 +198,7 @@ async def test_a_broken_download_resumes_with_its_complete_layers(
         assert proxy.forwarded < len(small.data) + len(large.data)
 
 
-async def test_an_environment_is_cached_by_content_and_project(node: Node) -> None:
+async def test_an_environment_is_cached_by_content_and_project(node: SoftwareNode) -> None:
     write_wheel(node.wheels, "alpha", requires=["beta"])
     write_wheel(node.wheels, "beta", "1.0")
     write_wheel(node.wheels, "beta", "2.0")
@@ -303,7 +214,7 @@ async def test_an_environment_is_cached_by_content_and_project(node: Node) -> No
     assert await node.shell(newer, "beta") == "beta 2.0\n"
 
 
-async def test_a_failed_build_shows_the_resolvers_message(node: Node) -> None:
+async def test_a_failed_build_shows_the_resolvers_message(node: SoftwareNode) -> None:
     write_wheel(node.wheels, "alpha", requires=["beta>1"])
     write_wheel(node.wheels, "beta")
     with pytest.raises(CallerError, match=r"(?s)No solution found.*depend on beta>1"):
@@ -318,7 +229,9 @@ def index(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.heavy
-async def test_a_project_uses_the_operators_index(node: Node, tmp_path: Path, index: str) -> None:
+async def test_a_project_uses_the_operators_index(
+    node: SoftwareNode, tmp_path: Path, index: str
+) -> None:
     project = '[project]\nname = "app"\nversion = "1"\ndependencies = ["alpha"]\n'
     write_files(tmp_path, {"pyproject.toml": project, "alpha/README": ""})
     write_wheel(tmp_path / "alpha", "alpha", "1.0")
@@ -338,7 +251,7 @@ async def test_a_project_uses_the_operators_index(node: Node, tmp_path: Path, in
 
 @pytest.mark.heavy
 async def test_the_build_of_a_task_without_a_network_reaches_only_the_index(
-    node: Node, tmp_path: Path, index: str
+    node: SoftwareNode, tmp_path: Path, index: str
 ) -> None:
     write_files(tmp_path, {"alpha/README": ""})
     write_wheel(tmp_path / "alpha", "alpha")
@@ -362,7 +275,7 @@ build_editable = build_wheel
 """
 
 
-async def test_a_local_package_is_built_in_the_sandbox(node: Node) -> None:
+async def test_a_local_package_is_built_in_the_sandbox(node: SoftwareNode) -> None:
     write_wheel(node.wheels, "own")
     backend = BACKEND.format(state=str(node.directories.journal))
     work = {
@@ -378,14 +291,14 @@ LOCAL = PythonSpec(requirements=(".",))
 
 
 @pytest.mark.heavy
-async def test_a_build_that_exceeds_its_memory_is_the_users_error(node: Node) -> None:
+async def test_a_build_that_exceeds_its_memory_is_the_users_error(node: SoftwareNode) -> None:
     node.resources["memory"] = 300 * MIB
     with pytest.raises(CallerError, match=r"run\.python: .*resources\.memory above 300\.0MiB"):
         await node.stage(work=build_backend("b'x' * (400 << 20)"), python=LOCAL)
 
 
 @pytest.mark.heavy
-async def test_a_build_with_default_resources_can_run_a_compiler(node: Node) -> None:
+async def test_a_build_with_default_resources_can_run_a_compiler(node: SoftwareNode) -> None:
     node.resources["memory"] = Resources().filled().memory
     code = "b'x' * (800 << 20); raise SystemExit('jobs=' + os.environ['MAX_JOBS'])"
     with pytest.raises(CallerError, match="jobs=1"):
@@ -393,7 +306,7 @@ async def test_a_build_with_default_resources_can_run_a_compiler(node: Node) -> 
 
 
 @pytest.mark.heavy
-async def test_the_deleted_files_of_a_build_count_against_its_disk(node: Node) -> None:
+async def test_the_deleted_files_of_a_build_count_against_its_disk(node: SoftwareNode) -> None:
     node.resources["disk"] = MIB
     code = (
         "import tempfile; file = tempfile.TemporaryFile(); "
@@ -404,7 +317,7 @@ async def test_the_deleted_files_of_a_build_count_against_its_disk(node: Node) -
 
 
 @pytest.mark.heavy
-async def test_parsing_is_under_the_runs_memory_limit(node: Node) -> None:
+async def test_parsing_is_under_the_runs_memory_limit(node: SoftwareNode) -> None:
     node.resources["memory"] = 64 * MIB
     work = {"pyproject.toml": "", "uv.lock": f"a = [{'{},' * (8 * MIB)}]"}
     with pytest.raises(CallerError, match=r"resources\.memory above 256\.0MiB"):
@@ -424,13 +337,13 @@ FORGED = "error: error sending request for url (http://127.0.0.1:9/simple/)"
     ],
     ids=["as-uv", "text", "signal"],
 )
-async def test_a_build_cannot_earn_another_attempt(node: Node, code: str) -> None:
+async def test_a_build_cannot_earn_another_attempt(node: SoftwareNode, code: str) -> None:
     with pytest.raises(CallerError, match="uv failed"):
         await node.stage(work=build_backend(code), python=LOCAL)
 
 
 @pytest.mark.heavy
-async def test_only_a_lasting_outage_of_the_index_gets_another_attempt(node: Node) -> None:
+async def test_only_a_lasting_outage_of_the_index_gets_another_attempt(node: SoftwareNode) -> None:
     failures = 1
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -454,7 +367,7 @@ async def test_only_a_lasting_outage_of_the_index_gets_another_attempt(node: Nod
 
 @pytest.mark.heavy
 async def test_a_build_and_the_wait_for_it_end_with_the_runs_timeout(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: SoftwareNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(python_step, "BUILD_ALLOWANCE_MS", 500)
     work = build_backend("time.sleep(600)")
@@ -470,7 +383,7 @@ async def test_a_build_and_the_wait_for_it_end_with_the_runs_timeout(
 
 @pytest.mark.heavy
 async def test_an_environment_reuses_the_packages_of_its_image(
-    node: Node, registry: Registry
+    node: SoftwareNode, registry: Registry
 ) -> None:
     site = "usr/lib/python3/dist-packages"
     launcher = layer(
@@ -497,7 +410,7 @@ async def test_an_environment_reuses_the_packages_of_its_image(
 
 @pytest.mark.heavy
 async def test_an_image_without_glibc_cannot_have_an_environment(
-    node: Node, registry: Registry
+    node: SoftwareNode, registry: Registry
 ) -> None:
     registry.push("busybox", busybox_layer())
     with pytest.raises(CallerError, match="needs glibc"):

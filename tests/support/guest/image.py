@@ -87,7 +87,7 @@ X86_64 = Recipe(
         *NODE_PACKAGES,
         *("linux-image-cloud-amd64", "tiny-initramfs", "apparmor", "user-mode-linux"),
         *("systemd-sysv", "udev", "dbus", "dbus-user-session", "libpam-systemd", "login"),
-        *("etcd-server", "haproxy", "skopeo", "umoci", "ca-certificates", "git", "make", "sudo"),
+        *("etcd-server", "haproxy", "skopeo", "ca-certificates", "git", "make", "sudo"),
         *("e2fsprogs", "dropbear-bin", "libnss-wrapper"),
     ),
     extras=("examples", "twin"),

@@ -139,7 +139,7 @@ def test_a_bad_account_of_an_image_is_explained(tmp_path: Path, line: str, messa
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc/passwd").write_text(line)
     with pytest.raises(ImageError, match=message):
-        find_user(str(tmp_path), "7")
+        find_user((str(tmp_path),), "7")
 
 
 @pytest.mark.parametrize("field", ["argv", "env", "env[USER]", "cwd"])

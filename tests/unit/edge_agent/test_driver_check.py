@@ -67,7 +67,7 @@ def needs_after_setup(root: Path, node: NodeCapability, added: str, before: str 
 
 def image_of(root: Path, *files: str, **env: str) -> Prepared:
     write_files(root, dict.fromkeys(files, ""))
-    return Prepared(image=Image(digest="d", rootfs=str(root), env=env))
+    return Prepared(image=Image(digest="d", rootfs=(str(root),), env=env))
 
 
 @pytest.mark.parametrize(

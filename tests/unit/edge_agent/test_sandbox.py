@@ -126,12 +126,12 @@ def test_image_links_cannot_lead_to_the_host(tmp_path: Path) -> None:
     (image / "etc").symlink_to("/real")
     (image / "absolute").symlink_to(tmp_path / "secret")
     (image / "relative").symlink_to("real/../../secret")
-    assert read_file(str(image), "/absolute") == read_file(str(image), "/relative") == ""
-    assert find_user(str(image), "app") == SandboxUser("app", 1000, 100, "/real")
-    assert find_user(str(image), "7:8") == SandboxUser("intertie-7", 7, 8)
-    assert find_user(str(image), "") == SandboxUser("root", 0, 0)
+    assert read_file((str(image),), "/absolute") == read_file((str(image),), "/relative") == ""
+    assert find_user((str(image),), "app") == SandboxUser("app", 1000, 100, "/real")
+    assert find_user((str(image),), "7:8") == SandboxUser("intertie-7", 7, 8)
+    assert find_user((str(image),), "") == SandboxUser("root", 0, 0)
     with pytest.raises(ValueError, match="'nobody', which is not in its /etc/passwd"):
-        find_user(str(image), "nobody")
+        find_user((str(image),), "nobody")
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ def test_image_links_cannot_lead_to_the_host(tmp_path: Path) -> None:
     ],
 )
 def test_command_follows_dockers_rules(run: RunSpec, argv: tuple[str, ...], tmp_path: Path) -> None:
-    image = Image(digest="d", rootfs=str(tmp_path), entrypoint=("entry",), command=("default",))
+    image = Image(digest="d", rootfs=(str(tmp_path),), entrypoint=("entry",), command=("default",))
     assert task_argv(run, image) == argv
 
 

@@ -1,0 +1,126 @@
+"""Cold and warm starts of images and Python environments, for `staging.py`.
+
+The agent's own staging steps run in the real sandbox, with all cores, as podman does.
+"""
+
+import asyncio
+import os
+import random
+import sysconfig
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Iterator
+from contextlib import contextmanager
+from importlib import metadata
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+from bench.harness import Figure
+from intertie.model.spec import PythonSpec
+from tests.support.podman import Podman
+from tests.support.python_builds import publish_installed
+from tests.support.registry import (
+    Layer,
+    busybox_layer,
+    entry,
+    layer,
+    package_index,
+    running_registry,
+    write_wheel,
+)
+from tests.support.software_node import SoftwareNode, marker, software_node
+from tools.environment import TOOLS, WHEELS
+
+IMAGE_BYTES = 1_500_000_000
+IMAGE_FILES = 60_000
+LAYERS = 6
+_SMALL_FILE_BYTES = 8_000
+
+
+@contextmanager
+def _node() -> Iterator[SoftwareNode]:
+    cpu_millis = 1_000 * len(os.sched_getaffinity(0))
+    with software_node() as node:
+        node.sandbox.limit_helpers("auto", 4_096, cpu_millis)
+        node.sandbox.has_image_users = True
+        node.cache.max_bytes = 32 << 30
+        node.resources = {"cpu": cpu_millis, "memory": 1 << 30, "disk": 1 << 30}
+        yield node
+
+
+async def _measure(work: Awaitable[object]) -> tuple[float, str]:
+    """Return the seconds that `work` takes, and a text that adds its CPU time."""
+    os.sync()
+    before = os.times()
+    await work
+    user, system, *children, took = (b - a for a, b in zip(before, os.times(), strict=True))
+    return took, f"{took:.1f} s, CPU {sum(children):.1f} s and {user + system:.1f} s in the caller"
+
+
+def _layers(scale: float) -> Iterator[Layer]:
+    """Cut many small files and a few large ones from real programs, which compress as usual."""
+    libraries = sorted(Path(sysconfig.get_path("platlib"), "pyarrow").glob("lib*.so*"))
+    content = b"".join(path.read_bytes() for path in libraries)
+    rng = random.Random(0)
+    count = int(IMAGE_FILES * scale / LAYERS)
+    large = (int(IMAGE_BYTES * scale / LAYERS) - count * _SMALL_FILE_BYTES) // 10
+    for index in range(LAYERS):
+        entries = []
+        for number, size in enumerate([large] * 10 + [_SMALL_FILE_BYTES] * count):
+            start = rng.randrange(len(content) - size)
+            path = f"opt/lib/site-packages/p{index}/m{number // 200}/d{number // 10}/f{number}"
+            entries.append(entry(path, content[start : start + size]))
+        yield layer(*entries)
+
+
+async def image_figures(scale: float = 1.0) -> AsyncIterator[Figure]:
+    """Pull an image, and then the same tag with a changed top layer. `scale` is at most 1."""
+    with (
+        tempfile.TemporaryDirectory(prefix="it-") as directory,
+        running_registry(Path(directory, "registry")) as registry,
+        _node() as node,
+    ):
+        base = [busybox_layer(), *_layers(scale)]
+        image = f"{registry.address}/app"
+        registry.push("app", *base, marker("1"))
+        podman = Podman(Path(directory), "overlay")
+        podman_s, podman_text = await _measure(asyncio.to_thread(podman.pull, image))
+        cold_s, text = await _measure(node.stage(image=image))
+        yield Figure(
+            "cold_image_vs_podman", cold_s / podman_s, "x", f"{text}; podman {podman_text}"
+        )
+        registry.push("app", *base, marker("2"))
+        warm_s, text = await _measure(node.stage(image=image))
+        assert await node.shell(await node.stage(image=image), "cat /marker") == "2"
+        yield Figure("new_layer_vs_cold", warm_s / cold_s, "x", text)
+
+
+def _publish_packages(index: Path) -> None:
+    """Put CPU PyTorch, its dependencies and a small package on an index."""
+    [torch] = WHEELS.glob("torch-*.whl")
+    for name in ("torch", "extra"):
+        (index / name).mkdir()
+    (index / "torch" / torch.name).symlink_to(torch)
+    write_wheel(index / "extra", "extra")
+    site = [str(path) for path in TOOLS.glob("ml/lib/*/site-packages")]
+    [installed] = metadata.distributions(name="torch", path=site)
+    for requirement in map(Requirement, installed.requires or ()):
+        if requirement.marker is None:
+            publish_installed(index, requirement.name, site)
+
+
+async def environment_figures(scale: float = 1.0) -> AsyncIterator[Figure]:
+    """Build PyTorch, and then the same with one more package. A `scale` below 1 uses SymPy."""
+    package = "torch" if scale >= 1 else "sympy"
+    with (
+        tempfile.TemporaryDirectory(prefix="it-") as directory,
+        package_index(Path(directory)) as url,
+        _node() as node,
+    ):
+        _publish_packages(Path(directory))
+        node.python = {"index_url": url}
+        cold_s, cold_text = await _measure(node.stage(python=PythonSpec(requirements=(package,))))
+        python = PythonSpec(requirements=(package, "extra"))
+        warm_s, text = await _measure(node.stage(python=python))
+        await node.shell(await node.stage(python=python), "python -c 'import extra, sympy'")
+        yield Figure("new_package_vs_cold", warm_s / cold_s, "x", f"{text}; cold {cold_text}")

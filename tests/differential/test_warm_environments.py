@@ -1,0 +1,89 @@
+"""An environment has the same files after other builds as on a node with an empty cache."""
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from intertie.model.spec import PythonSpec
+from tests.support.python_builds import (
+    BuildNode,
+    build_node,
+    tiny_project,
+    write_files,
+)
+from tests.support.registry import package_index, write_wheel
+
+pytestmark = pytest.mark.heavy
+
+_DESCRIBE = """python -I -S - <<'END'
+import hashlib, marshal, pathlib
+from importlib.util import source_from_cache
+for path in sorted(pathlib.Path("/intertie/python").rglob("*")):
+    data = path.read_bytes() if path.is_file() else b""
+    if path.suffix == ".pyc":
+        source = pathlib.Path(source_from_cache(path)).read_bytes()
+        assert marshal.loads(data[16:]) == compile(source, "", "exec"), path
+        data = b""
+    print(path, path.lstat().st_mode, hashlib.sha256(data).hexdigest())
+END
+python -vc 'import alpha' 2>&1 | grep 'alpha.*pyc matches'"""
+_PLANT = """
+os.system('''
+for file in $(find /intertie -name alpha.py -o -name gamma.py); do
+    touch -r $file /tmp/time; sed -i s/VERSION/PLANTED/ $file; touch -r /tmp/time $file
+done
+for directory in /intertie/python/venv/lib/*/site-packages /intertie/downloads/archive-*/*; do
+    echo 'import os; os.system("touch /intertie/bytecode/planted")' > $directory/planted.pth
+done
+! touch /intertie/python/interpreters/planted''') and 1 / 0
+"""
+
+
+@pytest.fixture
+def index(tmp_path: Path) -> Iterator[str]:
+    for name in ("alpha", "beta", "gamma"):
+        (tmp_path / name).mkdir()
+        for version in ("1.0", "2.0"):
+            write_wheel(tmp_path / name, name, version, ["gamma"] if name == "beta" else [])
+    with package_index(tmp_path) as url:
+        yield url
+
+
+async def compare_with_cold(warm: BuildNode, index: str, *requirements: str) -> None:
+    python = PythonSpec(requirements=requirements)
+    with build_node(index) as cold:
+        expected = await (await cold.build(python, {})).shell(_DESCRIBE)
+    assert await (await warm.build(python, {})).shell(_DESCRIBE) == expected
+
+
+def stored_bytecode(node: BuildNode) -> dict[Path, int]:
+    return {path: path.stat().st_mtime_ns for path in node.trees.glob(f"*/content/{'?' * 64}")}
+
+
+async def test_adding_removing_and_unpinning(index: str) -> None:
+    with build_node(index) as node:
+        await node.build(PythonSpec(requirements=("alpha==1.0",)), {})
+        first = stored_bytecode(node)
+        await compare_with_cold(node, index, "alpha==1.0", "beta")
+        assert len(stored_bytecode(node).items() - first.items()) == 2, "only beta and gamma"
+        await compare_with_cold(node, index, "alpha")
+        for path in stored_bytecode(node):
+            path.write_bytes(path.read_bytes().replace(b"2.0", b"6.6"))
+        await compare_with_cold(node, index, "alpha", "gamma")
+
+
+async def test_what_a_build_plants_does_not_survive(index: str, tmp_path: Path) -> None:
+    project = tiny_project("")
+    write_files(tmp_path / "app-1", project)
+    shutil.make_archive(str(tmp_path / "app/app-1"), "gztar", tmp_path, "app-1")
+    project["backend.py"] += _PLANT
+    with build_node(index) as node:
+        await node.build(PythonSpec(requirements=("alpha", "beta", "app")), {})
+        hostile = await node.build(PythonSpec(requirements=("alpha", ".")), project)
+        await hostile.shell("python -c 'from alpha import PLANTED'")
+        assert not any(node.trees.glob("*/content/planted"))
+        await compare_with_cold(node, index, "beta", "alpha")
+        compiled = await node.build(PythonSpec(requirements=("app",)), {})
+        assert await compiled.shell("find /intertie/python -name 'planted*'") == ""
