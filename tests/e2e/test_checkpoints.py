@@ -27,6 +27,7 @@ from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.pool import PoolClient
 from tests.support.cluster import LARGE, RealCluster, User
+from tests.support.waiting import eventually
 
 CD = 'cd "$INTERTIE_CHECKPOINT_DIR"\n'
 OFTEN = CheckpointSpec(interval=200, settle=300)
@@ -200,7 +201,14 @@ async def test_the_previous_snapshot_is_used_on_request_or_when_the_newest_is_da
     assert await retried() == "1"
     assert await retried(previous=True) == "1"
     newest = hashlib.sha256(f"3 {name}\n".encode()).hexdigest()
-    next(cluster.layout.process("region").rglob(newest)).unlink()
+
+    def copies() -> list[Path]:
+        found = os.walk(cluster.layout.root)
+        return [Path(directory, newest) for directory, _, names in found if newest in names]
+
+    await eventually(lambda: len(copies()) >= 2, what="the node caches the snapshot too")
+    for copy in copies():
+        copy.unlink()
     assert await retried() == "1"
     assert "could not be restored" in (await user.wait(task)).message
 
