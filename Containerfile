@@ -8,7 +8,7 @@ FROM ${BASE}
 
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-        ca-certificates catatonit crun haproxy nftables python3 python3-venv skopeo slirp4netns \
+        ca-certificates catatonit crun haproxy nftables python3 python3-venv rclone skopeo slirp4netns \
         busybox-static dropbear-bin libnss-wrapper openssh-sftp-server rsync \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 7443 --create-home intertie \

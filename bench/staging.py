@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable
 
 from bench.harness import Figure, Report
 from bench.staging_inputs import site_cache_figures, small_object_figures
+from bench.staging_mount import mount_figures
 from bench.staging_software import environment_figures, image_figures
 
 PARTS: dict[str, Callable[[float], AsyncIterator[Figure]]] = {
@@ -18,6 +19,7 @@ PARTS: dict[str, Callable[[float], AsyncIterator[Figure]]] = {
     "environment": environment_figures,
     "objects": small_object_figures,
     "site": site_cache_figures,
+    "mount": mount_figures,
 }
 
 

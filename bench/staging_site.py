@@ -53,11 +53,13 @@ def distant_bucket() -> Iterator[DistantBucket]:
 
 
 @contextmanager
-def site_federation(agents: int) -> Iterator[RealCluster]:
+def site_federation(agents: int, task_path: str = "") -> Iterator[RealCluster]:
     """Run a federation whose nodes connect their sandboxes as an installed agent does."""
     cluster = make_cluster(agents)
     for number in range(1, agents + 1):
         cluster.change(f"agent-{number}", "sandbox", veth=True)
+        if task_path:
+            cluster.change(f"agent-{number}", "", task_path=task_path)
     try:
         cluster.up(agents)
         yield cluster

@@ -23,7 +23,7 @@ from edge_agent.adapters.region.saves import save_now
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
-from edge_agent.data.inputs import InputStep, with_volumes
+from edge_agent.data.inputs import InputStep, with_input_space, with_volumes
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
 from edge_agent.data.transfers import Transfers
@@ -74,6 +74,7 @@ from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.crashes import CrashRecords
 from edge_agent.staging.stager import Stager
+from edge_agent.staging.user_caches import UserCaches
 from edge_agent.telemetry.collector import TelemetryCollector
 from edge_agent.telemetry.coolant import coolant_sensors
 from edge_agent.telemetry.host_usage import OwnerUsage
@@ -164,6 +165,7 @@ class Application:
         self._reporting: asyncio.Task[None] | None = None
         self._monitoring: asyncio.Task[None] | None = None
         self._proxy = NodeProxy(settings, self._running)
+        self._user_caches: UserCaches | None = None
         self._links: LinkListeners | None = None
         self._store: JournalStore | None = None
         self._commit_loop: CommitLoop[Event, ExternalEffect] | None = None
@@ -222,6 +224,7 @@ class Application:
             self.supervisor,
             self._telemetry,
             self._commit_loop,
+            self._user_caches,
         ):
             if part is not None:
                 await part.stop()
@@ -322,6 +325,7 @@ class Application:
         if support.problems:
             _log.warning("some parts of the node do not work", **support.problems)
         node = with_volumes(node, settings.volumes)
+        node = with_input_space(node, self.directory_cache.capacity_bytes)
         await asyncio.to_thread(self._find_addresses)
         return await asyncio.to_thread(self._proxy.open, node)
 
@@ -414,6 +418,7 @@ class Application:
         self.session.health = DeviceHealth(
             settings, self.monitor, self.session.reply, self._readiness.busy
         )
+        self._user_caches = UserCaches(self.directory_cache, directories, self.sandbox)
         specs = StartSpecBuilder(directories, task_settings, self.sandbox)
         driver = ProcessDriver(self.supervisor, trees, specs, self._bulkhead, commit_loop.post)
         checkpoints = CheckpointUploader(
@@ -447,6 +452,7 @@ class Application:
                 secrets,
                 results_directory,
                 diagnoser.diagnose,
+                self._user_caches.keep,
                 self._bulkhead,
                 commit_loop.post,
             ),
@@ -518,6 +524,7 @@ class Application:
             self._remote_inputs,
             settings.volumes,
             partial(list_input_files, connection),
+            has_sandbox=not self.support.sandbox,
         )
         steps = self._steps(task_settings, inputs)
         return Stager(
@@ -540,6 +547,7 @@ class Application:
         cache = self.directory_cache
         assert sandbox is not None, "not started"
         assert self._capability is not None, "not started"
+        assert self._user_caches is not None, "not started"
         return [
             ImageStep(settings.images, sandbox, cache, tasks.devices),
             DriverCheckStep(self._capability, with_python=False),
@@ -548,6 +556,7 @@ class Application:
             DriverCheckStep(
                 self._capability, with_python=True, checks_setup=not sandbox.unavailable
             ),
+            self._user_caches,  # Last, so that what the run needs can still evict its caches.
         ]
 
     def _serve_debug(

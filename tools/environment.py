@@ -87,6 +87,7 @@ TEST_PROGRAMS = {
     "openssl": ("openssl",),
     "podman": ("podman",),
     "promtool": ("prometheus",),
+    "rclone": ("rclone",),
     "rsync": ("rsync",),
     "/usr/lib/openssh/sftp-server": ("openssh-sftp-server",),
     "ssh": ("openssh-client",),

@@ -2,11 +2,16 @@
 
 import asyncio
 import os
+import stat
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 from edge_agent.data.input_tree import make_searchable
-from edge_agent.data.jobs import Object, PutObjects
+from edge_agent.data.jobs import (
+    CheckMount,
+    Object,
+    PutObjects,
+)
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.transfers import Transfers
 from edge_agent.data.unpacked import TREE, recover_blob, write_index
@@ -14,21 +19,25 @@ from edge_agent.domain.settings import Volume
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import INSIDE
-from edge_agent.run_files.directory_cache import DirectoryCache, cache_full_error
+from edge_agent.run_files.directory_cache import NEEDED_BYTES, DirectoryCache, cache_full_error
 from edge_agent.run_files.files import FileStager, space_needed
-from edge_agent.run_files.steps import Mount, Prepared, StagingContext
+from edge_agent.run_files.steps import BucketMount, Mount, Prepared, StagingContext
+from edge_agent.sandbox.runtime import NO_NETWORK
+from edge_agent.supervisor.machine.walk import for_each
 from intertie.base.values import changed
-from intertie.errors import CallerError, Reason, error
+from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model import inputs
 from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.manifest import MAX_BYTES, decode_manifest, tree_size
 from intertie.model.names import TaskName
 from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.pool import NodeCapability
+from intertie.model.requires import INPUT_SPACE
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import DataItem, FileRef
 from intertie.model.texts import text_error
 from intertie.model.units import format_size
+from intertie.model.uris import parse_s3
 from intertie.model.variables import expand_uri
 from intertie.tree.paths import local_name, portable_name
 from intertie.tree.reader import RefusedError, TreeReader
@@ -50,6 +59,7 @@ class InputStep:
         remote: Fetches remote inputs.
         volumes: The operator's volumes by name.
         list_files: Returns the entries, bundles and chunk lists of a `task:` input.
+        has_sandbox: Whether runs get inputs as mounts. Otherwise they get symbolic links.
     """
 
     def __init__(
@@ -61,6 +71,8 @@ class InputStep:
         remote: RemoteInputs,
         volumes: Mapping[str, Volume],
         list_files: ListFiles,
+        *,
+        has_sandbox: bool = True,
     ) -> None:
         self._cache = cache
         self._blobs = blobs
@@ -70,11 +82,13 @@ class InputStep:
         self._remote = remote
         self._volumes = volumes
         self._list_files = list_files
+        self._has_sandbox = has_sandbox
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """See `StagingStep.prepare`."""
         await self._check_destinations(run)
         mounts, copied_bytes = list(prepared.mounts), 0
+        buckets = []
         for kind, items in (
             ("data", run.command.data),
             ("model_weights", run.command.model_weights),
@@ -86,7 +100,11 @@ class InputStep:
                     self._blobs.tag(inputs.digest_of(item), run.command.cache_keys.get(field, ""))
                 elif item.uri.startswith(inputs.VOLUME):
                     mounts += self._attach_volume(run, field, item)
-                elif (source := await self._cached(run, field, item)) is None:
+                elif item.mode == inputs.MOUNT:
+                    bucket = await self._attach_bucket(run, field, item)
+                    buckets.append(bucket)
+                    mounts.append(Mount(source=run.directories.scratch, target=bucket.target))
+                elif (source := await self._cached_if_it_fits(run, field, item)) is None:
                     continue
                 elif item.mode == inputs.COPY:
                     run.progress(StagingProgress(ProgressStep.WRITING, field))
@@ -94,8 +112,26 @@ class InputStep:
                         _copy, run, field, source, inputs.path_of(item), copied_bytes
                     )
                 else:
-                    mounts += self._attach(run, item, source)
-        return changed(prepared, mounts=tuple(mounts))
+                    mounts += await self._attach_cached(run, item, source)
+        return changed(prepared, mounts=tuple(mounts), buckets=tuple(buckets))
+
+    async def _cached_if_it_fits(
+        self, run: StagingContext, field: str, item: DataItem
+    ) -> Path | None:
+        """Fail the task for a bucket that would not fit even if the run had the node to itself."""
+        try:
+            return await self._cached(run, field, item)
+        except IntertieError as exc:
+            size = int(exc.metadata.get(NEEDED_BYTES, 0))
+            space = max(0, self._cache.capacity_bytes - self._cache.pinned_bytes(run))
+            if size <= space or not item.uri.startswith(inputs.S3):
+                raise
+        raise error(
+            Reason.TOO_LARGE,
+            f"{field}: it has {format_size(size)}, but the node can hold {format_size(space)}.",
+            remedy="Set its `mode: mount` to read it from the bucket, or state its `size` to get "
+            "a node with more space.",
+        )
 
     async def _cached(self, run: StagingContext, field: str, item: DataItem) -> Path | None:
         """Put an input into the cache, and return its path."""
@@ -179,6 +215,38 @@ class InputStep:
             raise cache_full_error(field, size, available)
         await files.write(target / below, entries, None, available, read_only=True)
         await asyncio.to_thread(make_searchable, target)
+        if self._has_sandbox:  # An overlay shows these modes, with the run's user as the owner.
+            await asyncio.to_thread(_set_writable, target, is_writable=True)
+
+    async def _attach_cached(
+        self, run: StagingContext, item: DataItem, source: Path
+    ) -> list[Mount]:
+        """Give a directory an overlay whose changes are stored below its own mount point.
+
+        On the host they are then ordinary files of the work directory, so the disk limit, results
+        and snapshots treat them as they treat changes to a copy.
+        """
+        if not self._has_sandbox and run.uid is None:  # The task's user owns the cache.
+            await asyncio.to_thread(_set_writable, source, is_writable=False)
+        (mount,) = self._attach(run, item, source)
+        point = Path(run.directories.work, local_name(inputs.path_of(item)))
+        if self._has_sandbox and stat.S_ISDIR(os.lstat(point).st_mode):
+            mount = changed(mount, upper=str(point))
+        return [mount]
+
+    async def _attach_bucket(self, run: StagingContext, field: str, item: DataItem) -> BucketMount:
+        if run.command.execution.network == NO_NETWORK:
+            raise invalid(f"{field}.mode", "mount needs a network, but the region gives it none")
+        run.progress(StagingProgress(ProgressStep.RESOLVING, field))
+        found = await self._transfers.run(run.command, field, CheckMount(uri=item.uri))
+        prefix = "/".join(filter(None, parse_s3(item.uri)))
+        if found.is_file:  # rclone mounts only directories.
+            prefix, _, name = prefix.rpartition("/")
+            target = f"{INSIDE.root}/inputs/{item.name}"
+            _link(run, inputs.path_of(item), f"{target}/{name}")
+        else:
+            target = self._attach(run, item, Path(run.directories.scratch))[0].target
+        return BucketMount(target=target, prefix=prefix, region=found.region, as_of=found.id)
 
     def _attach(self, run: StagingContext, item: DataItem, source: Path) -> list[Mount]:
         path = inputs.path_of(item)
@@ -220,6 +288,27 @@ def with_volumes(capability: NodeCapability, volumes: Mapping[str, Volume]) -> N
         for project in volume.projects
     }
     return changed(capability, software={**capability.software, **offered})
+
+
+def with_input_space(capability: NodeCapability, capacity_bytes: int) -> NodeCapability:
+    """Advertise how much input the node can hold."""
+    tags = {**capability.sandbox_tags, INPUT_SPACE: str(inputs.rounded_mib(capacity_bytes))}
+    return changed(capability, sandbox_tags=tags)
+
+
+def _set_writable(root: Path, *, is_writable: bool) -> None:
+    """Set or clear the owner's write permission in a cached file or tree. Blocks."""
+
+    def chmod(name: str | Path, mode: int, parent: int | None = None) -> None:
+        if not stat.S_ISLNK(mode) and bool(mode & stat.S_IWUSR) != is_writable:
+            os.chmod(name, mode ^ stat.S_IWUSR, dir_fd=parent)
+
+    def visit(parent: int, entry: os.DirEntry[str]) -> None:
+        chmod(entry.name, entry.stat(follow_symlinks=False).st_mode, parent)
+
+    chmod(root, root.lstat().st_mode)
+    if root.is_dir():
+        for_each(str(root), visit)
 
 
 def _empty_file(path: str) -> FileRef:

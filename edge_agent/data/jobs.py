@@ -19,6 +19,12 @@ class Resolve(Value, frozen=True, kw_only=True, tag=True):
     target: str = ""
 
 
+class CheckMount(Value, frozen=True, kw_only=True, tag=True):
+    """Check that an s3:// URI can be mounted. The result's `id` is the server's HTTP date."""
+
+    uri: str
+
+
 class Download(Value, frozen=True, kw_only=True, tag=True):
     """Complete the files of the listing in `target`. It fails if one has changed at its source.
 
@@ -63,7 +69,7 @@ class PutObjects(Value, frozen=True, kw_only=True, tag=True):
     delete: tuple[str, ...] = ()
 
 
-Job = Resolve | Download | GetObjects | PutObjects
+Job = Resolve | CheckMount | Download | GetObjects | PutObjects
 
 
 class TransferRequest(Value, frozen=True, kw_only=True):
@@ -84,6 +90,8 @@ class SourceVersion(Value, frozen=True, kw_only=True):
     id: str = ""
     size: int = 0
     is_file: bool = False
+    region: str = ""
+    """The region of the bucket, after a `CheckMount`."""
 
 
 class TransferReport(Value, frozen=True, kw_only=True):

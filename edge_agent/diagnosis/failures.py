@@ -19,6 +19,8 @@ from edge_agent.supervisor.masking import mask_text
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.model import inputs
+from intertie.model.agent_session import StartRun
 from intertie.model.devices import DeviceEvent
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
@@ -44,6 +46,8 @@ _USER_CHANGE = re.compile(
     re.IGNORECASE,
 )
 """How gosu, su, setpriv and daemons report a user ID that does not exist in their namespace."""
+_READ_ONLY = re.compile(r"read-only file system|readonly database", re.IGNORECASE)
+_DENIED = re.compile(r"permission denied", re.IGNORECASE)
 _SANDBOX_LIMITS = (
     (
         re.compile(r"sudo: .{0,80}(no new privileges|setuid)|su: must be suid"),
@@ -107,6 +111,12 @@ class FailureDiagnoser:
         found = best.diagnosis if best else None
         if found is None or found.failure_class in (FailureClass.USER, FailureClass.ENVIRONMENT):
             found = sandbox_limit(stderr) or found
+        # After an error, the kernel can make the node's own disk read-only.
+        is_disk_writable = os.access(self.directories.runs, os.W_OK)
+        kinds = (FailureClass.USER, FailureClass.ENVIRONMENT, FailureClass.IO)
+        if is_disk_writable and (found is None or found.failure_class in kinds):
+            line = found.evidence if found else last_line(stderr)
+            found = refused_write(line, request.command) or found
         image = Prepared.read(directories).image
         if image is not None and not image.has_owners:
             found = _failed_user_change(stderr) or _failed_user_change(stdout) or found
@@ -132,6 +142,34 @@ def sandbox_limit(log: str) -> Diagnosis | None:
                 action=action,
             )
     return None
+
+
+def refused_write(line: str, command: StartRun) -> Diagnosis | None:
+    """Explain an error about a path that is read-only by design, so that a retry cannot help."""
+    items = (*command.data, *command.model_weights)
+    named = [
+        item
+        for item in items
+        if re.search(rf"(?<![\w.-]){re.escape(inputs.path_of(item))}(?![\w.-])", line)
+    ]
+    cached = [
+        item
+        for item in named or items
+        if item.mode in ("", inputs.READ) and not item.uri.startswith(inputs.VOLUME)
+    ]
+    if not (_READ_ONLY.search(line) or (named and cached and _DENIED.search(line))):
+        return None
+    action = "write to the work directory or to $INTERTIE_SCRATCH"
+    if any(not item.uri.startswith(inputs.VOLUME) for item in named or items):
+        action = f"to change an input, set its `mode: copy`; or {action}"
+    return Diagnosis(
+        failure_class=FailureClass.USER,
+        confidence=0.9,
+        source=EvidenceSource.LOG,
+        summary=f"it could not write to a read-only {'input' if named else 'path'}",
+        evidence=line,
+        action=action,
+    )
 
 
 def _failed_user_change(log: str) -> Diagnosis | None:

@@ -210,7 +210,7 @@ def needs_pip(command: StartRun) -> bool:
 def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
     """Create the record of an accepted run. It skips STAGING if it has no files or checkpoint."""
     nothing_to_stage = not command.execution.files and command.checkpoint is None
-    nothing_to_stage &= not (command.data or command.model_weights)
+    nothing_to_stage &= not (command.data or command.model_weights or command.execution.caches)
     nothing_to_stage &= not (command.exports or command.checkpoint_uri)
     nothing_to_stage &= not secret_names(command.execution)
     nothing_to_stage &= not command.execution.image and command.execution.python is None

@@ -32,7 +32,12 @@ from edge_agent.sandbox.runtime import (
     bind,
 )
 from edge_agent.supervisor.container import links, reusable_network
-from edge_agent.supervisor.container.spec import STOP_SIGNAL, WRITABLE_LAYER, ContainerSpec
+from edge_agent.supervisor.container.spec import (
+    STOP_SIGNAL,
+    WRITABLE_LAYER,
+    ContainerSpec,
+    PrivateLayer,
+)
 from edge_agent.supervisor.protocol import SHARED_TMP
 from intertie.base.values import changed
 from intertie.errors import invalid
@@ -104,7 +109,8 @@ def work_directory(
     cwd = working_directory(command, prepared.image)
     if prepared.image is None or Path(cwd).is_relative_to(INSIDE.root):
         tree = run_tree(directories.work, uid, INSIDE.work)
-        mounts = {mount.target.removeprefix(f"{INSIDE.work}/") for mount in prepared.mounts}
+        targets = (mount.target for mount in prepared.mounts if not mount.upper)
+        mounts = {target.removeprefix(f"{INSIDE.work}/") for target in targets}
         return WorkDirectory(directories=directories, tree=tree, mounts=mounts)
     names, original = image.locate(prepared.image.rootfs, cwd)
     layer = Path(directories.sandbox, WRITABLE_LAYER).resolve()
@@ -196,7 +202,7 @@ def describe_run(
     container.files.update(toolbox.login_files(user, source.rootfs if source else None))
     if source is not None and source.stop_signal:
         container.config.setdefault("annotations", {})[STOP_SIGNAL] = str(source.stop_signal)
-    if network == FILTERED and gang_of(command) is None:
+    if network == FILTERED and gang_of(command) is None and not prepared.buckets:
         annotations = container.config.setdefault("annotations", {})
         annotations[reusable_network.ANNOTATION] = project_of(command.task)
     if uid is None:
@@ -207,7 +213,16 @@ def describe_run(
             *(oci.empty(f"{_HIDDEN}/{name}") for name in TASK_DIRECTORIES),
             oci.empty(_HIDDEN),
         ]
-    return container._replace(restored_layer=directories.restored_layer)
+    layers = [_input_layer(directories, mount) for mount in prepared.mounts if mount.upper]
+    return container._replace(restored_layer=directories.restored_layer, layers=layers)
+
+
+def _input_layer(directories: RunDirectories, mount: Mount) -> PrivateLayer:
+    """Later steps have written the task's files around `upper`, and root is about to mount it."""
+    path = Path(mount.upper).relative_to(directories.root)
+    if Path(mount.upper).resolve() != Path(directories.root).resolve() / path:
+        raise invalid("data", f"{mount.target[:200]!r} leads through a symbolic link")
+    return PrivateLayer(os.path.normpath(mount.target), mount.source, mount.upper)
 
 
 def add_listeners(container: ContainerSpec, command: StartRun, inbox: Path) -> None:
@@ -231,6 +246,9 @@ def link_mounts(directories: RunDirectories, prepared: Prepared) -> None:
     for mount in prepared.mounts:
         path = _host_path(directories, mount.target)
         if path is not None and not path.is_symlink():
+            if path.is_dir() and has_entries(str(path)):
+                problem = "the snapshot has changes to an input, which this node cannot apply"
+                raise invalid("data", f"{problem} without a sandbox; set its `mode: copy`")
             if path.is_dir():
                 path.rmdir()
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -14,6 +14,8 @@ from edge_agent.domain.events import (
 )
 from edge_agent.drivers import device_access, nccl, translate
 from edge_agent.drivers.accounts import register_account, user_name
+from edge_agent.drivers.buckets import mount_servers
+from edge_agent.drivers.cache_mounts import with_caches
 from edge_agent.drivers.container import (
     add_listeners,
     check_relative_cwd,
@@ -45,7 +47,7 @@ from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
 from edge_agent.software.python import setup_venv_of
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.supervisor.container.spec import ContainerSpec
-from edge_agent.supervisor.spec import Limits, StartSpec
+from edge_agent.supervisor.spec import WARNINGS_VARIABLE, Limits, StartSpec
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device
@@ -88,8 +90,30 @@ class StartSpecBuilder:
             ImageError: The image's configuration is invalid.
             CallerError: The task's variables cannot be expanded.
         """
+        prepared = Prepared.read(directories)
+        spec = self._build(request, directories, prepared)
+        if spec.container is None or not (prepared.caches or prepared.buckets):
+            return spec
+        command = request.command
+        paths = command.execution.caches
+        container, warnings = with_caches(
+            spec.container, paths, prepared, directories, home=spec.env["HOME"], uid=spec.uid
+        )
+        if warnings:
+            spec.env[WARNINGS_VARIABLE] = spec.env.get(WARNINGS_VARIABLE, "") + warnings
+        servers = mount_servers(
+            self._sandbox, command, directories, prepared, spec.uid, request.secrets
+        )
+        return spec._replace(
+            container=container._replace(servers=servers),
+            disk_dirs=(*spec.disk_dirs, directories.cache_changes),
+        )
+
+    def _build(
+        self, request: StartProcess, directories: RunDirectories, prepared: Prepared
+    ) -> StartSpec:
         command, settings = request.command, self._settings
-        prepared, uid = Prepared.read(directories), self._directories.uid(request.slot)
+        uid = self._directories.uid(request.slot)
         device_files = self._device_files(command)
         check_relative_cwd(command.execution.cwd, directories)
         groups: tuple[int, ...] = ()
@@ -166,7 +190,8 @@ class StartSpecBuilder:
 
     def _check_runs_without_sandbox(self, command: StartRun, prepared: Prepared) -> None:
         """Raise OSError for a run that the region placed before the node lost its sandbox."""
-        if prepared.image or command.workspace or command.execution.network == NO_NETWORK:
+        has_mounts = prepared.image or prepared.buckets
+        if has_mounts or command.workspace or command.execution.network == NO_NETWORK:
             raise OSError(errno.ENOTSUP, f"it has no sandbox: {self._sandbox.unavailable}")
 
     def _operator_variables(

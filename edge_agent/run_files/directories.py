@@ -121,6 +121,11 @@ class RunDirectories:
         """Restored files, by their path in the image. The container's start moves them there."""
         return f"{self.root}/{LOGS}/restored-layer"
 
+    @property
+    def cache_changes(self) -> str:
+        """What the run has written to its `run.caches`, in a directory for each index."""
+        return f"{self.sandbox}/caches"
+
     def log(self, stream: str) -> str:
         """Return the base path of a log stream's segment files."""
         return f"{self.root}/{LOGS}/{stream}"

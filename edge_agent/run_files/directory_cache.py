@@ -39,6 +39,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from edge_agent.run_files.cache_merge import link_tree
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, Directories, has_entries
 from edge_agent.run_files.privileges import strip_privileges
 from edge_agent.run_files.steps import StagingContext
@@ -54,6 +55,8 @@ from intertie.model.names import TaskName
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.units import format_size
 
+NEEDED_BYTES = "needed_bytes"
+"""The key of an entry's size in the metadata of a CACHE_FULL error."""
 _PIN = "pin-"
 _FAMILY_CHARS = 24
 _MAX_TAGS = 4
@@ -101,6 +104,8 @@ class DirectoryCache:
         self._runs = directories.runs
         self._boot_id = boot_id
         self.max_bytes = max_bytes
+        self.capacity_bytes = max_bytes
+        """The most that the cache could hold when it was loaded, given the disk's free space."""
         self._entries: dict[str, _Entry] = {}
         """By key, least recently used first."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -121,6 +126,14 @@ class DirectoryCache:
                 self._entries[key] = _Entry(
                     path, record.size if record else _unfinished_size(path), record
                 )
+        used = sum(entry.size for entry in self._entries.values())
+        self.capacity_bytes = min(self.max_bytes, used + shutil.disk_usage(self._root).free)
+
+    def pinned_bytes(self, run: StagingContext) -> int:
+        """Return the size of the complete entries that a run uses."""
+        pins = Path(run.directories.root, LOGS).glob(f"{_PIN}*")
+        entries = (self._entries.get(pin.name.removeprefix(_PIN)) for pin in pins)
+        return sum(entry.size for entry in entries if entry and entry.record)
 
     def summary(self) -> Mapping[str, int]:
         """Return the cached bytes by cache key (`intertie.rules.residency.cache_keys`)."""
@@ -311,6 +324,76 @@ class DirectoryCache:
         if entry is not None and entry.path == content.parent:
             await self._evict([_key_of(content)])
 
+    async def newest(self, run: StagingContext, identity: Sequence[str]) -> Path | None:
+        """Return the last version that `update` has made, if any. It stays as with `get`."""
+        series = _key(TaskName.parse(run.command.task).project, identity)
+        async with self._locks.setdefault(series, asyncio.Lock()):
+            if not (versions := self._versions(series)):
+                return None
+            key = versions[-1]
+            Path(run.directories.root, LOGS, _PIN + key).touch()
+            entry = self._entries[key] = self._entries.pop(key)
+            self._touch(entry, "")
+            return entry.path / "content"
+
+    async def update(
+        self,
+        run: StagingContext,
+        field: str,
+        identity: Sequence[str],
+        change: Callable[[Path], None],
+    ) -> None:
+        """Make a new version of a directory for an ended run. Other runs keep their versions.
+
+        `change` edits the newest content in a thread. It may replace files, but not write to them.
+        The directory is deleted with any task that has changed it. It may fill half of the cache.
+
+        Raises:
+            IntertieError: CACHE_FULL, or the content is unusable. The directory may then be lost.
+            OSError: As above.
+        """
+        task = TaskName.parse(run.command.task)
+        series = _key(task.project, identity)
+        async with self._locks.setdefault(series, asyncio.Lock()):
+            versions = self._versions(series)
+            for key in versions:
+                Path(run.directories.root, LOGS, _PIN + key).unlink(missing_ok=True)
+            number = int(versions[-1].split("-")[1]) + 1 if versions else 0
+            key = f"{series}-{number:012}-{secrets.token_hex(4)}"
+            entry = self._entries[key] = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
+            owners = self._borrowed[key] = {str(task.id)}
+            try:
+                self._create(entry)
+                if versions:
+                    await self._inherit(versions, entry.path / "content", owners)
+                await asyncio.to_thread(change, entry.path / "content")
+                await self._keep(field, entry, owners, self.max_bytes // 2)
+                if entry.size > self.max_bytes // 2:
+                    raise cache_full_error(field, entry.size, self.max_bytes // 2)
+                if entry.record is not None:
+                    self._touch(entry, run.command.cache_keys.get(field, ""))
+            finally:
+                del self._borrowed[key]
+                if entry.record is None:
+                    await self._evict([key])
+
+    def _versions(self, series: str) -> list[str]:
+        """Return the keys of the complete versions, oldest first."""
+        return sorted(k for k, e in self._entries.items() if k.startswith(series) and e.record)
+
+    async def _inherit(self, versions: Sequence[str], content: Path, owners: set[str]) -> None:
+        """Take over the content and owners of the last version, and remove the unused ones."""
+        last = self._entries[versions[-1]]
+        owners.update(last.record.owners if last.record else ())
+        unused = set(versions) - self._pinned()
+        if versions[-1] in unused:
+            (last.path / "entry.json").unlink()
+            last.record = None
+            (last.path / "content").rename(content)
+        self._remove_later(unused)
+        if versions[-1] not in unused:
+            await asyncio.to_thread(link_tree, last.path / "content", content)
+
     async def _keep(self, field: str, entry: _Entry, owners: set[str], max_bytes: int) -> None:
         content = entry.path / "content"
         entry.size = await asyncio.to_thread(disk_usage, content, max_bytes)
@@ -469,6 +552,7 @@ def cache_full_error(field: str, needed: int, available: int) -> IntertieError:
         f"{field}: needs {format_size(needed)}, but the node's cache has space for "
         f"only {format_size(available)}.",
         remedy="Try again later, or ask the operator to raise the agent's directory_cache.",
+        metadata={NEEDED_BYTES: str(needed)},
     )
 
 

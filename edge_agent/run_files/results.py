@@ -72,7 +72,7 @@ class WorkDirectory:
         tree: The directory. For one in an image, its part of the container's writable layer.
         original: The same directory in the layers of the image.
         in_image: For one in an image, its path there, such as `app/`; empty for `/`.
-        mounts: The paths at which inputs are mounted or linked.
+        mounts: The paths at which inputs are mounted or linked, except those with an overlay.
     """
 
     directories: RunDirectories
@@ -136,6 +136,7 @@ class WorkDirectory:
             return []
         patterns = (*command.checkpoint_paths, *command.checkpoint_ignore)
         unnamed = _HOME_SETTINGS - {pattern.partition("/")[0] for pattern in patterns}
+        unnamed -= {path.removeprefix("~/").removesuffix("/") for path in command.execution.caches}
         with ExitStack() as stack:
             tree = self._open_tree(stack)
             found = [name for name in unnamed if tree and os.path.lexists(tree.root / name)]

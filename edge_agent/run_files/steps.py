@@ -27,6 +27,17 @@ class Mount(Value, frozen=True, kw_only=True):
     source: str
     target: str
     writable: bool = False
+    upper: str = ""
+    """With this directory, the run may write to a read-only mount. The changes go there."""
+
+
+class BucketMount(Value, frozen=True, kw_only=True):
+    """`BUCKET/PREFIX` at `target`. Objects newer than `as_of`, an HTTP date, cannot be read."""
+
+    target: str
+    prefix: str
+    region: str
+    as_of: str
 
 
 class Image(Value, frozen=True, kw_only=True):
@@ -50,6 +61,10 @@ class Prepared(Value, frozen=True, kw_only=True):
     image: Image | None = None
     device_edits: tuple[ContainerEdits, ...] = ()
     mounts: tuple[Mount, ...] = ()
+    buckets: tuple[BucketMount, ...] = ()
+    """Each replaces the source of one of the `mounts`."""
+    caches: tuple[str, ...] = ()
+    """The directory of each entry of `run.caches`, or "" if the node has none yet."""
     env: Mapping[str, str] = field(default_factory=dict)
     path: tuple[str, ...] = ()
     packages: tuple[str, ...] = ()

@@ -102,6 +102,7 @@ class Sandbox:
         """Whether the filtered network uses veth and NAT."""
         self.has_image_users = False
         """Whether an image gets a range of user IDs."""
+        self.has_bucket_mounts = False
         self.has_rdma = True
         """Whether gangs get the node's RDMA devices. NCCL would choose them even if they fail."""
         self.policy: EgressPolicy = self._load_policy()
@@ -178,6 +179,14 @@ class Sandbox:
             return "veth needs a root agent"
         try:
             await _call_launcher("probe", json.dumps(describe_veth(program("ip"), EgressPolicy())))
+        except OSError as exc:
+            return exc.strerror or str(exc)
+        return ""
+
+    async def probe_fuse(self) -> str:
+        """Return why the launcher cannot mount FUSE, or "" if it can."""
+        try:
+            await _call_launcher("fuse", str(self._mount_dir))
         except OSError as exc:
             return exc.strerror or str(exc)
         return ""
@@ -260,6 +269,18 @@ class Sandbox:
             links={} if rootfs else self._links,
             network=slirp,
             firewall=firewall,
+        )
+
+    def describe_sidecar(self, state_dir: str, uid: int | None, mount: Mount) -> ContainerSpec:
+        """Describe a helper that runs beside a task. It can write only to a small /dev/shm."""
+        return self.describe(
+            state_dir=state_dir,
+            uid=uid,
+            user=SandboxUser("intertie", uid or os.geteuid(), uid or os.getegid(), "/"),
+            rootfs=None,
+            network=self.network,
+            shm_bytes=1 << 20,
+            mounts=[*self._agent_files, *self.host_mounts(writable=False), bind(mount)],
         )
 
     def _connect(

@@ -82,6 +82,7 @@ async def _report(
         "image_users": support.image_users,
         "has_rdma": support.has_rdma,
         "disk_quotas": support.disk_quotas,
+        "bucket_mounts": support.bucket_mounts,
         "compiler": missing_compiler(settings.task_path),
         "toolbox": {
             "task_cp": support.sandbox or toolbox.missing_packages(UPLOAD_COMMAND),

@@ -134,6 +134,7 @@ class _Checks:
             support = changed(support, devices=self._closed_devices(self._indexes, results[0]))
         if support.tasks:
             return support
+        support = await self._check_bucket_mounts(support)
         return await self._check_rdma(await self._check_disk_quotas(support))
 
     async def _run(self, trial: Trial, support: Support) -> TrialResult:
@@ -213,6 +214,14 @@ class _Checks:
             result = await self._run(Trial(script=_FILL_DISK, disk=_TRIAL_DISK_BYTES), support)
             problem = quota_problem(result)
         return changed(support, disk_quotas=problem and f"{problem}; {remedies.FOR_DISK_QUOTAS}")
+
+    async def _check_bucket_mounts(self, support: Support) -> Support:
+        if support.sandbox:
+            return support
+        problem = remedies.missing_programs("rclone", "bash")
+        if not problem and (cause := await self._trials.sandbox.probe_fuse()):
+            problem = f"{cause}; run modprobe fuse, and chmod 666 /dev/fuse"
+        return changed(support, bucket_mounts=problem)
 
     async def _check_rdma(self, support: Support) -> Support:
         sandbox, files = self._trials.sandbox, rdma_files(self._devices.host_path("/"))

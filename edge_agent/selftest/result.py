@@ -36,6 +36,8 @@ class Support(Value, frozen=True, kw_only=True):
         devices: The accelerators that a task cannot open, by index.
         disk_quotas: The kernel does not enforce `resources.disk`, so a scan does. That is the case
             on most nodes, so it is not among the `problems`.
+        bucket_mounts: Inputs cannot have `mode: mount`. It is optional, so it is not among the
+            `problems`.
         cgroup: The supervisor's `cgroup` argument.
     """
 
@@ -54,6 +56,7 @@ class Support(Value, frozen=True, kw_only=True):
     has_infiniband: bool = False
     devices: Mapping[int, str] = field(default_factory=dict)
     disk_quotas: str = NEEDS_SANDBOX
+    bucket_mounts: str = NEEDS_SANDBOX
     cgroup: str = "none"
 
     @property
@@ -95,6 +98,7 @@ def restrict(sandbox: Sandbox, support: Support) -> None:
     sandbox.network = usable_network(sandbox.settings, support)
     sandbox.has_veth = not support.veth
     sandbox.has_image_users = not support.image_users
+    sandbox.has_bucket_mounts = not support.bucket_mounts
     sandbox.has_rdma = not support.rdma
 
 
@@ -141,6 +145,8 @@ def advertise(
         tags["python_builds"] = "false"
     if tags["images"] == "true" and not support.image_users:
         tags["image_users"] = "true"
+    if network != NO_NETWORK and not support.bucket_mounts:
+        tags["bucket_mounts"] = "true"
     if support.device_images:
         tags["device_images"] = "false"
     if support.has_infiniband:

@@ -69,6 +69,8 @@ def describe_change(before: NodeState, after: NodeState) -> str:
     ]
     if bool(after.support.veth) != bool(before.support.veth):
         changes.append(f"veth {'fails' if after.support.veth else 'works'}")
+    if bool(after.support.bucket_mounts) != bool(before.support.bucket_mounts):
+        changes.append(f"bucket mounts {'fail' if after.support.bucket_mounts else 'work'}")
     return ", ".join(changes)
 
 

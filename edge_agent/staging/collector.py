@@ -49,12 +49,14 @@ class Collector:
         secrets: RunSecrets,
         find_work: Callable[[StartRun, RunDirectories, int | None], WorkDirectory | None],
         diagnose: Callable[[Collect], Awaitable[Diagnosis]],
+        keep_caches: Callable[[Collect], Awaitable[list[str]]],
         bulkhead: Bulkhead,
         post: EventSink,
     ) -> None:
         self._post = post
         self._bulkhead = bulkhead
         self._diagnose = diagnose
+        self._keep_caches = keep_caches
         self._secrets = secrets
         self._find_work = find_work
         self._transfers = transfers
@@ -98,6 +100,8 @@ class Collector:
         with self._bulkhead.catch(key, "logs", internal_errors.append):
             result = changed(result, logs=await self._logs(directories, outputs.warnings))
             result = changed(result, tail=await asyncio.to_thread(_tail_digest, directories))
+        with self._bulkhead.catch(key, "caches", outputs.warnings.append):
+            outputs.warnings += await self._keep_caches(request)
         if not request.succeeded:
             with self._bulkhead.catch(key, "diagnosis", internal_errors.append):
                 result = changed(result, diagnosis=await self._diagnose(request))

@@ -121,6 +121,9 @@ def _results(report: Mapping[str, Any]) -> dict[str, str]:
         else:
             text = "not tried" if untried.get(name) else "works"
         results[_NAMES.get(name, name)] = text
+    results["bucket_mounts"] = "inputs can have `mode: mount`"
+    if why := report["bucket_mounts"]:
+        results["bucket_mounts"] = f"not offered: {why}"
     results["disk_limits"] = "project quotas: the kernel enforces resources.disk"
     if why := report["disk_quotas"]:
         results["disk_limits"] = f"scan, so a task can exceed resources.disk for a while: {why}"

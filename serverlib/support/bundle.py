@@ -28,7 +28,7 @@ MAX_LOG_BYTES = 32 << 20
 """How much of the end of each log is read."""
 MAX_JOURNAL_LINES = 50_000
 _PACKAGES = ("intertie", "serverlib", "federation", "regional", "edge_agent")
-_PROGRAMS = ("catatonit", "crun", "haproxy", "ip", "nft", "skopeo", "slirp4netns")
+_PROGRAMS = ("catatonit", "crun", "haproxy", "ip", "nft", "rclone", "skopeo", "slirp4netns")
 
 
 class SupportBundle:

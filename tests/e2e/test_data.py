@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,10 +12,11 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
-from intertie.model.spec import DataItem, Residency
+from intertie.model.spec import CheckpointSpec, DataItem, Residency
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.calls.upload import Progress
+from intertie.sdk.pool import PoolClient
 from tests.support.cluster import RealCluster, User, last_run, make_cluster
 from tests.support.waiting import eventually
 from tests.support.web_server import WebServer
@@ -82,22 +84,59 @@ def assert_failed_at_once(task: Task, text: str) -> None:
     assert (text in task.message, len(task.runs)) == (True, 1), task.message
 
 
-async def test_directory_is_read_only_unless_copied(user: User, tmp_path: Path) -> None:
+async def test_changes_to_a_directory_stay_in_their_run(user: User, tmp_path: Path) -> None:
     (tmp_path / "corpus" / "deep").mkdir(parents=True)
     (tmp_path / "corpus" / "deep" / "a.txt").write_text("text\n")
     (tmp_path / "corpus" / "deep" / "a.txt").chmod(0o600)
     (tmp_path / "corpus" / ".gitignore").write_text("*\n")
     script = """
         cat "$INTERTIE_DATA_CORPUS/deep/a.txt"
-        (echo more >> data/corpus/deep/a.txt) 2>/dev/null || echo read-only
+        echo own >> data/corpus/deep/a.txt
         echo more >> own/deep/a.txt && cat own/deep/a.txt data/corpus/deep/a.txt
     """
     items = (
         DataItem(name="corpus", uri="file:corpus/"),
         DataItem(name="own", uri="file:corpus", mode="copy", path="own"),
     )
-    task = await run(user, script, *items, base=tmp_path)
-    assert await output(user, task) == "text\nread-only\ntext\nmore\ntext\n"
+    on_one_node = DataItem(name="shared", uri="volume:shared")
+    for _ in range(2):
+        task = await run(user, script, *items, on_one_node, base=tmp_path)
+        assert await output(user, task) == "text\ntext\nmore\ntext\nown\n"
+
+
+async def test_snapshot_has_changed_inputs_but_no_caches(
+    user: User, cluster: RealCluster, tmp_path: Path
+) -> None:
+    (tmp_path / "corpus").mkdir()
+    (tmp_path / "corpus" / "a").write_text("text\n")
+    script = """
+        if [ -e data/corpus/index ]; then cat data/corpus/* ~/models/*; exit; fi
+        echo index > data/corpus/index; echo weights > ~/models/w; echo ready; sleep 99
+    """
+    data = (DataItem(name="corpus", uri="file:corpus/"), DataItem(name="v", uri="volume:shared"))
+    spec = user.spec(script, data=data, checkpoint=CheckpointSpec(paths=(".",)))
+    spec = changed(spec, run=changed(spec.run, caches=("~/models",)))
+    task = await user.create(spec, base=tmp_path)
+    await user.wait_for_log(task, b"ready")
+    async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
+        await pool.evict_run(str(task.name), "test")
+    task = await user.wait(task)
+    assert (await output(user, task)).endswith("text\nindex\nweights\n")
+    assert b"hides the files" not in await user.logs(task, "stderr")
+    outputs = {each.path async for each in user.client.list_outputs(str(task.name))}
+    assert outputs == {"data/corpus/index"}
+
+
+def test_plan_refuses_a_copy_that_fits_nowhere(cluster: RealCluster, tmp_path: Path) -> None:
+    def plan(mode: str) -> tuple[bool, bool]:
+        item = f"{{name: x, uri: 's3://bucket/x/', size: 400GB, mode: {mode}}}"
+        (tmp_path / "t.yaml").write_text(f"run: {{command: [ls]}}\ndata: [{item}]")
+        done = cluster.cli("plan", tmp_path / "t.yaml")
+        can_run = done.returncode == 0 and "No region can run it" not in done.stdout
+        return can_run, "mode: mount" in " ".join((done.stdout + done.stderr).split())
+
+    assert plan("read") == plan("copy") == (False, True)
+    assert plan("mount") == (True, False) or not os.access("/dev/fuse", os.W_OK)
 
 
 @pytest.mark.heavy

@@ -41,6 +41,7 @@ class S3Server:
         self._enter = enter
         self._host = host
         self._directory = directory
+        self._actions = ["Admin"]
         self._ports = dict(zip(_PORT_FLAGS, free_ports(len(_PORT_FLAGS)), strict=True))
         self._process: subprocess.Popen[bytes] | None = None
         self.address = f"{host}:{self._ports['s3.port']}"
@@ -74,7 +75,7 @@ class S3Server:
         assert WEED.exists(), "SeaweedFS is not installed: run make test-all"
         self._directory.mkdir(parents=True, exist_ok=True)
         credentials = [{"accessKey": KEY_ID, "secretKey": SECRET}]
-        identity = {"name": "test", "credentials": credentials, "actions": ["Admin"]}
+        identity = {"name": "test", "credentials": credentials, "actions": self._actions}
         (self._directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
         flags = {
             "dir": self._directory,
@@ -111,6 +112,12 @@ class S3Server:
             self._process.kill()
             self._process.wait()
             self._process = None
+
+    def restart_with(self, *actions: str) -> None:
+        """Change what the credentials allow. The actions must include `Write` or `Admin`."""
+        self.kill()
+        self._actions = list(actions)
+        self.start()
 
     def uri(self, key: str = "") -> str:
         """Return the s3:// URI of a key or prefix."""

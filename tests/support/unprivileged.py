@@ -2,8 +2,8 @@
 
     python -P tests/support/unprivileged.py COMMAND...
 
-In a private mount namespace, /dev/net/tun gets its usual mode, and the interpreter and the checkout
-become reachable even if they are below root's home directory. `TUN_MODE` overrides the mode.
+In a private mount namespace, /dev/net/tun and /dev/fuse get their usual mode, and the interpreter
+and the checkout become reachable even below root's home. `TUN_MODE` overrides the mode of tun.
 """
 
 import os
@@ -38,6 +38,9 @@ if __name__ == "__main__":
     tun = Path("/dev/net/tun").stat().st_rdev
     linux.mount("tmpfs", "/dev/net", "mode=755")
     os.mknod("/dev/net/tun", stat.S_IFCHR | int(os.environ.get("TUN_MODE", "666"), 8), tun)
+    if Path("/dev/fuse").exists():
+        os.mknod("/dev/net/fuse", stat.S_IFCHR | 0o666, Path("/dev/fuse").stat().st_rdev)
+        subprocess.run(["mount", "--bind", "/dev/net/fuse", "/dev/fuse"], check=True)
     os.umask(0o022)
     expose([Path(sys.base_prefix), CHECKOUT])
     os.setgroups([])

@@ -271,6 +271,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     has_checkpoint_section: bool = False
     skips_driver_check: bool = False
     links: tuple[Link, ...] = ()
+    principal: str = ""
 
 
 class LaunchRun(Value, frozen=True, kw_only=True):

@@ -6,6 +6,7 @@
 import re
 
 from intertie.model.spec import DataItem, FileRef, TaskSpec
+from intertie.model.units import MIB
 
 FEDERATION = "the federation"
 """Source name of the federation's blob store. It is not a valid region ID, so it cannot collide."""
@@ -17,7 +18,7 @@ REMOTE = (S3, HUB, HTTPS)
 """Schemes that the node fetches itself."""
 VOLUME = "volume:"
 VOLUME_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
-READ, COPY, WRITE = "read", "copy", "write"
+READ, COPY, MOUNT, WRITE = "read", "copy", "mount", "write"
 """Values of `DataItem.mode`. Empty means `READ`."""
 VARIABLE = "INTERTIE_DATA_"
 READ_ONLY = 0o444
@@ -116,3 +117,20 @@ def copied_bytes(spec: TaskSpec) -> int:
     """Return the declared size of the files and inputs that count against `resources.disk`."""
     copied = (item for _, item in items_of(spec) if is_file_blob(item) or item.mode == COPY)
     return sum(item.size for item in copied) + sum(ref.size for ref in spec.run.files)
+
+
+def cached_bytes(spec: TaskSpec) -> int:
+    """Return the declared size of the inputs that a node must hold in its directory cache."""
+    return sum(
+        item.size
+        for _, item in items_of(spec)
+        if item.uri
+        and not (item.mode == MOUNT or item.uri.startswith(VOLUME) or is_file_blob(item))
+    )
+
+
+def rounded_mib(size_bytes: int) -> int:
+    """Round up to one significant digit of MiB, so that similar nodes and tasks stay one class."""
+    mib = -(-size_bytes // MIB)
+    step: int = 10 ** (len(str(mib)) - 1)
+    return -(-mib // step) * step

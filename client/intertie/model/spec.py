@@ -212,6 +212,7 @@ class RunSpec(Value, frozen=True, kw_only=True):
     timeout: Millis = 0
     cwd: str = ""
     user: str = ""
+    caches: tuple[str, ...] = ()
 
 
 class Placement(Value, frozen=True, kw_only=True):

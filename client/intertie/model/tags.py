@@ -100,6 +100,10 @@ TAGS: Mapping[str, Tag] = {
     "python_builds": Tag(
         Flag(), "The node can build the environment of `run.python`.", default="true"
     ),
+    "bucket_mounts": Tag(Flag(), "An input can have `mode: mount`.", default="false"),
+    "input_space": Tag(
+        Number("MiB"), "Space for the inputs of a run, rounded up.", default=str(1 << 60)
+    ),
     "services": Tag(
         Flag(), "The node runs replicas of services: its gateway can reach it.", default="false"
     ),
@@ -171,6 +175,8 @@ SANDBOX_TAGS = (
     "device_images",
     "image_users",
     "python_builds",
+    "bucket_mounts",
+    "input_space",
     "services",
     "links",
     "shared_ports",

@@ -17,6 +17,7 @@ from typing import TypeVar, assert_never
 from obstore import exceptions
 
 from edge_agent.data.jobs import (
+    CheckMount,
     Download,
     GetObjects,
     Job,
@@ -27,6 +28,7 @@ from edge_agent.data.jobs import (
 )
 from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
 from edge_agent.data.worker.errors import name_error, status_error
+from edge_agent.data.worker.mounts import check_mount
 from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
 from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock
@@ -82,6 +84,8 @@ class Transfer:
             case GetObjects():
                 self.total = self._max_bytes = sum(each.size for each in job.objects)
                 _each(partial(self._download, Path(job.target)), map(self._file, job.objects))
+            case CheckMount():
+                return self._retry(partial(check_mount, self._sources, job.uri))
             case PutObjects():
                 _each(lambda each: self._retry(partial(self._put, job, each)), job.objects)
                 with suppress(exceptions.BaseError, OSError):  # The key may lack that permission.

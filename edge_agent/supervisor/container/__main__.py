@@ -4,6 +4,7 @@
     enter STATE_DIR CRUN TTY COMMAND...  run a command in a running container; TTY is 0 or 1
     sockets STATE_DIR                    send sockets of a container's network over standard input
     probe VETH_SPEC                      check that the host forwards the packets of a sandbox
+    fuse DIRECTORY                       check that FUSE can be mounted in a private namespace
     restore IP                           undo the changes to the host's forwarding, if it is unused
 
 The exit status is the command's, 128 plus its signal, or 125 if it could not be started.

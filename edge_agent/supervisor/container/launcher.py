@@ -25,19 +25,31 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from edge_agent.supervisor.container import devices, hooks, links, reusable_network, rootfs, veth
+from edge_agent.supervisor.container import (
+    devices,
+    fuse,
+    hooks,
+    links,
+    private_layers,
+    reusable_network,
+    rootfs,
+    veth,
+)
 from edge_agent.supervisor.container.reusable_network import (
     ExistingNetwork,
     NetworkSource,
     NewNetwork,
 )
-from edge_agent.supervisor.container.spec import NAME, ContainerSpec, runtime_command
+from edge_agent.supervisor.container.spec import NAME, ContainerSpec, MountServer, runtime_command
 from edge_agent.supervisor.machine import linux, procfs, programs
 
 _READY_FD: Final = 3
 _EXEC_POLL_S: Final = 0.001
 _EXEC_TIMEOUT_S: Final = 60
 _CGROUPS: Final = "/sys/fs/cgroup"
+_SERVER_ENDED: Final = (
+    "`mode: mount`: rclone ended at its start; see the task's stderr, or raise resources.memory"
+)
 
 
 class ContainerCommand(NamedTuple):
@@ -49,10 +61,16 @@ class ContainerCommand(NamedTuple):
 
 
 class Started(NamedTuple):
-    """The PIDs of a container's command, and of its init and network helper, in that order."""
+    """The PIDs of a container's command, and of its init, network helper and mount servers."""
 
     pid: int
     helpers: tuple[int, ...]
+
+
+class _StartedServer(NamedTuple):
+    target: str
+    started: Started
+    channel: socket.socket
 
 
 class StageError(OSError):
@@ -90,6 +108,7 @@ def launch(
     linux.become_subreaper()
     os.umask(0o022)
     os.makedirs(spec.state_dir, 0o700, exist_ok=True)
+    servers = [_start_server(MountServer(*each), uid, lifeline, join) for each in spec.servers]
     try:
         rootfs.enter_namespace(uid)
     except PermissionError as error:
@@ -101,6 +120,8 @@ def launch(
     with contextlib.suppress(OSError):
         linux.make_read_only(spec.runtime)
     rootfs.build(spec, uid or 0)
+    private_layers.mount_all(spec, uid or 0)
+    server_pids = _attach_servers(spec, servers)
     if network is not None:
         reusable_network.attach(spec, network.namespace)
     if uid is not None and stat.S_ISCHR(os.fstat(0).st_mode):
@@ -127,7 +148,56 @@ def launch(
         join(pid)
     process = linux.memory_file(json.dumps(process_config(spec.config, command)))
     arguments = ("exec", "--detach", "--process", f"/proc/{os.getpid()}/fd/{process}")
-    return Started(_crun(spec, arguments, {}), helpers)
+    return Started(_crun(spec, arguments, {}), (*helpers, *server_pids))
+
+
+def _start_server(
+    server: MountServer, uid: int | None, lifeline: int, join: Callable[[int], None]
+) -> _StartedServer:
+    """Start a FUSE server in its own container, where the task cannot control it.
+
+    It has the run's cgroups, user and standard error, and dies with the run's lifeline.
+    """
+    channel, stdin = socket.socketpair()
+    held, own_lifeline = (end.detach() for end in socket.socketpair())
+    _send_to_parent(lifeline, b"\0", [held])
+    result = linux.memory_file()
+    if (pid := os.fork()) == 0:
+        try:
+            linux.die_with_parent(signal.SIGKILL)
+            os.dup2(stdin.fileno(), 0)
+            spec = ContainerSpec(**server.container)
+            command = ContainerCommand(server.argv, server.env, "/")
+            started = launch(spec, command, uid=uid, lifeline=own_lifeline, join=join)
+            os.write(result, json.dumps(started).encode())
+            os._exit(0)
+        except OSError as error:
+            os.write(result, str(error).encode(errors="replace"))
+        finally:
+            os._exit(1)
+    stdin.close()
+    status = os.waitpid(pid, 0)[1]
+    text = os.pread(result, 1000, 0).decode(errors="replace")
+    if os.WIFSIGNALED(status):
+        raise StageError("exec", errno.ENOMEM, _SERVER_ENDED)
+    if status:
+        raise OSError(errno.EIO, f"cannot start the server of a mount: {text}")
+    return _StartedServer(server.target, Started(*json.loads(text)), channel)
+
+
+def _attach_servers(spec: ContainerSpec, servers: Sequence[_StartedServer]) -> list[int]:
+    """Mount the servers in the bundle, make `spec.config` use them, and return their PIDs."""
+    mounts = {mount["destination"]: mount for mount in spec.config["mounts"]}
+    pids = []
+    for number, (target, started, channel) in enumerate(servers):
+        source = mounts[target]["source"] = f"{spec.mount_dir}/fuse-{number}"
+        try:
+            with channel:
+                fuse.attach(source, started.pid, channel)
+        except (ChildProcessError, ConnectionError):
+            raise StageError("exec", errno.EIO, _SERVER_ENDED) from None
+        pids += [started.pid, *started.helpers]
+    return pids
 
 
 def cgroup_mounts(cgroups: Iterable[str]) -> list[dict[str, object]]:

@@ -53,15 +53,15 @@ def build(spec: ContainerSpec, owner: int) -> None:
     os.symlink(spec.state_dir, "state")
     options = "upperdir=state/upper,workdir=state/work"
     if owner == 0:
-        _mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},userxattr")
+        mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},userxattr")
         return
     try:
         for index, layer in enumerate(spec.image):
             os.mkdir(str(index))
-            _mount_idmapped(layer, str(index), users, groups)
-        _mount_overlay(f"lowerdir={':'.join(map(str, range(len(spec.image))))},{options}")
+            mount_idmapped(layer, str(index), users, groups)
+        mount_overlay(f"lowerdir={':'.join(map(str, range(len(spec.image))))},{options}")
     except OSError:  # Linux before 5.19. With metacopy, a change of owner copies no data.
-        _mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},metacopy=on")
+        mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},metacopy=on")
         _translate_owners("rootfs", users, groups)
 
 
@@ -97,15 +97,16 @@ def _translate_owners(root: str, users: ImageIdMap, groups: ImageIdMap) -> None:
     for_each(root, chown)
 
 
-def _mount_overlay(options: str) -> None:
+def mount_overlay(options: str, target: str = "rootfs") -> None:
+    """Mount an overlay whose changes need not survive a crash of the host. Raises OSError."""
     try:
         # Without `volatile` (Linux 5.10), the container's exit would flush the whole disk.
-        linux.mount("overlay", "rootfs", f"{options},volatile")
+        linux.mount("overlay", target, f"{options},volatile")
     except OSError:
-        linux.mount("overlay", "rootfs", options)
+        linux.mount("overlay", target, options)
 
 
-def _mount_idmapped(source: str, target: str, users: ImageIdMap, groups: ImageIdMap) -> None:
+def mount_idmapped(source: str, target: str, users: ImageIdMap, groups: ImageIdMap) -> None:
     """Mount `source` so that its files appear to belong to the container's users."""
     pid = os.fork()
     if pid == 0:

@@ -1,6 +1,7 @@
 """The description of a container. The agent builds it (`edge_agent.sandbox`)."""
 
 import signal
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from edge_agent.supervisor.container.layers import Layers
@@ -11,6 +12,25 @@ NAME = "sandbox"
 WRITABLE_LAYER = "upper"
 STOP_SIGNAL = "org.opencontainers.image.stopSignal"
 """The annotation with the number of the image's stop signal."""
+
+
+class PrivateLayer(NamedTuple):
+    """Turns the mount at `target` into an overlay. A new cache has no `lower` directory."""
+
+    target: str
+    lower: str
+    upper: str
+    is_cache: bool = False
+
+
+class MountServer(NamedTuple):
+    """A FUSE server for the mount at `target`. Its `env` has secrets, and is never stored."""
+
+    target: str
+    container: Body
+    """The fields of its own `ContainerSpec`."""
+    argv: Sequence[str]
+    env: dict[str, str]
 
 
 class ContainerSpec(NamedTuple):
@@ -37,6 +57,9 @@ class ContainerSpec(NamedTuple):
     """The command that installs the egress rules in the container's network namespace."""
     restored_layer: str = ""
     """A tree to move into the image's writable layer, if it exists."""
+    layers: Sequence[PrivateLayer] = ()
+    servers: Sequence[MountServer] = ()
+    """The entries of both arrive as plain lists."""
 
     @property
     def stop_signal(self) -> int:

@@ -10,7 +10,7 @@ import socket
 import sys
 from typing import Final, NoReturn
 
-from edge_agent.supervisor.container import launcher, rootfs, sockets, veth
+from edge_agent.supervisor.container import fuse, launcher, rootfs, sockets, veth
 from edge_agent.supervisor.container.limited_helper import (
     NOT_STARTED,
     Join,
@@ -40,6 +40,10 @@ def main(arguments: list[str]) -> int:
             return _run(int(arguments[1]))
         if arguments[0] == "probe":
             veth.probe(veth.VethSpec.parse(arguments[1]))
+            return 0
+        if arguments[0] == "fuse":
+            rootfs.enter_namespace(None if os.geteuid() else 0)
+            fuse.mount(arguments[1])
             return 0
         if arguments[0] == "restore":
             veth.restore_forwarding(arguments[1])

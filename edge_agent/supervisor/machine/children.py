@@ -77,6 +77,7 @@ class RunProcess:
         self.init: int | None = None
         """The init process of its sandbox, once the launcher has succeeded."""
         self._confines_processes = bool(spec.container and spec.container.confines_processes)
+        self._has_mount_servers = bool(spec.container and spec.container.servers)
         self.network: PooledNetwork | None = None
         self.is_killed = False
         """Whether its whole cgroup has been sent SIGKILL."""
@@ -105,6 +106,14 @@ class RunProcess:
         self.helpers = started.helpers
         if self.network is not None:
             self.network.set_started(started.helpers[1])
+
+    def on_helper_exit(self, pid: int) -> None:
+        """End the sandbox if it loses a mount, which `glob` would take for an empty directory."""
+        self.helpers = tuple(each for each in self.helpers if each != pid)
+        is_running = self.lifeline is not None and not (self.reaped or self.is_killed)
+        if self._has_mount_servers and is_running and pid != self.init:
+            self.close_lifeline()
+            self.logs[1].write(b"intertie: the server of an input with `mode: mount` has died\n")
 
     def read_egress(self) -> int | None:
         """Return the bytes that the sandbox has sent, or None without a network of its own."""
@@ -223,7 +232,7 @@ class Children:
             return None
         quota = ProjectQuota.of(spec.control_dir) if container and spec.control_dir else None
         if quota is not None and container is not None:
-            if container.image is not None:  # The writable layer will be in this directory.
+            if container.image or container.layers:  # Their overlays write to this directory.
                 os.makedirs(container.state_dir, 0o700, exist_ok=True)
                 quota.add(container.state_dir)
             quota.set_limit(max_bytes)
@@ -340,7 +349,8 @@ class Children:
                 self.networks.on_reaped(pid)
                 continue
             if pid != child_run.pid:
-                child_run.helpers = tuple(each for each in child_run.helpers if each != pid)
+                with self.contained(child_run.key):
+                    child_run.on_helper_exit(pid)
                 continue
             child_run.reaped = True
             self._read_exec_result(child_run)

@@ -43,6 +43,8 @@ _SYS_MOUNT_SETATTR: Final = 442
 _SYS_QUOTACTL_FD: Final = 443
 _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
+_AT_STATX_DONT_SYNC: Final = 0x4000
+_STATX_NLINK: Final = 4
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
 _MOUNT_ATTR_IDMAP: Final = 0x100000
@@ -139,6 +141,16 @@ def bind_idmapped(source: str, target: str, user_namespace: str) -> None:
         _check(_LIBC.syscall(_SYS_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, change, size), "idmap")
     place = (_AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
     _check(_LIBC.syscall(_SYS_MOVE_MOUNT, tree, b"", *place), "move_mount")
+
+
+def has_cached_links(path: str) -> bool:
+    """Return whether the kernel knows that a file has a name, without asking its server."""
+    if not hasattr(_LIBC, "statx"):
+        return False
+    status = (ctypes.c_uint32 * 64)()  # `struct statx`
+    result = _LIBC.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, _STATX_NLINK, status)
+    links = status[4]
+    return bool(result == 0 and links)
 
 
 def quotactl(fd: int, command: int, identifier: int, data: bytes) -> bytes:

@@ -68,6 +68,14 @@ def assign(directories: Iterable[str]) -> None:
         _set_project(directory, project)
 
 
+def release_file(path: str) -> None:
+    """Take a regular file that outlives its run out of the run's project, if it is in one."""
+    with contextlib.suppress(OSError), open(path, "rb") as file:
+        flags, before, project, after = _attributes(file.fileno())
+        if project in PROJECTS:
+            fcntl.ioctl(file, _FS_IOC_FSSETXATTR, _FSXATTR.pack(flags, before, 0, after))
+
+
 class ProjectQuota:
     """The quota of the project of a directory. All methods raise OSError."""
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
+from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES, ProjectQuota
 from edge_agent.supervisor.machine.walk import WalkError, walk
 
@@ -87,6 +88,8 @@ def _deleted_file(link: str) -> os.stat_result | None:
         if error.errno != errno.ENAMETOOLONG:
             return None
     try:
+        if linux.has_cached_links(link):  # On a mounted bucket, stat(2) could wait for the server.
+            return None
         status = os.stat(link)
     except OSError:
         return None

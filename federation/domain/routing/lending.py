@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.pool import WHOLE, LendingTerms, ResourceRequest
-from intertie.model.requires import INTERNET, LINKS
+from intertie.model.requires import BUCKET_MOUNTS, INTERNET, LINKS
 from intertie.model.spec import Kind
 from intertie.model.units import format_millis
 from intertie.rules.capability.matching import common_models
@@ -37,7 +37,9 @@ def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) ->
     ):
         return f"lends only {', '.join(terms.models)}"
     if terms.network == "none" and all(map(_needs_network, scheduling_class.requests)):
-        return "gives guests no network, which gangs, links and `run.network: internet` need"
+        return (
+            "gives guests no network, which gangs, links, mounts and `run.network: internet` need"
+        )
     longest_ms = terms.longest_run_ms
     if longest_ms and not 0 < scheduling_class.timeout_ms <= longest_ms:
         return f"lends only to tasks with a run.timeout of up to {format_millis(longest_ms)}"
@@ -61,7 +63,7 @@ def _known_ms(scheduling_class: SchedulingClass) -> int:
 
 
 def _needs_network(request: ResourceRequest) -> bool:
-    return request.nodes > 1 or INTERNET in request.requires or LINKS in request.requires
+    return request.nodes > 1 or not {INTERNET, LINKS, BUCKET_MOUNTS}.isdisjoint(request.requires)
 
 
 def lendable_units(request: ResourceRequest, terms: LendingTerms) -> float:

@@ -7,9 +7,11 @@ from federation.domain.routing.fitting import fits, format_count, has_link, larg
 from intertie.model.inputs import VOLUME
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
+    BUCKET_MOUNTS,
     DEVICE_IMAGES,
     GANG_NETWORK,
     IMAGES,
+    INPUT_SPACE,
     INTERNET,
     LINKS,
     OWN_PORTS,
@@ -26,6 +28,7 @@ from intertie.model.units import (
     MIB,
     format_bytes,
     format_milli,
+    format_size,
 )
 from intertie.rules.capability import software
 from intertie.rules.capability.matching import (
@@ -58,6 +61,7 @@ _TAG_ADVICE = {
         f"{_DOCTOR}"
     ),
     PYTHON_BUILDS: f"The closest node cannot build `run.python`: {_DOCTOR}",
+    BUCKET_MOUNTS: f"The closest node cannot mount buckets: remove `mode: mount`, or {_DOCTOR}",
     SANDBOX: (
         f"The closest node has no sandbox, which a workspace or `network: none` needs: {_DOCTOR}"
     ),
@@ -144,6 +148,12 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
 
 def _requirement_advice(condition: str, c: NodeClass) -> str:
     tag = condition.partition(">=")[0]
+    if tag == INPUT_SPACE:
+        space = format_size(int(min(parse_number(c.tags.get(tag, "")) or 0, 1 << 40)) * MIB)
+        return (
+            f"A copy of the inputs does not fit, because the closest node holds at most {space}: "
+            "read them from a bucket with `mode: mount`."
+        )
     if tag in _FIGURE_FIELDS and c.max_devices:
         have = f"`{tag}` {c.tags[tag]}" if tag in c.tags else f"no known `{tag}`"
         return f"The closest device has {have}: lower `{_FIGURE_FIELDS[tag]}`."

@@ -56,7 +56,7 @@ def start_command(
         data=_inputs(run, spec.data),
         model_weights=_inputs(run, spec.model_weights),
         checkpoint_uri=checkpoint.uri,
-        cache_keys=cache_keys(spec, run.project),
+        cache_keys=cache_keys(spec, run.project, principal=run.request.principal),
         service=spec.service,
         cpu=run.resources.cpu,
         memory=run.resources.memory,
@@ -86,6 +86,7 @@ def start_command(
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
         has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,
+        principal=run.request.principal,
         has_other_copy=_may_have_other_copy(run, checkpoint),
     )
 

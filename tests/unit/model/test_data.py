@@ -60,7 +60,7 @@ def test_valid_inputs_are_staged_in_working_directory() -> None:
         (item(uri="volume:Data"), "data[0].uri", "is not a volume name"),
         (item(uri="volume:data/../etc"), "data[0].uri", "'..'"),
         (item(uri="s3://bucket/x", data_class="health"), "data[0].at", "must name the regions"),
-        (item(mode="mount"), "data[0].mode", "is not read, copy or write"),
+        (item(mode="mount"), "data[0].mode", "mount is only for s3://"),
         (item(mode="write"), "data[0].mode", "only for volumes"),
         (item(uri="volume:data", mode="copy"), "data[0].mode", "always mounted"),
         (item(uri="corpus.bin"), "data[0].uri", "no scheme"),

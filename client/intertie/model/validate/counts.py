@@ -48,6 +48,7 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "connect", spec.connect, MAX_LINKS
     yield "run.command", run.command, limits.MAX_ARGUMENTS
     yield "run.entrypoint", run.entrypoint, MAX_LIST
+    yield "run.caches", run.caches, limits.MAX_CACHES
     yield "run.variants", run.variants, limits.MAX_VARIANTS
     yield "run.files", run.files, limits.MAX_FILES
     yield "run.env", run.env, limits.MAX_ENV_VARIABLES

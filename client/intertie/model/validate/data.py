@@ -39,6 +39,8 @@ def check_data(spec: TaskSpec, violations: Violations, *, packed: bool) -> Itera
     variables: dict[str, str] = {}
     for field, item in items:
         _check_item(field, item, violations, packed=packed)
+        if item.mode == inputs.MOUNT and spec.run.network == "none":
+            violations.contradiction(f"{field}.mode", "mount needs a network; remove run.network")
         if _NAME.fullmatch(item.name):  # An invalid name can be very long.
             variable = variable_of(item)
             if variable in variables:
@@ -62,8 +64,10 @@ def _check_item(field: str, item: DataItem, violations: Violations, *, packed: b
     _check_uri(field, item, violations, packed=packed)
     if item.files:
         _check_files(field, item, violations)
-    if item.mode not in ("", inputs.READ, inputs.COPY, inputs.WRITE):
-        violations.add(f"{field}.mode", f"{item.mode[:40]!r} is not read, copy or write")
+    if item.mode not in ("", inputs.READ, inputs.COPY, inputs.MOUNT, inputs.WRITE):
+        violations.add(f"{field}.mode", f"{item.mode[:40]!r} is not read, copy, mount or write")
+    elif item.mode == inputs.MOUNT and not item.uri.startswith(inputs.S3):
+        violations.add(f"{field}.mode", "mount is only for s3:// inputs")
     elif item.mode == inputs.WRITE and not item.uri.startswith(inputs.VOLUME):
         violations.add(f"{field}.mode", "write is only for volumes; use copy to change an input")
     elif item.mode == inputs.COPY and item.uri.startswith(inputs.VOLUME):
@@ -160,4 +164,6 @@ def _check_against_files(spec: TaskSpec, violations: Violations) -> None:
     field, disk = smallest_disk(spec)
     if size > disk:
         message = f"data, weights and files need {format_size(size)}, which exceeds {field}"
+        if any(item.mode == inputs.COPY and item.uri.startswith(inputs.S3) for _, item in items):
+            message += "; `mode: mount` reads a bucket without a copy"
         violations.contradiction(field, message)

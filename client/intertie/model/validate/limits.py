@@ -33,6 +33,7 @@ MAX_CORS_ORIGINS = 16
 MAX_MODELS = 16
 MAX_SERVICE_REGIONS = 16
 MAX_EXIT_CODE = 255
+MAX_CACHES = 16
 MAX_VARIANTS = 32
 MAX_VARIANT_CONDITIONS = 1_000
 """Entries of `when.software` and `accelerators.model` in all variants. Routing compares each."""

@@ -2,12 +2,14 @@
 
 from collections.abc import Sequence
 
-from intertie.model.inputs import volume_requirements
+from intertie.model.inputs import MOUNT, cached_bytes, items_of, rounded_mib, volume_requirements
 from intertie.model.pool import LEVELS, ResourceRequest
 from intertie.model.requires import (
+    BUCKET_MOUNTS,
     DEVICE_IMAGES,
     GANG_NETWORK,
     IMAGES,
+    INPUT_SPACE,
     INTERNET,
     LINKS,
     OWN_LOOPBACK,
@@ -23,6 +25,7 @@ from intertie.model.variants import with_variant
 
 BASE = -1
 """Variant index of the base spec."""
+_SMALL_INPUTS_MIB = 10
 _SINGLE_NODE = Gang()
 _ARCHITECTURES = {"arm64": "aarch64", "amd64": "x86_64"}
 """Container tools use these names. Nodes report those of `uname -m`."""
@@ -84,6 +87,10 @@ def requirements(spec: TaskSpec) -> tuple[str, ...]:
         INTERNET: run.network == "internet",
         GANG_NETWORK: spec.gang is not None and spec.gang.nodes > 1,
     }
+    if items := items_of(spec):
+        implied[BUCKET_MOUNTS] = any(item.mode == MOUNT for _, item in items)
+        space_mib = rounded_mib(cached_bytes(spec))
+        implied[f"{INPUT_SPACE}>={space_mib}"] = space_mib > _SMALL_INPUTS_MIB
     added = (text for text, applies in implied.items() if applies and text not in spec.requires)
     return (*spec.requires, *added)
 

@@ -41,6 +41,8 @@ def check_run(spec: TaskSpec, violations: Violations, *, packed: bool) -> Iterat
             yield
     if run.secrets or run.secret_scope:
         _check_secrets(run, violations)
+    if run.caches:
+        _check_caches(run.caches, violations)
     yield from check_software(run, violations)
     check_duration("run.timeout", run.timeout, violations)
     if packed and run.workdir:
@@ -76,6 +78,19 @@ def _check_outputs(outputs: Sequence[OutputSpec], violations: Violations) -> Ite
             )
     for i, conflict in path_conflicts([output.path for output in outputs if output.path]):
         violations.contradiction(f"outputs[{i}].path", conflict)
+
+
+def _check_caches(caches: Sequence[str], violations: Violations) -> None:
+    paths = [path.removesuffix("/") for path in caches]
+    for i, path in enumerate(paths):
+        relative = path.removeprefix("~/" if path.startswith("~") else "/")
+        if relative.startswith("~") or "$" in relative:
+            message = "must be a directory such as ~/.cache or /opt/models, without variables"
+            violations.add(f"run.caches[{i}]", message)
+        elif problem := relative_path_error(relative):
+            violations.add(f"run.caches[{i}]", problem)
+    for i, conflict in path_conflicts(paths):
+        violations.contradiction(f"run.caches[{i}]", conflict)
 
 
 def _check_entry_point(run: RunSpec, violations: Violations) -> None:

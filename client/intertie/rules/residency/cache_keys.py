@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Mapping
 from functools import lru_cache
 
-from intertie.model.inputs import VOLUME, items_of
+from intertie.model.inputs import MOUNT, VOLUME, items_of
 from intertie.model.spec import TaskSpec
 from intertie.rules.residency.constraints import constraints_of
 
@@ -21,13 +21,16 @@ KEY_LENGTH = 16
 
 
 def cache_keys(
-    spec: TaskSpec, project: str, digests: Mapping[str, str] | None = None
+    spec: TaskSpec, project: str, digests: Mapping[str, str] | None = None, *, principal: str = ""
 ) -> Mapping[str, str]:
     """Return a key for each field of a spec that can be cached, such as `run.image`, `data[0]`.
 
     If the spec is only routing metadata, `digests` are the `source_digests` of the complete one.
+    `run.caches` belong to one user, so they have keys only with a `principal`.
     """
-    own = source_digests(spec)
+    own = dict(source_digests(spec))
+    for number, path in enumerate(spec.run.caches if principal else ()):
+        own[f"run.caches[{number}]"] = f"{principal} {number if _is_restricted(spec) else path}"
     given = digests if digests and not _is_restricted(spec) else {}
     return {field: _hash(f"{project}\0{given.get(field, own[field])}") for field in own}
 
@@ -41,7 +44,7 @@ def source_digests(spec: TaskSpec) -> Mapping[str, str]:
     sources = {
         field: item.name if is_restricted else item.uri
         for field, item in items_of(spec)
-        if not item.uri.startswith(VOLUME)
+        if not item.uri.startswith(VOLUME) and item.mode != MOUNT
     }
     if is_restricted:
         sources |= {field: f"{field} of {spec.name}" for field in ("run.image", "run.python")}

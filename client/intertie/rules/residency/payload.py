@@ -83,6 +83,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
     TaskSpec: {"outputs": None, "matrix": None},
     RunSpec: {
         **dict.fromkeys(("shell", "entrypoint", "setup", "workdir", "cwd", "user", "env")),
+        "caches": None,
         "command": lambda _: ("-",),
         "image": _any_image,
         "python": _any_python,

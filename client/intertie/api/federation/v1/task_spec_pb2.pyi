@@ -182,7 +182,7 @@ class Parameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RunSpec(_message.Message):
-    __slots__ = ("command", "shell", "image", "entrypoint", "image_pull_secret", "python", "setup", "variants", "workdir", "cwd", "user", "files", "env", "secrets", "secret_scope", "network", "timeout")
+    __slots__ = ("command", "shell", "image", "entrypoint", "image_pull_secret", "python", "setup", "variants", "workdir", "cwd", "user", "caches", "files", "env", "secrets", "secret_scope", "network", "timeout")
     class EnvEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -201,6 +201,7 @@ class RunSpec(_message.Message):
     WORKDIR_FIELD_NUMBER: _ClassVar[int]
     CWD_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
+    CACHES_FIELD_NUMBER: _ClassVar[int]
     FILES_FIELD_NUMBER: _ClassVar[int]
     ENV_FIELD_NUMBER: _ClassVar[int]
     SECRETS_FIELD_NUMBER: _ClassVar[int]
@@ -218,13 +219,14 @@ class RunSpec(_message.Message):
     workdir: str
     cwd: str
     user: str
+    caches: _containers.RepeatedScalarFieldContainer[str]
     files: _containers.RepeatedCompositeFieldContainer[FileRef]
     env: _containers.ScalarMap[str, str]
     secrets: _containers.RepeatedScalarFieldContainer[str]
     secret_scope: str
     network: str
     timeout: _duration_pb2.Duration
-    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., caches: _Optional[_Iterable[str]] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class PythonSpec(_message.Message):
     __slots__ = ("requirements", "file", "version", "extras", "groups")

@@ -1,0 +1,97 @@
+"""Keep the directories of `run.caches` on the node, for each user (docs/tasks/datasets.md).
+
+A run sees the newest version of a cache through a private overlay, so its writes count against its
+own disk and concurrent runs cannot disturb each other. They make the next version when it ends.
+"""
+
+import asyncio
+import secrets
+from functools import partial
+from pathlib import Path
+
+from edge_agent.domain.events import Collect
+from edge_agent.run_files.cache_merge import apply_changes
+from edge_agent.run_files.directories import PRIVATE, Directories, has_entries
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.steps import Prepared, StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.sandbox.runtime import Sandbox
+from intertie.base.logs import logger
+from intertie.base.values import changed
+from intertie.errors import IntertieError
+from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
+
+_MAX_WAIT_S = 10
+"""How long the end of a run waits for its caches. They are then finished in the background."""
+
+_log = logger(__name__)
+
+
+class UserCaches:
+    """The staging step for `run.caches`. Call `keep` when a run has ended."""
+
+    def __init__(self, cache: DirectoryCache, directories: Directories, sandbox: Sandbox) -> None:
+        self._cache = cache
+        self._directories = directories
+        self._sandbox = sandbox
+        self._updates: set[asyncio.Task[list[str]]] = set()
+
+    async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
+        """See `StagingStep.prepare`."""
+        paths = run.command.execution.caches
+        if paths and self._sandbox.unavailable:
+            warning = "warning: run.caches: this node has no sandbox, so it keeps no caches\n"
+            return changed(prepared, warnings=prepared.warnings + warning)
+        found = [await self._cache.newest(run, _identity(run.command, path)) for path in paths]
+        return changed(prepared, caches=tuple(str(path or "") for path in found))
+
+    async def keep(self, request: Collect) -> list[str]:
+        """Add a run's writes to its caches, and return warnings. A stopped run does not wait."""
+        if not request.command.execution.caches:
+            return []
+        # The run's directory may be removed first. A restart of the agent removes this one.
+        changes = self._directories.trees / f".changes-{secrets.token_hex(12)}"
+        try:
+            Path(self._directories.for_run(request.key).cache_changes).rename(changes)
+        except FileNotFoundError:
+            return []
+        except OSError as exc:
+            return [f"run.caches were not kept: {exc.strerror}"]
+        changes.chmod(PRIVATE)
+        update = asyncio.create_task(self._update(request, changes))
+        self._updates.add(update)
+        update.add_done_callback(self._updates.discard)
+        is_stopped = request.is_evicted or Evidence.STOPPED in request.evidence
+        await asyncio.wait([update], timeout=0 if is_stopped else _MAX_WAIT_S)
+        return update.result() if update.done() else []
+
+    async def stop(self) -> None:
+        """Finish the updates, because an interrupted one loses its cache."""
+        await asyncio.gather(*self._updates, return_exceptions=True)
+
+    async def _update(self, request: Collect, changes: Path) -> list[str]:
+        run = StagingContext(
+            command=request.command,
+            directories=self._directories.for_run(request.key),
+            uid=self._directories.uid(request.slot),
+            progress=lambda _: None,
+        )
+        warnings = []
+        for number, path in enumerate(run.command.execution.caches):
+            field = f"run.caches[{number}]"
+            if not has_entries(f"{changes}/{number}"):
+                continue
+            apply = partial(apply_changes, changes / str(number), run.uid)
+            try:
+                await self._cache.update(run, field, _identity(run.command, path), apply)
+            except (IntertieError, OSError) as exc:
+                why = getattr(exc, "strerror", None) or str(exc).removeprefix(f"{field}: ")
+                _log.warning("cache not kept", task=run.command.task, why=why)
+                warnings.append(f"{field} was not kept: {why}")
+        await asyncio.to_thread(remove_tree, str(changes))
+        return warnings
+
+
+def _identity(command: StartRun, path: str) -> list[str]:
+    return ["run.caches", command.principal, path.removesuffix("/")]
