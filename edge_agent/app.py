@@ -154,6 +154,7 @@ class Application:
             self.directories, settings.directory_cache_bytes, self._boot_id
         )
         self._remote_inputs: RemoteInputs | None = None
+        self._snapshots: SnapshotCache | None = None
         self._blobs: RegionBlobs | None = None
         self._blob_cache = BlobCache(self.directories.cache, settings.cache_bytes)
         simulation = Simulation(
@@ -421,10 +422,11 @@ class Application:
         self._user_caches = UserCaches(self.directory_cache, directories, self.sandbox)
         specs = StartSpecBuilder(directories, task_settings, self.sandbox)
         driver = ProcessDriver(self.supervisor, trees, specs, self._bulkhead, commit_loop.post)
+        self._snapshots = SnapshotCache(self.directory_cache, blobs)
         checkpoints = CheckpointUploader(
             directories,
             blobs,
-            SnapshotCache(self.directory_cache, blobs),
+            self._snapshots,
             transfers,
             self._clock,
             self._bulkhead,
@@ -724,6 +726,8 @@ class Application:
                 await store.compact()
 
         cache.discard(message.digests)
+        if self._snapshots is not None:
+            self._snapshots.discard(message.tasks)
         self.directory_cache.discard(message.digests, message.tasks)
         if self._compaction is None or self._compaction.done():
             self._compaction = asyncio.create_task(compact())

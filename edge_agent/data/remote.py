@@ -32,7 +32,7 @@ from intertie.errors import IntertieError, Reason, invalid
 from intertie.model import inputs
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.uris import parse_https, parse_hub
-from intertie.tree.s3 import endpoint_of
+from intertie.tree.s3 import endpoint_of, region_of
 
 ACCESS_CHECK_S = 15.0
 """How long a pinned input waits for its origin to check credentials before it tries the caches."""
@@ -48,32 +48,35 @@ class RemoteSource:
         key: The digest of the URI and its endpoint.
         family: Inputs with the same value share unchanged files. It spans no more than one check
             of access does: a bucket can have other rules for each prefix, a repository cannot.
-        pinned_for: If the URI pins a version, the digest of `key` and the credentials.
+        credentials: The digest of `key` and the run's credentials.
+        is_pinned: Whether the URI names a version that cannot change.
         has_credentials: Whether the origin could revoke the run's access.
     """
 
     key: str
     family: str
-    pinned_for: str = ""
+    credentials: str
+    is_pinned: bool = False
     has_credentials: bool = True
 
     @classmethod
     def of(cls, uri: str, variables: Mapping[str, str]) -> "RemoteSource":
         """Describe a valid URI, given the run's `transfer_variables`."""
         if uri.startswith(inputs.S3):
-            key = _digest(endpoint_of(variables), uri)
-            return cls(key, key)
+            key = _digest(endpoint_of(variables) or region_of(variables), uri)
+            return cls(key, key, _digest(key, variables.get("AWS_SECRET_ACCESS_KEY", "")))
         if uri.startswith(inputs.HUB):
             repo = parse_hub(uri)
             endpoint = variables.get("HF_ENDPOINT", "")
             token = variables.get("HF_TOKEN", "")
             key = _digest(endpoint, uri)
-            pinned_for = _digest(key, token) if _COMMIT.fullmatch(repo.revision) else ""
-            return cls(key, _digest(endpoint, repo.kind, repo.repository), pinned_for, bool(token))
+            family = _digest(endpoint, repo.kind, repo.repository)
+            is_pinned = bool(_COMMIT.fullmatch(repo.revision))
+            return cls(key, family, _digest(key, token), is_pinned, bool(token))
         url, sha256 = parse_https(uri)
         key = _digest(uri)
         parts = urlsplit(url)
-        return cls(key, key, key if sha256 else "", bool(parts.query or parts.username))
+        return cls(key, key, key, bool(sha256), bool(parts.query or parts.username))
 
 
 @dataclass(slots=True)
@@ -125,9 +128,9 @@ class RemoteInputs:
         scratch = Path(tempfile.mkdtemp(prefix=".listing-", dir=self._scratch))
         request = _Request(run, field, uri, source, scratch)
         try:
-            if source.pinned_for:
+            if source.is_pinned:
                 await self._check_access(request)
-                return await self._get(request, source.pinned_for)
+                return await self._get(request, source.credentials)
             return await self._get_current(request)
         finally:
             await asyncio.to_thread(remove_tree, str(scratch))
@@ -194,7 +197,7 @@ class RemoteInputs:
             task=command.task,
             run=command.run,
             source=request.source.key,
-            credentials=request.source.pinned_for,
+            credentials=request.source.credentials,
             cache_key=command.cache_keys.get(request.field, ""),
         )
         site = self._site_input(name, tree)
@@ -207,7 +210,7 @@ class RemoteInputs:
         missing = await asyncio.to_thread(tree.missing_bytes)
         await self._cache.reserve(request.field, root, version.size, missing)
         # Parts need sizes. Where the origin states none, only a pinned version's listing has them.
-        is_shared = bool(version.id and (version.size or request.source.pinned_for))
+        is_shared = bool(version.id and (version.size or request.source.is_pinned))
         sealed = None
         try:
             if is_shared and (missing or not version.size):
@@ -217,17 +220,17 @@ class RemoteInputs:
             request.is_built = True
         finally:
             if is_shared:
-                task = asyncio.create_task(site.publish(sealed))
+                task = asyncio.create_task(site.publish(sealed, is_pinned=request.source.is_pinned))
                 self._publishing.add(task)
                 task.add_done_callback(self._publishing.discard)
 
     async def _link_other_versions(self, request: _Request, tree: InputTree) -> None:
         source = request.source
-        for root in self._cache.relatives(tree.root)[:_MAX_OTHER_VERSIONS]:
+        for root in self._cache.other_versions(tree.root)[:_MAX_OTHER_VERSIONS]:
             await asyncio.to_thread(tree.link_from, root)
             seal = await asyncio.to_thread(InputTree(root, None).read_seal)
             is_same_uri = seal.source == source.key if seal else source.family == source.key
-            if is_same_uri and not source.pinned_for:
+            if is_same_uri and not source.is_pinned:
                 self._cache.remove_if_unused(root)
 
     async def _download(

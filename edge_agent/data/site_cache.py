@@ -38,6 +38,11 @@ from serverlib.blobs.input_index import (
 
 CALL_TIMEOUT_S = 10.0
 PART_TIMEOUT_S = 60.0
+RELEASE_TIMEOUT_S = 5.0
+"""Also delays the exit of an agent that is uploading."""
+MAX_LAG_S = 90.0
+MIN_BYTES_PER_S = 1 << 20
+"""A node stops waiting for another that falls `MAX_LAG_S` behind this rate."""
 POLL_S = 0.5
 RENEW_S = 2.0
 _DOWNLOADS = 4
@@ -85,12 +90,15 @@ class SiteInput:
         self._uploads = uploads
         self._request = pb.ClaimInputRequest(claim=secrets.token_hex(32), **name._asdict())
         self._tree = tree
+        self._stored: dict[str, StoredPart] = {}
+        """The parts of the entry in the region, of the old version and the new one."""
+        self._complete: InputIndex | None = None
         self._reply = pb.ClaimInputResponse()
 
     async def find_pinned(self) -> SourceVersion | None:
         """Write the listing of a pinned version, if the region has it for these credentials."""
         with self._optional("look up"):
-            await self._ask()
+            await self._claim()
             if description := (await self._index()).description:
                 found: _Description = msgspec.msgpack.decode(description, type=_Description)
                 version, files = found
@@ -101,18 +109,22 @@ class SiteInput:
     async def restore(self, version: SourceVersion, field: str, progress: ProgressSink) -> None:
         """Add the parts that the region has. First wait for a node that is adding this version."""
         self._describe(version)
+        clock = asyncio.get_running_loop().time
+        started_s = clock()
         with self._optional("read"):
-            while await self._ask() == pb.CLAIM_OUTCOME_WAIT:
+            while await self._claim() == pb.CLAIM_OUTCOME_WAIT:
                 # The holder counts each byte twice: for its download and for its upload.
                 done = min(self._reply.done_bytes // 2, version.size)
                 progress(StagingProgress(ProgressStep.FETCHING, field, done, version.size))
+                if clock() - started_s > MAX_LAG_S + 2 * done / MIN_BYTES_PER_S:
+                    return
                 await asyncio.sleep(POLL_S)
             meter = TransferMeter(field)
             await self.keep_claim(self._download(lambda done: progress(meter(done, version.size))))
 
     def report(self, done_bytes: int) -> None:
         """Note the progress of the download from the origin."""
-        self._request.done_bytes = done_bytes
+        self._request.done_bytes = max(done_bytes, self._request.done_bytes)
 
     async def keep_claim(self, work: Awaitable[object]) -> None:
         """Await `work`. Meanwhile report its progress, so that other nodes go on waiting."""
@@ -122,22 +134,37 @@ class SiteInput:
                 await asyncio.sleep(RENEW_S)
                 if self._is_granted:
                     with self._optional("claim"):
-                        await self._ask()
+                        await self._claim()
 
         await wait_first(work, renew())
 
-    async def publish(self, version: SourceVersion | None) -> None:
+    async def publish(self, version: SourceVersion | None, *, is_pinned: bool) -> None:
         """Upload what the region lacks, and end the claim. `version` is None after a failure."""
         current_watch.set(None)  # The run does not wait for this.
-        release = pb.ReleaseInputRequest(claim=self._request.claim)
-        with self._optional("add"):
-            if version is not None:
-                self._describe(version)
-                if await self._ask() == pb.CLAIM_OUTCOME_GRANTED:
-                    await self.keep_claim(self._upload(version, release))
-        with self._optional("release"):
+        try:
+            with self._optional("add"):
+                if version is not None:
+                    self._describe(version)
+                    if await self._claim() == pb.CLAIM_OUTCOME_GRANTED:
+                        await self.keep_claim(self._upload(version, is_pinned=is_pinned))
+        finally:
             if self._is_granted:
-                await self._stub().ReleaseInput(release, timeout=CALL_TIMEOUT_S)
+                timeout_s = PART_TIMEOUT_S if self._complete else RELEASE_TIMEOUT_S
+                with self._optional("release"):
+                    async with asyncio.timeout(timeout_s):
+                        await self._release()
+
+    async def _release(self) -> None:
+        """Also store an incomplete index: its blobs count against the limit, and can be used."""
+        request = pb.ReleaseInputRequest(
+            claim=self._request.claim, is_complete=bool(self._complete)
+        )
+        if self._complete or self._stored:
+            index = self._complete or InputIndex(parts=self._stored)
+            blob = Bytes(encode_input_index(self._reply.entry_id, index))
+            await self._blobs.send_chunk(blob)
+            request.index = blob.sha256
+        await self._stub().ReleaseInput(request)
 
     @property
     def _is_granted(self) -> bool:
@@ -147,7 +174,7 @@ class SiteInput:
         self._request.version = hashlib.sha256(version.id.encode()).hexdigest()
         self._request.size_bytes = version.size
 
-    async def _ask(self) -> int:
+    async def _claim(self) -> int:
         self._reply = await self._stub().ClaimInput(self._request, timeout=CALL_TIMEOUT_S)
         return self._reply.outcome
 
@@ -192,9 +219,9 @@ class SiteInput:
                     self._request.done_bytes += len(blob) - header_bytes
                     on_done(self._request.done_bytes)
 
-    async def _upload(self, version: SourceVersion, release: pb.ReleaseInputRequest) -> None:
+    async def _upload(self, version: SourceVersion, *, is_pinned: bool) -> None:
         entry_id = self._reply.entry_id
-        old = await self._index()
+        self._stored = dict((await self._index()).parts)
         parts: dict[str, StoredPart] = {}
 
         def read(part: InputPart) -> Bytes:
@@ -202,35 +229,25 @@ class SiteInput:
 
         async def send(part: InputPart) -> None:
             key = part_key(part)
-            stored = old.parts.get(key)
+            stored = self._stored.get(key)
             async with self._uploads, asyncio.timeout(PART_TIMEOUT_S):
                 if stored is None or not await self._blobs.has_all([stored.sha256]):
                     blob = await asyncio.to_thread(read, part)
                     await self._blobs.send_chunk(blob)
                     stored = StoredPart(blob.sha256, blob.size)
-            parts[key] = stored
+            parts[key] = self._stored[key] = stored
             self._request.done_bytes += stored.size
 
-        description = b""
-        # An incomplete index is stored too, so that its blobs count against the cache's limit.
-        with self._optional("upload"):
-            async with aclosing(self._each_part(send, MAX_UPLOADS)) as results:
-                async for _ in results:
-                    if not self._is_granted:
-                        return
-            description = await asyncio.to_thread(self._description, version)
-            release.is_complete = True
-        index = Bytes(
-            encode_input_index(entry_id, InputIndex(parts=parts, description=description))
-        )
-        async with asyncio.timeout(PART_TIMEOUT_S):
-            await self._blobs.send_chunk(index)
-        release.index = index.sha256
+        async with aclosing(self._each_part(send, MAX_UPLOADS)) as results:
+            async for _ in results:
+                if not self._is_granted:
+                    return
+        description = await asyncio.to_thread(self._description, version) if is_pinned else b""
+        self._complete = InputIndex(parts=parts, description=description)
 
     def _description(self, version: SourceVersion) -> bytes:
         root = self._tree.root
-        is_pinned = bool(self._request.credentials)
-        if not is_pinned or (root / LISTING).stat().st_size > MAX_INDEX_BYTES // 2:
+        if (root / LISTING).stat().st_size > MAX_INDEX_BYTES // 2:
             return b""
         return msgspec.msgpack.encode((version, list(read_listing(root))))
 

@@ -179,7 +179,7 @@ class DirectoryCache:
             shared: Let other projects use the entry. Only for public content that no tenant made.
             size: The expected bytes, if known. That much space is freed before the build.
             resume: After a failed or cancelled build, keep the content for the next `build`.
-            family: Names the entries of the project that may have equal files; see `relatives`.
+            family: Names the project's entries that may have equal files; see `other_versions`.
             blob: The digest of an upload that the content comes from; see `discard`.
             owned: The content comes from the task that builds it, and is deleted with that task.
             sealed: Record the state of its files for `find_sealed`. Nothing may link to them.
@@ -208,7 +208,7 @@ class DirectoryCache:
             self._touch(entry, run.command.cache_keys.get(field, ""))
         return entry.path / "content"
 
-    def relatives(self, content: Path) -> list[Path]:
+    def other_versions(self, content: Path) -> list[Path]:
         """Return the other directories of a family, most recently used first.
 
         They may be unfinished, and may be evicted at any time.
@@ -234,7 +234,7 @@ class DirectoryCache:
     def remove_if_unused(self, content: Path) -> None:
         """Remove a directory that another has replaced, unless a run uses it."""
         key = content.parent.stem
-        if key in self._entries and key not in self._locks and not self._pins(key):
+        if key in self._entries and not self._pins(key):
             self._remove_later([key])
 
     @asynccontextmanager
@@ -444,10 +444,13 @@ class DirectoryCache:
 
     async def _make_space(self, field: str, entry: _Entry, missing: int) -> None:
         """Evict entries until the cache is within its limit and the disk has `missing` bytes."""
+        await self._evict(self._victims(field, entry, missing))
+
+    def _victims(self, field: str, entry: _Entry, missing: int) -> list[str]:
         used = sum(each.size for each in self._entries.values())
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
         if excess <= 0:
-            return
+            return []
         pinned, victims = self._pinned().union(self._borrowed), []
         for key, each in self._entries.items():
             lock = self._locks.get(key)  # A traceback can keep one that is free.
@@ -456,7 +459,7 @@ class DirectoryCache:
                 excess -= each.size
         if excess > 0:
             raise cache_full_error(field, entry.size, max(0, entry.size - excess))
-        await self._evict(victims)
+        return victims
 
     def spare_bytes(self, reserved: int) -> int:
         """Return the space for a new entry, if `reserved` bytes of the disk must stay free."""
@@ -467,7 +470,7 @@ class DirectoryCache:
         entries = reversed(self._entries.values())
         return [entry.path / "content" for entry in entries if entry.record and entry.record.blob]
 
-    def of_task(self, task: str) -> tuple[Path | None, int]:
+    def task_directory(self, task: str) -> tuple[Path | None, int]:
         """Return the directory that the agent keeps for a task, if any, and its bytes.
 
         No run sees it. It is deleted with the task, and can be evicted at any time.
@@ -475,8 +478,8 @@ class DirectoryCache:
         entry = self._entries.get(_key(task, ()))
         return (entry.path / "content", entry.size) if entry else (None, 0)
 
-    async def resize_of_task(self, task: str, size: int) -> Path:
-        """Create the directory `of_task`, and make space for `size` bytes. 0 removes it.
+    def resize_task_directory(self, task: str, size: int) -> Path:
+        """Create the `task_directory`, and make space for `size` bytes. 0 removes it.
 
         Raises:
             IntertieError: CACHE_FULL.
@@ -490,7 +493,8 @@ class DirectoryCache:
         entry.path.chmod(PRIVATE)
         _write_record(entry)
         if size:
-            await self._make_space("checkpoint", entry, 0)
+            # A last save must not wait for the removal.
+            self._remove_later(self._victims("checkpoint", entry, 0))
         else:
             self._remove_later([key])
         return entry.path / "content"

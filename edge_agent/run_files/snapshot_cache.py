@@ -49,18 +49,18 @@ class SnapshotCache:
     async def _read(self, task: str, sha256: str, size: int) -> bytes | None:
         if copying := self._copying.get(task):
             await asyncio.wait([copying])
-        directory, _ = self._directories.of_task(task)
+        directory, _ = self._directories.task_directory(task)
         if directory is None:
             return None
         return await asyncio.to_thread(_read_verified, directory / sha256, size)
 
     async def add(self, command: StartRun, blobs: Sequence[UploadSource]) -> None:
         """Cache as many of these blobs as fit. A failure only makes a later restore slower."""
-        directory, _ = self._directories.of_task(command.task)
+        directory, _ = self._directories.task_directory(command.task)
         missing = await asyncio.to_thread(_missing, directory, blobs)
         if not missing:
             return
-        _, size = self._directories.of_task(command.task)
+        _, size = self._directories.task_directory(command.task)
         # Leave the run its disk, and half of the rest to other runs and other cache entries.
         max_bytes = self._directories.spare_bytes(command.disk - size) // 2
         fitting = []
@@ -71,7 +71,7 @@ class SnapshotCache:
         if not fitting:
             return
         try:
-            directory = await self._directories.resize_of_task(command.task, size)
+            directory = self._directories.resize_task_directory(command.task, size)
             for blob in fitting:
                 await asyncio.to_thread(_write, directory, blob)
         except (IntertieError, OSError) as exc:
@@ -98,12 +98,12 @@ class SnapshotCache:
     async def _replace(
         self, command: StartRun, digests: Container[str], blobs: Sequence[UploadSource]
     ) -> None:
-        directory, _ = self._directories.of_task(command.task)
+        directory, _ = self._directories.task_directory(command.task)
         if directory is not None:
             try:
                 size = await asyncio.to_thread(_prune, directory, digests)
                 directory.stat()  # The entry of a task that was deleted must not come back.
-                await self._directories.resize_of_task(command.task, size)
+                self._directories.resize_task_directory(command.task, size)
             except (IntertieError, OSError) as exc:
                 _log.info("snapshot not cached", task=command.task, why=str(exc))
                 return
@@ -112,6 +112,12 @@ class SnapshotCache:
     def copying(self, task: str) -> asyncio.Task[None] | None:
         """Return the work of `replace`, while it reads the files of the task's run."""
         return self._copying.get(task)
+
+    def discard(self, tasks: Sequence[str]) -> None:
+        """Stop copying for deleted tasks, so that their entries do not come back."""
+        for task in tasks:
+            if copying := self._copying.get(task):
+                copying.cancel()
 
     def close(self) -> None:
         """Stop copying."""

@@ -22,7 +22,7 @@ class CachedInput(Value, frozen=True, kw_only=True):
         cache_key: Its name for routing (`intertie.rules.residency.cache_keys`).
         used_ms: When a node last asked for it (UTC).
         index: The digest of the blob that lists the others.
-        readers: Digests of the credentials that its origin has accepted, if its version is pinned.
+        readers: Digests of the credentials that its origin has accepted.
     """
 
     id: str
@@ -38,7 +38,11 @@ class CachedInput(Value, frozen=True, kw_only=True):
         """Return whether this is the wanted version, and the caller has shown its access to it."""
         if wanted.version:
             return wanted.version == self.version
-        return bool(self.version) and not set(wanted.readers).isdisjoint(self.readers)
+        return bool(self.version) and self.knows_reader(wanted)
+
+    def knows_reader(self, wanted: "CachedInput") -> bool:
+        """Return whether the origin has accepted the caller's credentials before."""
+        return not set(wanted.readers).isdisjoint(self.readers)
 
     def used_by(self, wanted: "CachedInput") -> "CachedInput":
         """Return the entry after a request that it satisfies."""
@@ -85,14 +89,14 @@ class SiteCacheState:
         others = [claim.wanted for claim in self.claims.values() if claim.wanted.id != wanted.id]
         reserved = [*others, wanted]
         used = Counter[str]()
-        for each in (*self.entries.values(), *reserved):
+        # A new version replaces the old one, and usually shares most of its blobs.
+        for each in (self.entries | {each.id: each for each in reserved}).values():
             used[each.project] += self._cost(each)
         disk_excess = 2 * sum(each.size for each in reserved) - free_bytes
         excess = max(used.total() - self._max_bytes, disk_excess)
-        claimed = {each.id for each in others}
+        claimed = {each.id for each in reserved}
         candidates: dict[str, list[CachedInput]] = {wanted.project: []}
-        # The earlier version of the wanted input goes last, because its parts are about to be used.
-        for entry in sorted(self.entries.values(), key=lambda e: (e.id != wanted.id, -e.used_ms)):
+        for entry in sorted(self.entries.values(), key=lambda entry: -entry.used_ms):
             if entry.id not in claimed:
                 candidates.setdefault(entry.project, []).append(entry)
         evicted = []

@@ -123,12 +123,16 @@ class SiteCacheServicer(SiteCacheServiceServicer):
             readers=(request.credentials,) if request.credentials else (),
         )
         if self._access.is_restricted(node):
-            # A task may have taken this pilot's identity, so other nodes never read its uploads.
+            # A task may have taken this pilot's identity. Its check of access then proves nothing,
+            # and only the same user's other pilots may read its uploads.
             entry = self._state.entries.get(wanted.id)
-            if entry and entry.satisfies(wanted) and entry.index != request.damaged_index:
+            is_allowed = entry and entry.satisfies(wanted) and entry.knows_reader(wanted)
+            if entry and is_allowed and entry.index != request.damaged_index:
                 await self._put(changed(entry, used_ms=wanted.used_ms))
                 return self._response(pb.CLAIM_OUTCOME_CACHED, wanted)
-            wanted = changed(wanted, id=_entry_id(wanted.id, "without a sandbox"))
+            wanted = changed(
+                wanted, id=_entry_id(wanted.id, "without a sandbox", run.request.principal)
+            )
         if (entry := self._state.entries.get(wanted.id)) is not None:
             if entry.version and entry.index == request.damaged_index:
                 await self._put(changed(entry, version=""))
@@ -156,7 +160,7 @@ class SiteCacheServicer(SiteCacheServiceServicer):
             if not await self._make_space(claim.wanted):
                 del self._state.claims[request.claim]
                 return pb.ClaimInputResponse(outcome=pb.CLAIM_OUTCOME_REFUSED)
-        if request.done_bytes != claim.done_bytes:
+        if request.done_bytes > claim.done_bytes:
             now_ms = self._clock.now().utc_ms
             claim = changed(claim, done_bytes=request.done_bytes, progressed_ms=now_ms)
         self._state.claims[request.claim] = claim
@@ -182,7 +186,8 @@ class SiteCacheServicer(SiteCacheServiceServicer):
             raise invalid("index", "is not a list of blobs that this node has uploaded")
         old = self._state.entries.get(wanted.id)
         # The index can make the entry larger than its claim. The next claim evicts the difference.
-        size = max(0, min(sum(sizes.values()), wanted.size + MAX_INDEX_BYTES))
+        max_bytes = wanted.size + MAX_INDEX_BYTES + (old.size if old else 0)
+        size = max(0, min(sum(sizes.values()), max_bytes))
         version = wanted.version if is_complete else ""
         await self._put(changed(wanted, index=index, size=size, version=version))
         if old is not None:

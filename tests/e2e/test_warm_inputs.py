@@ -109,7 +109,7 @@ async def check(user: User, uri: str, files: Mapping[str, bytes], token: str = "
 
 
 def cached(cluster: RealCluster, pattern: str) -> list[Path]:
-    paths = list(cluster.layout.root.glob(f"agent-*/**/trees/[!.]*/content/{pattern}"))
+    paths = list(cluster.layout.root.glob(f"agent-*/trees/[!.]*/content/{pattern}"))
     assert paths
     return paths
 
@@ -147,7 +147,7 @@ async def test_damage_on_a_node_or_in_the_region_is_repaired(
     assert hub.take_downloads() == []
 
     empty_node_caches(cluster)
-    blobs = cluster.layout.process("region").glob("**/blobs/**/*")
+    blobs = cluster.layout.process("region").glob("blobs/**/*")
     (blob,) = (path for path in blobs if path.is_file() and files["fragile"] in path.read_bytes())
     blob.write_bytes(bytes(blob.stat().st_size))
     await check(user, "hf://team/damaged", files)

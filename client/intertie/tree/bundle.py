@@ -124,8 +124,8 @@ def bundle_small_files(
             groups[-1].append(entry)
             weight = entry.size + _ENTRY_BYTES
             size += weight
-            draw = int.from_bytes(hashlib.sha256(entry.path.encode()).digest()[:8])
-            is_boundary = draw % average_bytes < weight
+            path_hash = int.from_bytes(hashlib.sha256(entry.path.encode()).digest()[:8])
+            is_boundary = path_hash % average_bytes < weight
             if is_boundary or size > _MAX_FACTOR * average_bytes or len(groups[-1]) == MAX_FILES:
                 groups.append([])
                 size = 0

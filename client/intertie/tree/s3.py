@@ -26,6 +26,14 @@ def endpoint_of(env: Mapping[str, str]) -> str:
     return env.get("AWS_ENDPOINT_URL_S3") or env.get("AWS_ENDPOINT_URL", "")
 
 
+def region_of(env: Mapping[str, str]) -> str:
+    """Return the bucket's region, or "". Raises INVALID_FIELD, as it becomes part of a URL."""
+    for name in ("AWS_REGION", "AWS_DEFAULT_REGION"):
+        if not re.fullmatch(r"[\w-]*", env.get(name, ""), re.ASCII):
+            raise error(Reason.INVALID_FIELD, f"{name} must be a name such as eu-west-1.")
+    return env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION", "")
+
+
 def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
     """Return a client. Without a key it is anonymous: it never uses the machine's own role. Blocks.
 
@@ -33,7 +41,7 @@ def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
     """
     from obstore.store import S3Store  # Most processes never need it
 
-    endpoint, region = endpoint_of(env), env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION")
+    endpoint, region = endpoint_of(env), region_of(env)
     if not endpoint and not region:
         import httpx  # Most jobs never need it.
 

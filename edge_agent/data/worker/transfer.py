@@ -123,6 +123,8 @@ class Transfer:
             if listed.is_complete(status):
                 self._count(found_bytes)
                 return
+            if status.st_nlink > 1:  # It came complete from another version, and was changed.
+                path.unlink()
         file = open_file(listed)
         if self._retry(file.is_marker):
             return

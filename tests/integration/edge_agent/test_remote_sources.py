@@ -226,3 +226,18 @@ def test_a_stream_does_not_resume_with_another_version(web: WebServer) -> None:
     web.files["/x"] = b"other"
     with pytest.raises(IntertieError, match="the source changed"):
         list(file.read(2, None))
+
+
+def test_a_region_cannot_name_another_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_REGION", "x@127.0.0.1:1/")
+    with pytest.raises(CallerError, match="AWS_REGION"):
+        run(Resolve(uri="s3://bucket/set/"))
+
+
+def test_a_linked_file_that_was_changed_is_fetched_again(web: WebServer, tmp_path: Path) -> None:
+    web.files["/x"] = b"good"
+    job = resolved(web.url("/x"), tmp_path)
+    (tmp_path / "earlier").write_bytes(b"evil")
+    (tmp_path / "files/file").hardlink_to(tmp_path / "earlier")
+    run(job)
+    assert (tmp_path / "files/file").read_bytes() == b"good"

@@ -33,12 +33,15 @@ class Site:
 
     def __init__(self, commit_loop: CommitLoop, blobs: BlobStore) -> None:
         self.node = SimpleNamespace(name="node")
+        self.user = "ada"
         self.blobs = blobs
         self.free_bytes = 1 << 40
         self.access = PilotBlobs(SharedBlobs(blobs, SystemClock()), commit_loop)
         self.cache = site_cache.SiteCacheServicer(
             commit_loop,
-            lambda task, _run: [Mock(node=self.node.name, project=task)],
+            lambda task, _run: [
+                Mock(node=self.node.name, project=task, request=Mock(principal=self.user))
+            ],
             self.access,
             SystemClock(),
             35_000,
@@ -55,6 +58,7 @@ class Site:
             source=digest(source),
             version=digest(version),
             size_bytes=size,
+            credentials=digest(self.user),
         )
         return await self.cache.ClaimInput(request, Mock())
 
@@ -102,8 +106,9 @@ async def test_a_nearly_full_disk_is_left_to_runs(site: Site) -> None:
 async def test_a_new_version_deletes_only_the_blobs_of_the_old_one(site: Site) -> None:
     checkpoint = await site.blobs.put(b"a checkpoint")
     old = await site.add("p", "a", foreign=checkpoint)
+    others = [await site.add("p", source) for source in "bc"]
     new = await site.add("p", "a", "2")
-    assert await site.exist(checkpoint, old, new) == [True, False, True]
+    assert await site.exist(checkpoint, old, new, *others) == [True, False, True, True, True]
 
 
 async def test_a_waiting_node_takes_over_a_stalled_claim(
@@ -129,5 +134,8 @@ async def test_a_pilot_without_a_sandbox_reads_from_nodes_but_cannot_write_for_t
 
     await site.add("p", "b")
     assert (await site.claim("p", "b")).outcome == pb.CLAIM_OUTCOME_CACHED
+    site.user = "bob"
+    assert [(await site.claim("p", source, size=0)).index for source in "ab"] == ["", ""]
+    site.user = "ada"
     site.node.name = "node"
     assert (await site.claim("p", "b")).index == ""
