@@ -113,11 +113,14 @@ class ProcessDriver(TaskDriver):
     async def _freeze(self, fields: protocol.Body) -> FreezerState | None:
         try:
             async with asyncio.timeout(_FREEZE_TIMEOUT_S):
-                body = await self._supervisor.call(protocol.FREEZE, fields)
-                state = FreezerState(body["path"], body["line"]) if body else None
-                while state and not state.is_frozen():  # noqa: ASYNC110 - cgroup v1 has no event
+                # Under cgroup v1, a process that forks can leave its group half frozen until the
+                # request is repeated.
+                while body := await self._supervisor.call(protocol.FREEZE, fields):
+                    state = FreezerState(body["path"], body["line"])
+                    if state.is_frozen():
+                        return state
                     await asyncio.sleep(_FREEZE_POLL_S)
-                return state
+                return None
         except (IntertieError, TimeoutError) as error:
             _log.info("cannot freeze a run", run=fields["run"], error=repr(error))
             await self._thaw(fields)

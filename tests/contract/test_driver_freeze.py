@@ -103,6 +103,21 @@ async def test_only_that_run_pauses(harness: SupervisorHarness, driver: TaskDriv
         assert not first()
 
 
+@pytest.mark.heavy
+async def test_a_run_that_forks_is_always_frozen(
+    harness: SupervisorHarness, driver: TaskDriver
+) -> None:
+    spec = harness.spec(
+        "sh", "-c", "while :; do /bin/true; done", deadline_boot_ns=linux.boot_ns() + 10**12
+    )
+    key = translate.to_process(harness.clients[0].start(spec)).key
+    harness.clients[0].running(spec.run)
+    for _ in range(500):
+        async with driver.frozen(key) as is_frozen:
+            assert is_frozen()
+        await asyncio.sleep(0.002)
+
+
 async def test_cancellation_thaws(harness: SupervisorHarness, driver: TaskDriver) -> None:
     run = Writer(harness)
 
@@ -155,7 +170,7 @@ async def test_the_death_of_the_agent_thaws(harness: SupervisorHarness) -> None:
     connection = harness.connect()
     started_ns = linux.boot_ns()
     state = FreezerState(**connection.request("freeze", **run.fields))
-    await eventually(state.is_frozen)
+    await eventually(lambda: connection.request("freeze", **run.fields) and state.is_frozen())
     agent = await asyncio.create_subprocess_exec("sleep", "60", stdin=connection.sock.fileno())
     connection.close()
     assert state.is_frozen()
