@@ -1,7 +1,10 @@
 """What a node builds and downloads again after a change of a task's code or requirements."""
 
+import json
+import platform
 import subprocess
 import sys
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,9 +13,10 @@ import pytest
 
 from edge_agent.run_files.directory_cache import disk_usage
 from edge_agent.software import planner
+from intertie.base.values import changed
 from intertie.model.spec import PythonSpec
 from tests.support.python_builds import BuildNode, build_node, tiny_project, write_files
-from tests.support.registry import package_index, write_wheel
+from tests.support.registry import SYSTEM_PYTHON, package_index, write_wheel
 
 EDITABLE = PythonSpec(requirements=("-e .",))
 
@@ -88,6 +92,33 @@ async def test_progress_names_the_package(node: BuildNode) -> None:
     files["backend.py"] += "import time; time.sleep(2)"
     await node.build(EDITABLE, files)
     assert any(text.startswith("run.python: installing: building app, ") for text in node.progress)
+
+
+@pytest.mark.heavy
+async def test_a_python_that_uv_downloads_stays_with_the_environment(
+    node: BuildNode, tmp_path: Path
+) -> None:
+    program = SYSTEM_PYTHON.resolve()
+    with tarfile.open(tmp_path / "python.tar.gz", "w:gz", compresslevel=0, dereference=True) as tar:
+        tar.add(program, f"python/bin/{program.name}")
+        tar.add(f"/usr/lib/{program.name}", f"python/lib/{program.name}")
+    with package_index(tmp_path) as url:
+        download = {
+            "name": "cpython",
+            "major": 3,
+            "minor": int(program.suffix[1:]),
+            "patch": 0,
+            "os": "linux",
+            "libc": "gnu",
+            "arch": {"family": platform.machine()},
+            "url": f"{url}/python.tar.gz",
+        }
+        (tmp_path / "list.json").write_text(json.dumps({"own": download}))
+        env = {"UV_PYTHON_DOWNLOADS_JSON_URL": f"{url}/list.json", "UV_MANAGED_PYTHON": "1"}
+        node.sandbox.settings = changed(node.sandbox.settings, env=env)
+        run = await node.build(EDITABLE, tiny_project("alpha"))
+    output = await run.shell("alpha; realpath $(command -v python)")
+    assert output.startswith("alpha 1.0\n/intertie/python/interpreters/")
 
 
 PLANT_LINKS = """
