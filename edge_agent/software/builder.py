@@ -194,7 +194,7 @@ class PythonBuilder:
         # What has been compiled suits only one platform. What a build without a network has
         # written must not reach a build with one.
         has_network = self._offline_servers(build) is None
-        identity = [*name, build.platform, str(has_network)]
+        identity = [*name, build.run.command.principal, build.platform, str(has_network)]
         kept_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
         return self._cache.borrow(build.run, "run.python", identity, kept_bytes)
 

@@ -135,6 +135,7 @@ class BuildNode:
         files: Mapping[str, str | bytes],
         env: Mapping[str, str] | None = None,
         project: str = "vision",
+        principal: str = "ann",
     ) -> BuiltRun:
         """Stage a new run with these files."""
         self._runs += 1
@@ -143,7 +144,10 @@ class BuildNode:
         execution = RunSpec(python=python, env=dict(env or {}))
         run = StagingContext(
             command=changed(
-                CoreHarness().command(memory=1 << 30, disk=1 << 30), task=task, execution=execution
+                CoreHarness().command(memory=1 << 30, disk=1 << 30),
+                task=task,
+                execution=execution,
+                principal=principal,
             ),
             directories=TreePool(self._directories).create(key, 0),
             uid=self.sandbox.helper_uid,

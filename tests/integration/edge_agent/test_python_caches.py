@@ -72,17 +72,18 @@ async def test_the_build_of_a_layer_cannot_change_the_environment(node: BuildNod
 
 
 @pytest.mark.heavy
-async def test_only_the_same_project_reuses_downloads(
+async def test_only_the_same_user_and_project_reuse_downloads(
     node: BuildNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async def downloads_alpha(project: str, *requirements: str) -> bool:
-        await node.build(PythonSpec(requirements=requirements), {}, project=project)
+    async def downloads_alpha(project: str, *requirements: str, user: str = "ann") -> bool:
+        await node.build(PythonSpec(requirements=requirements), {}, project=project, principal=user)
         requests = capsys.readouterr().err
         return 'GET /alpha/alpha-1.0-py3-none-any.whl HTTP/1.1" 200' in requests
 
     assert await downloads_alpha("vision", "alpha")
     assert not await downloads_alpha("vision", "alpha", "beta")
     assert await downloads_alpha("speech", "alpha")
+    assert await downloads_alpha("vision", "alpha==1.0", user="bob")
 
 
 @pytest.mark.heavy
