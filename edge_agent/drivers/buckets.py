@@ -68,9 +68,11 @@ def mount_servers(
         rclone = Mount(source=program("rclone"), target=_RCLONE)
         container = sandbox.describe_sidecar(f"{directories.sandbox}/bucket-{number}", uid, rclone)
         container.config["linux"]["seccomp"]["syscalls"].append(_KEEP_SIGTERM_IGNORED)
+        operator = sandbox.settings.env
         env = {
-            **sandbox.settings.env,
-            **_s3_variables(bucket, transfer_variables(command, secrets)),
+            # rclone fails with AWS_CA_BUNDLE. Like the transfer helper, it reads SSL_CERT_FILE.
+            **{name: value for name, value in operator.items() if not name.startswith("AWS_")},
+            **_s3_variables(bucket, {**operator, **transfer_variables(command, secrets)}),
             "PATH": f"{_HOME}:{SYSTEM_PATH}",
             "HOME": _HOME,
             "PYTHON": sys.executable,

@@ -113,6 +113,7 @@ async def node(
         sandbox__mode="off" if "plain" in request.param else "required",
         sandbox__allow_egress=[s3.address, registry.address],
         directory_cache="40MiB",
+        sandbox__env__AWS_CA_BUNDLE="/etc/ssl/certs/ca-certificates.crt",
     )
     identity = shutil.copytree(agent.settings["identity_dir"], agent.state / "identity")
     agent.settings["identity_dir"] = str(identity)
