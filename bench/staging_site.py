@@ -8,6 +8,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from obstore.store import S3Store
+
 from edge_agent.supervisor.machine import linux
 from tests.support.cluster import RealCluster, make_cluster
 from tests.support.namespaces import OTHER_PUBLIC, PUBLIC, Namespace
@@ -26,8 +28,10 @@ class DistantBucket:
 
     def put_all(self, objects: Mapping[str, bytes]) -> None:
         """Store objects by key."""
+        # With the default retries, because SeaweedFS can fail concurrent writes.
+        store = S3Store(config=self.s3.store.config, client_options={"allow_http": True})
         with ThreadPoolExecutor(32) as pool:
-            list(pool.map(self.s3.put, objects, objects.values()))
+            list(pool.map(store.put, objects, objects.values()))
 
     def received_bytes(self) -> int:
         """Return the bytes that have crossed the link to the site, with all headers."""
