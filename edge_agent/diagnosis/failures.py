@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -111,12 +112,10 @@ class FailureDiagnoser:
         found = best.diagnosis if best else None
         if found is None or found.failure_class in (FailureClass.USER, FailureClass.ENVIRONMENT):
             found = sandbox_limit(stderr) or found
-        # After an error, the kernel can make the node's own disk read-only.
-        is_disk_writable = os.access(self.directories.runs, os.W_OK)
         kinds = (FailureClass.USER, FailureClass.ENVIRONMENT, FailureClass.IO)
-        if is_disk_writable and (found is None or found.failure_class in kinds):
+        if found is None or found.failure_class in kinds:
             line = found.evidence if found else last_line(stderr)
-            found = refused_write(line, request.command) or found
+            found = refused_write(line, request.command, directories.root) or found
         image = Prepared.read(directories).image
         if image is not None and not image.has_owners:
             found = _failed_user_change(stderr) or _failed_user_change(stdout) or found
@@ -144,8 +143,12 @@ def sandbox_limit(log: str) -> Diagnosis | None:
     return None
 
 
-def refused_write(line: str, command: StartRun) -> Diagnosis | None:
-    """Explain an error about a path that is read-only by design, so that a retry cannot help."""
+def refused_write(line: str, command: StartRun, run_directory: str) -> Diagnosis | None:
+    """Explain an error about a path that is read-only by design, so that a retry cannot help.
+
+    Return None if the error may instead come from storage that has turned read-only: a writable
+    volume, or the disk of `run_directory`. Blocks.
+    """
     items = (*command.data, *command.model_weights)
     named = [
         item
@@ -159,6 +162,10 @@ def refused_write(line: str, command: StartRun) -> Diagnosis | None:
     ]
     if not (_READ_ONLY.search(line) or (named and cached and _DENIED.search(line))):
         return None
+    may_be_volume = any(item.mode == inputs.WRITE for item in named or items)
+    is_copy = bool(named) and all(item.mode == inputs.COPY for item in named)
+    if may_be_volume or is_copy or not _accepts_writes(run_directory):
+        return None
     action = "write to the work directory or to $INTERTIE_SCRATCH"
     if any(not item.uri.startswith(inputs.VOLUME) for item in named or items):
         action = f"to change an input, set its `mode: copy`; or {action}"
@@ -170,6 +177,13 @@ def refused_write(line: str, command: StartRun) -> Diagnosis | None:
         evidence=line,
         action=action,
     )
+
+
+def _accepts_writes(directory: str) -> bool:
+    """Try to create a file. A failed file system can refuse that although access(2) allows it."""
+    with suppress(OSError), tempfile.TemporaryFile(dir=directory):
+        return True
+    return False
 
 
 def _failed_user_change(log: str) -> Diagnosis | None:

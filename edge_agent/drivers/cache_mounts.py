@@ -8,7 +8,7 @@ from edge_agent.run_files.directories import INSIDE, RunDirectories, has_entries
 from edge_agent.run_files.steps import Prepared
 from edge_agent.sandbox import image, oci
 from edge_agent.supervisor.container.layers import names_in, status_of
-from edge_agent.supervisor.container.spec import ContainerSpec, PrivateLayer
+from edge_agent.supervisor.container.spec import ContainerSpec, OverlayMount
 from edge_agent.supervisor.protocol import SHARED_TMP
 from intertie.errors import invalid
 from intertie.model.texts import text_error
@@ -46,7 +46,7 @@ def with_caches(
             raise invalid(field, f"{path!r} leads through a file or a symbolic link") from None
         upper = f"{directories.cache_changes}/{number}"
         container.config["mounts"].append(oci.bind(upper, target, writable=True))
-        layers.append(PrivateLayer(target, lower, upper, is_cache=True))
+        layers.append(OverlayMount(target, lower, upper, is_cache=True))
     return container._replace(layers=layers), warnings
 
 

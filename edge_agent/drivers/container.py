@@ -36,7 +36,7 @@ from edge_agent.supervisor.container.spec import (
     STOP_SIGNAL,
     WRITABLE_LAYER,
     ContainerSpec,
-    PrivateLayer,
+    OverlayMount,
 )
 from edge_agent.supervisor.protocol import SHARED_TMP
 from intertie.base.values import changed
@@ -217,12 +217,13 @@ def describe_run(
     return container._replace(restored_layer=directories.restored_layer, layers=layers)
 
 
-def _input_layer(directories: RunDirectories, mount: Mount) -> PrivateLayer:
-    """Later steps have written the task's files around `upper`, and root is about to mount it."""
+def _input_layer(directories: RunDirectories, mount: Mount) -> OverlayMount:
+    """Return the overlay that makes an input writable. Refuse a path through a symbolic link."""
+    # Later steps have written the task's files around `upper`, and root is about to mount it.
     path = Path(mount.upper).relative_to(directories.root)
     if Path(mount.upper).resolve() != Path(directories.root).resolve() / path:
         raise invalid("data", f"{mount.target[:200]!r} leads through a symbolic link")
-    return PrivateLayer(os.path.normpath(mount.target), mount.source, mount.upper)
+    return OverlayMount(os.path.normpath(mount.target), (mount.source,), mount.upper)
 
 
 def add_listeners(container: ContainerSpec, command: StartRun, inbox: Path) -> None:

@@ -80,6 +80,10 @@ class _Record(Value, frozen=True, kw_only=True):
     """The keys of the entries that belong to it, such as the layers of an image."""
     seal: int | None = None
     """For an entry that `find_sealed` returns, the `_seal_of` its content."""
+    linked: tuple[tuple[str, int], ...] = ()
+    """For a version from `update`: the keys of older versions, and the bytes shared with each."""
+    is_discarded: bool = False
+    """A version with files of a deleted task. It stays only for the runs that have it."""
 
 
 @dataclass(slots=True)
@@ -88,6 +92,8 @@ class _Entry:
     size: int = 0
     record: _Record | None = None
     """None until the build has finished."""
+    linked: tuple[tuple[str, int], ...] = ()
+    """As in the record. It is needed earlier, to make space."""
 
 
 class DirectoryCache:
@@ -122,11 +128,11 @@ class DirectoryCache:
             is_intact = (path / "synced").exists() or (path / f"boot-{self._boot_id}").exists()
             if not is_intact or not key or key in self._entries:
                 remove_tree(str(path))
+            elif record:
+                self._entries[key] = _Entry(path, record.size, record, record.linked)
             else:
-                self._entries[key] = _Entry(
-                    path, record.size if record else _unfinished_size(path), record
-                )
-        used = sum(entry.size for entry in self._entries.values())
+                self._entries[key] = _Entry(path, _unfinished_size(path))
+        used = self._total_bytes(self._entries)
         self.capacity_bytes = min(self.max_bytes, used + shutil.disk_usage(self._root).free)
 
     def pinned_bytes(self, run: StagingContext) -> int:
@@ -147,9 +153,12 @@ class DirectoryCache:
 
     def available_bytes(self, content: Path) -> int:
         """Return how large the directory that is being built may become."""
-        pinned = self._pinned()
-        others = (e for k, e in self._entries.items() if k in pinned and e.path != content.parent)
-        return max(0, self.max_bytes - sum(entry.size for entry in others))
+        return max(0, self.max_bytes - self._total_bytes(self._pinned() - {_key_of(content)}))
+
+    def _total_bytes(self, keys: Iterable[str]) -> int:
+        """Return the size of some entries. Files that their versions share count once."""
+        entries = {key: self._entries[key] for key in keys if key in self._entries}
+        return sum(entry.size - _linked_bytes(entry, entries) for entry in entries.values())
 
     async def get(
         self,
@@ -328,6 +337,7 @@ class DirectoryCache:
         """Return the last version that `update` has made, if any. It stays as with `get`."""
         series = _key(TaskName.parse(run.command.task).project, identity)
         async with self._locks.setdefault(series, asyncio.Lock()):
+            self._remove_old_versions(series)
             if not (versions := self._versions(series)):
                 return None
             key = versions[-1]
@@ -346,7 +356,8 @@ class DirectoryCache:
         """Make a new version of a directory for an ended run. Other runs keep their versions.
 
         `change` edits the newest content in a thread. It may replace files, but not write to them.
-        The directory is deleted with any task that has changed it. It may fill half of the cache.
+        The directory is deleted with any task that has changed it. All its versions together may
+        fill half of the cache.
 
         Raises:
             IntertieError: CACHE_FULL, or the content is unusable. The directory may then be lost.
@@ -355,9 +366,10 @@ class DirectoryCache:
         task = TaskName.parse(run.command.task)
         series = _key(task.project, identity)
         async with self._locks.setdefault(series, asyncio.Lock()):
-            versions = self._versions(series)
-            for key in versions:
+            for key in self._series_keys(series):
                 Path(run.directories.root, LOGS, _PIN + key).unlink(missing_ok=True)
+            self._remove_old_versions(series)
+            versions = self._versions(series)
             number = int(versions[-1].split("-")[1]) + 1 if versions else 0
             key = f"{series}-{number:012}-{secrets.token_hex(4)}"
             entry = self._entries[key] = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
@@ -365,11 +377,15 @@ class DirectoryCache:
             try:
                 self._create(entry)
                 if versions:
-                    await self._inherit(versions, entry.path / "content", owners)
+                    await self._inherit(versions[-1], entry.path / "content", owners)
                 await asyncio.to_thread(change, entry.path / "content")
-                await self._keep(field, entry, owners, self.max_bytes // 2)
-                if entry.size > self.max_bytes // 2:
-                    raise cache_full_error(field, entry.size, self.max_bytes // 2)
+                older = {k: self._entries[k].path for k in self._series_keys(series) - {key}}
+                entry.linked = await asyncio.to_thread(_measure_links, entry.path, older)
+                older_bytes = self._total_bytes(older) - _linked_bytes(entry, self._entries)
+                limit = max(0, self.max_bytes // 2 - older_bytes)
+                await self._keep(field, entry, owners, limit)
+                if entry.size > limit:
+                    raise cache_full_error(field, entry.size, limit)
                 if entry.record is not None:
                     self._touch(entry, run.command.cache_keys.get(field, ""))
             finally:
@@ -378,20 +394,28 @@ class DirectoryCache:
                     await self._evict([key])
 
     def _versions(self, series: str) -> list[str]:
-        """Return the keys of the complete versions, oldest first."""
-        return sorted(k for k, e in self._entries.items() if k.startswith(series) and e.record)
+        """Return the keys of the versions that a new run may get, oldest first."""
+        records = {key: self._entries[key].record for key in self._series_keys(series)}
+        return sorted(key for key, record in records.items() if record and not record.is_discarded)
 
-    async def _inherit(self, versions: Sequence[str], content: Path, owners: set[str]) -> None:
-        """Take over the content and owners of the last version, and remove the unused ones."""
-        last = self._entries[versions[-1]]
+    def _series_keys(self, series: str) -> set[str]:
+        return {key for key in self._entries if _series_of(key) == series}
+
+    def _remove_old_versions(self, series: str) -> None:
+        """Remove all but the newest version and those in use. The caller holds the series' lock."""
+        if old := self._series_keys(series).difference(self._versions(series)[-1:]):
+            self._remove_later(old - self._pinned())
+
+    async def _inherit(self, key: str, content: Path, owners: set[str]) -> None:
+        """Take over the content and owners of a version. Link its files if a run uses it."""
+        last = self._entries[key]
         owners.update(last.record.owners if last.record else ())
-        unused = set(versions) - self._pinned()
-        if versions[-1] in unused:
+        if not self._pins(key):
             (last.path / "entry.json").unlink()
             last.record = None
             (last.path / "content").rename(content)
-        self._remove_later(unused)
-        if versions[-1] not in unused:
+            self._remove_later([key])
+        else:
             await asyncio.to_thread(link_tree, last.path / "content", content)
 
     async def _keep(self, field: str, entry: _Entry, owners: set[str], max_bytes: int) -> None:
@@ -402,7 +426,9 @@ class DirectoryCache:
         await asyncio.to_thread(strip_privileges, content, field)
         await self._make_space(field, entry, 0)
         if 0 < len(owners) <= _MAX_OWNERS:
-            entry.record = _Record(size=entry.size, blob="", owners=tuple(sorted(owners)))
+            entry.record = _Record(
+                size=entry.size, blob="", owners=tuple(sorted(owners)), linked=entry.linked
+            )
             _write_record(entry)
             threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
 
@@ -447,16 +473,19 @@ class DirectoryCache:
         await self._evict(self._victims(field, entry, missing))
 
     def _victims(self, field: str, entry: _Entry, missing: int) -> list[str]:
-        used = sum(each.size for each in self._entries.values())
+        used = self._total_bytes(self._entries)
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
         if excess <= 0:
             return []
-        pinned, victims = self._pinned().union(self._borrowed), []
-        for key, each in self._entries.items():
+        pinned = self._pinned().union(self._borrowed)
+        victims: list[str] = []
+        for key in self._entries:
             lock = self._locks.get(key)  # A traceback can keep one that is free.
             if excess > 0 and key not in pinned and not (lock and lock.locked()):
+                series = _series_of(key)
+                related = self._series_keys(series).difference(victims) if series else {key}
+                excess -= self._total_bytes(related) - self._total_bytes(related - {key})
                 victims.append(key)
-                excess -= each.size
         if excess > 0:
             raise cache_full_error(field, entry.size, max(0, entry.size - excess))
         return victims
@@ -516,6 +545,7 @@ class DirectoryCache:
         """Remove the entries that were made from deleted blobs or by deleted tasks.
 
         An entry that a run of another task uses stays, and is removed when that task is deleted.
+        If it is a version from `update`, no further run gets it.
         """
         deleted = {str(TaskName.parse(task).id) for task in tasks}
         for owners in self._borrowed.values():
@@ -529,6 +559,8 @@ class DirectoryCache:
             runs = (pin.parents[1].name for pin in self._pins(key))
             if users := {run.rpartition("-")[0] for run in runs} - deleted:
                 entry.record = changed(record, owners=tuple(sorted(users)))
+                if _series_of(key):
+                    entry.record = changed(entry.record, is_discarded=True, tags=())
                 with suppress(OSError):  # The disk is full. The change lasts until a restart.
                     _write_record(entry)
             else:
@@ -568,6 +600,40 @@ def _key(project: str, identity: Sequence[str]) -> str:
 
 def _key_of(content: Path) -> str:
     return content.parent.stem
+
+
+def _series_of(key: str) -> str:
+    """Return what the keys of all versions of a directory start with, or "" for another entry."""
+    return key.partition("-")[0] if "-" in key else ""
+
+
+def _linked_bytes(entry: _Entry, keys: Container[str]) -> int:
+    """Return the bytes that a version shares with the older versions among `keys`."""
+    # A file is in consecutive versions, so the nearest one has all the shared files.
+    return max((size for key, size in entry.linked if key in keys), default=0)
+
+
+def _measure_links(path: Path, older: Mapping[str, Path]) -> tuple[tuple[str, int], ...]:
+    """Return `_Record.linked` for an entry's path, given those of older versions by key. Blocks."""
+    own = _linked_files(path) if older else {}
+    return tuple(
+        (key, sum(own.get(inode, 0) for inode in _linked_files(other)))
+        for key, other in older.items()
+    )
+
+
+def _linked_files(root: Path) -> dict[int, int]:
+    """Return the bytes of each file with several links, by inode. Blocks."""
+    files = {}
+    with suppress(WalkError):  # It was evicted meanwhile. Missed files count in full.
+        for status in filter(None, walk(str(root))):
+            if status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode):
+                files[status.st_ino] = _file_bytes(status)
+    return files
+
+
+def _file_bytes(status: os.stat_result) -> int:
+    return max(status.st_size, status.st_blocks * 512, ENTRY_BYTES)
 
 
 def _seal_of(content: Path) -> int:
@@ -633,7 +699,7 @@ def _scan(root: Path, max_bytes: float) -> int:
     for status in filter(None, walk(str(root))):
         file = (status.st_dev, status.st_ino)
         if file not in linked:
-            total += max(status.st_size, status.st_blocks * 512, ENTRY_BYTES)
+            total += _file_bytes(status)
         if status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode):
             linked.add(file)
         if total > max_bytes:

@@ -63,8 +63,8 @@ class Prepared(Value, frozen=True, kw_only=True):
     mounts: tuple[Mount, ...] = ()
     buckets: tuple[BucketMount, ...] = ()
     """Each replaces the source of one of the `mounts`."""
-    caches: tuple[str, ...] = ()
-    """The directory of each entry of `run.caches`, or "" if the node has none yet."""
+    caches: tuple[tuple[str, ...], ...] = ()
+    """For each entry of `run.caches`, the directories that the node has, topmost first."""
     env: Mapping[str, str] = field(default_factory=dict)
     path: tuple[str, ...] = ()
     packages: tuple[str, ...] = ()

@@ -15,7 +15,7 @@ from edge_agent.run_files.directories import PRIVATE, Directories, has_entries
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Prepared, StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
-from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
@@ -43,8 +43,11 @@ class UserCaches:
         if paths and self._sandbox.unavailable:
             warning = "warning: run.caches: this node has no sandbox, so it keeps no caches\n"
             return changed(prepared, warnings=prepared.warnings + warning)
-        found = [await self._cache.newest(run, _identity(run.command, path)) for path in paths]
-        return changed(prepared, caches=tuple(str(path or "") for path in found))
+        caches = []
+        for path in paths:
+            found = [await self._cache.newest(run, each) for each in _identities(run.command, path)]
+            caches.append(tuple(str(directory) for directory in found if directory))
+        return changed(prepared, caches=tuple(caches))
 
     async def keep(self, request: Collect) -> list[str]:
         """Add a run's writes to its caches, and return warnings. A stopped run does not wait."""
@@ -84,7 +87,7 @@ class UserCaches:
                 continue
             apply = partial(apply_changes, changes / str(number), run.uid)
             try:
-                await self._cache.update(run, field, _identity(run.command, path), apply)
+                await self._cache.update(run, field, _identities(run.command, path)[0], apply)
             except (IntertieError, OSError) as exc:
                 why = getattr(exc, "strerror", None) or str(exc).removeprefix(f"{field}: ")
                 _log.warning("cache not kept", task=run.command.task, why=why)
@@ -93,5 +96,10 @@ class UserCaches:
         return warnings
 
 
-def _identity(command: StartRun, path: str) -> list[str]:
-    return ["run.caches", command.principal, path.removesuffix("/")]
+def _identities(command: StartRun, path: str) -> list[list[str]]:
+    """Return the caches that a run sees at a path, topmost first. It writes only to the first.
+
+    What a run without a network writes must not reach a run that could send it elsewhere.
+    """
+    online = ["run.caches", command.principal, path.removesuffix("/")]
+    return [[*online, NO_NETWORK], online] if command.execution.network == NO_NETWORK else [online]

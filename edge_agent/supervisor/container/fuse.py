@@ -84,7 +84,8 @@ def _disable_flush(device: int, target: str) -> None:
 
 
 def _fork_client(device: int, use: Callable[[], object]) -> int:
-    """A process that waited for the mount while it had the device open could never be killed."""
+    """Call `use` in a child process that has closed the FUSE device, and return its PID."""
+    # A process that waited for the mount while it had the device open could never be killed.
     if (pid := os.fork()) == 0:
         try:
             os.close(device)

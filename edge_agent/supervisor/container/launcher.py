@@ -30,7 +30,7 @@ from edge_agent.supervisor.container import (
     fuse,
     hooks,
     links,
-    private_layers,
+    overlay_mounts,
     reusable_network,
     rootfs,
     veth,
@@ -120,7 +120,7 @@ def launch(
     with contextlib.suppress(OSError):
         linux.make_read_only(spec.runtime)
     rootfs.build(spec, uid or 0)
-    private_layers.mount_all(spec, uid or 0)
+    overlay_mounts.mount_all(spec, uid or 0)
     server_pids = _attach_servers(spec, servers)
     if network is not None:
         reusable_network.attach(spec, network.namespace)

@@ -14,11 +14,12 @@ STOP_SIGNAL = "org.opencontainers.image.stopSignal"
 """The annotation with the number of the image's stop signal."""
 
 
-class PrivateLayer(NamedTuple):
+class OverlayMount(NamedTuple):
     """Turns the mount at `target` into an overlay. A new cache has no `lower` directory."""
 
     target: str
-    lower: str
+    lower: Sequence[str]
+    """The read-only directories, topmost first."""
     upper: str
     is_cache: bool = False
 
@@ -57,7 +58,7 @@ class ContainerSpec(NamedTuple):
     """The command that installs the egress rules in the container's network namespace."""
     restored_layer: str = ""
     """A tree to move into the image's writable layer, if it exists."""
-    layers: Sequence[PrivateLayer] = ()
+    layers: Sequence[OverlayMount] = ()
     servers: Sequence[MountServer] = ()
     """The entries of both arrive as plain lists."""
 

@@ -24,7 +24,7 @@ from intertie.model.states import FailureClass
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import alive
-from tests.support.registry import Registry, busybox_layer, running_registry
+from tests.support.registry import Registry, busybox_layer, entry, layer, running_registry
 from tests.support.s3_server import SECRET, S3Server
 from tests.support.waiting import eventually
 
@@ -169,6 +169,37 @@ async def test_cache_collects_the_changes_of_one_users_runs(node: Node, registry
     assert await node.run("ls ~/.cache", CACHE, principal="bob") == []
 
 
+async def test_writes_without_a_network_do_not_reach_runs_with_one(node: Node) -> None:
+    offline = {**CACHE, "network": "none"}
+    await node.run("cd ~/.cache; mkdir d; echo 1 > d/a", CACHE)
+    await node.run("cd ~/.cache; echo secret | tee -a d/a d/b", offline)
+    assert await node.run("cd ~/.cache; cat d/*; echo 2 > d/c", CACHE) == ["1"]
+    assert await node.run("cat ~/.cache/d/*", offline) == ["1", "secret", "secret", "2"]
+
+
+async def test_cache_over_a_directory_of_a_layered_image(node: Node, registry: Registry) -> None:
+    layers = (layer(entry("opt/models/old")), layer(entry("opt/tool")))
+    registry.push("layered:1", busybox_layer(), *layers)
+    run = {"image": f"{registry.address}/layered:1", "user": "app", "caches": ("/opt/models",)}
+    first = node.start("touch /opt/models/new", run)
+    assert b"hides the files" in await node.site.output(first, "stderr")
+    assert await node.run("cd /opt; echo * */*", run) == ["models", "tool", "models/new"]
+
+
+@pytest.mark.parametrize("node", ["root"], indirect=True)
+async def test_objects_that_change_before_their_directory_is_listed(node: Node) -> None:
+    for name in ("deleted", "emptied", "kept", "replaced"):
+        await node.s3.store.put_async(f"late/d/{name}", b"old\n")
+    script = f"{PAUSE}; cd data/set/d; for f in *; do echo $f; cat $f || echo error; done"
+    command = await node.paused(script, data=(changed(MOUNTED[0], uri="s3://bucket/late/"),))
+    await node.s3.store.delete_async("late/d/deleted")
+    for name, content in (("added", b"new"), ("emptied", b""), ("replaced", b"new")):
+        await node.s3.store.put_async(f"late/d/{name}", content)
+    node.resume(command)
+    seen = " ".join(await node.words(command))
+    assert seen == "paused added error emptied kept old replaced error"
+
+
 async def test_cache_paths_and_limits(node: Node, registry: Registry) -> None:
     nested = {"caches": ("~/.cache/hub", "/opt/new/models", "/tmp/jit", "build")}
     paths = "~/.cache/hub/n /opt/new/models/n /tmp/jit/n /intertie/work/build/n"
@@ -205,6 +236,7 @@ async def test_bucket_larger_than_the_node(node: Node, registry: Registry) -> No
     assert_told_to_copy(await node.end("touch data/set/new", data=MOUNTED))
     for name, value, text in (
         ("AWS_SECRET_ACCESS_KEY", "wrong", "403"),
+        ("AWS_REGION", "x.example/,env_auth=true", "AWS_REGION must be a name"),
         ("AWS_ENDPOINT_URL", "http://127.0.0.1:22", "private address"),
     ):
         end = await node.end("true", {"env": {**node.s3.env, name: value}}, data=MOUNTED)

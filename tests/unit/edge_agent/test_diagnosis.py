@@ -5,16 +5,18 @@ from typing import Any
 
 import pytest
 
-from edge_agent.diagnosis.failures import sandbox_limit, storage_error
+from edge_agent.diagnosis.failures import refused_write, sandbox_limit, storage_error
 from edge_agent.domain.progress import ActivitySample, ProcessActivity, describe_stall, has_progress
 from intertie.base.values import changed
 from intertie.model.devices import DeviceEvent, DeviceSample, Severity
 from intertie.model.evidence import Evidence
 from intertie.model.failure import EvidenceSource
+from intertie.model.spec import DataItem
 from intertie.model.states import FailureClass
 from intertie.rules.failure.diagnosis import Observations, diagnose
 from intertie.rules.logscan.rules import load_rules
 from intertie.rules.logscan.scan import scan
+from tests.support.edge_agent import CoreHarness
 from tests.support.fakes.region_server import start_command
 
 F, S = FailureClass, EvidenceSource
@@ -140,3 +142,17 @@ def test_storage_errors_are_recognized(tmp_path: Path, message: str) -> None:
     now_us = int(float(Path("/proc/uptime").read_text().split()[0]) * 1e6)
     (tmp_path / "kmsg").write_text(f"3,1,{now_us},-;{message}\n")
     assert storage_error(now_us // 2_000, tmp_path / "kmsg") == message
+
+
+def test_storage_that_turns_read_only_is_not_blamed_on_the_user(tmp_path: Path) -> None:
+    data = (
+        DataItem(name="in", uri="volume:in"),
+        DataItem(name="out", uri="volume:out", mode="write"),
+        DataItem(name="own", uri="s3://bucket/own/", mode="copy"),
+    )
+    command = changed(CoreHarness().command(), data=data)
+    line = "OSError: [Errno 30] Read-only file system: "
+    assert refused_write(f"{line}'data/in/x'", command, str(tmp_path))
+    assert not refused_write(f"{line}'data/in/x'", command, "/proc")  # It accepts no files.
+    for paths in ("'data/out/x'", "'data/own/x'", "'data/in/x' -> 'data/out/x'", "'x'"):
+        assert not refused_write(line + paths, command, str(tmp_path))

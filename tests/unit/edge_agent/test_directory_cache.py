@@ -187,3 +187,44 @@ async def test_a_borrowed_directory_is_deleted_with_any_of_its_tasks(node: Node)
         node.cache.discard((), [TASK])
         assert path.exists()
     assert not path.exists()
+
+
+async def write_version(node: Node, name: str, size: int, task_id: str = TASK_ID) -> None:
+    def change(content: Path) -> None:
+        (content / name).unlink(missing_ok=True)
+        (content / name).write_bytes(bytes(size))
+
+    await node.cache.update(node.run(task_id=task_id), "run.caches[0]", ["cache"], change)
+
+
+async def test_versions_count_shared_files_once_and_fill_at_most_half(node: Node) -> None:
+    await write_version(node, "model", 600_000)
+    readers = [node.run() for _ in range(4)]
+    for reader in readers:
+        await node.cache.newest(reader, ["cache"])
+        await write_version(node, "lock", 1)
+    node.restart("boot-1")
+    with pytest.raises(IntertieError, match="has space for only"):
+        await write_version(node, "model", 600_000)
+    other = await node.get(node.run("speech"), "x")
+    # Evicting the first version does not free the file that the others share.
+    remove_tree(readers[0].directories.root)
+    with pytest.raises(IntertieError, match="has space for only"):
+        await node.cache.reserve("data[0]", other, MIB + 600_000, 0)
+
+
+async def test_new_runs_do_not_get_the_version_of_a_deleted_task(node: Node) -> None:
+    await write_version(node, "secret", 1)
+    reader = node.run(task_id=OTHER_ID)
+    old = await node.cache.newest(reader, ["cache"])
+    assert old is not None
+    node.cache.discard((), [node.run().command.task])
+    node.restart("boot-1")
+    assert await node.cache.newest(node.run(task_id=OTHER_ID), ["cache"]) is None
+    await write_version(node, "other", 1, OTHER_ID)
+    assert (old / "secret").exists()
+    remove_tree(reader.directories.root)
+    new = await node.cache.newest(node.run(task_id=OTHER_ID), ["cache"])
+    assert new is not None
+    assert [path.name for path in new.iterdir()] == ["other"]
+    assert not old.exists()

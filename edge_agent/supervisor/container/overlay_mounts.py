@@ -8,7 +8,7 @@ import os
 
 from edge_agent.supervisor.container import rootfs
 from edge_agent.supervisor.container.id_ranges import ImageIdMap
-from edge_agent.supervisor.container.spec import ContainerSpec, PrivateLayer
+from edge_agent.supervisor.container.spec import ContainerSpec, OverlayMount
 
 
 def mount_all(spec: ContainerSpec, owner: int) -> None:
@@ -18,7 +18,7 @@ def mount_all(spec: ContainerSpec, owner: int) -> None:
     starts empty. `owner` is the container's user on the host. Raises OSError.
     """
     mounts = {mount["destination"]: mount for mount in spec.config["mounts"]}
-    for number, layer in enumerate(map(PrivateLayer._make, spec.layers)):
+    for number, layer in enumerate(map(OverlayMount._make, spec.layers)):
         if layer.is_cache:
             os.makedirs(layer.upper, exist_ok=True)
             os.lchown(layer.upper, owner, owner)
@@ -38,20 +38,22 @@ def mount_all(spec: ContainerSpec, owner: int) -> None:
         mount["options"] = ["bind", "nosuid", "nodev", "rw"]
 
 
-def _mount(layer: PrivateLayer, name: str, work: str, owner: int) -> None:
+def _mount(layer: OverlayMount, name: str, work: str, owner: int) -> None:
     os.mkdir(name)
     os.mkdir(work)
     # Overlay options cannot hold every path, so they name these links.
     os.symlink(work, f"{name}.work")
     os.symlink(layer.upper, f"{name}.upper")
-    if owner == 0:
-        os.symlink(layer.lower, f"{name}.lower")
-    else:
-        os.mkdir(f"{name}.lower")
-        status = os.stat(layer.lower)
-        users = ImageIdMap([{"hostID": owner}], status.st_uid)
-        groups = ImageIdMap([{"hostID": owner}], status.st_gid)
-        rootfs.mount_idmapped(layer.lower, f"{name}.lower", users, groups)
-    directories = f"lowerdir={name}.lower,upperdir={name}.upper,workdir={name}.work"
+    lower = {f"{name}.lower-{number}": source for number, source in enumerate(layer.lower)}
+    for alias, source in lower.items():
+        if owner == 0:
+            os.symlink(source, alias)
+        else:
+            os.mkdir(alias)
+            status = os.stat(source)
+            users = ImageIdMap([{"hostID": owner}], status.st_uid)
+            groups = ImageIdMap([{"hostID": owner}], status.st_gid)
+            rootfs.mount_idmapped(source, alias, users, groups)
+    directories = f"lowerdir={':'.join(lower)},upperdir={name}.upper,workdir={name}.work"
     # `userxattr` also turns off redirects and copies without data.
     rootfs.mount_overlay(f"{directories},userxattr,index=off,xino=off", name)
