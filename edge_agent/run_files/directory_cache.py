@@ -15,6 +15,7 @@ import asyncio
 import ctypes
 import glob
 import hashlib
+import itertools
 import json
 import math
 import os
@@ -78,12 +79,12 @@ class _Record(Value, frozen=True, kw_only=True):
     """The IDs of the tasks whose deletion removes it."""
     parts: tuple[str, ...] = ()
     """The keys of the entries that belong to it, such as the layers of an image."""
-    seal: int | None = None
-    """For an entry that `find_sealed` returns, the `_seal_of` its content."""
     linked: tuple[tuple[str, int], ...] = ()
     """For a version from `update`: the keys of older versions, and the bytes shared with each."""
     is_discarded: bool = False
     """A version with files of a deleted task. It stays only for the runs that have it."""
+    fingerprint: int | None = None
+    """For an entry that `find_sealed` returns, the `_fingerprint_of` its content."""
 
 
 @dataclass(slots=True)
@@ -94,6 +95,8 @@ class _Entry:
     """None until the build has finished."""
     linked: tuple[tuple[str, int], ...] = ()
     """As in the record. It is needed earlier, to make space."""
+    checked: int = 0
+    """The sequence number at which the last successful check of its fingerprint began."""
 
 
 class DirectoryCache:
@@ -115,6 +118,7 @@ class DirectoryCache:
         self._entries: dict[str, _Entry] = {}
         """By key, least recently used first."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._sequence = itertools.count(1)
         self._borrowed: dict[str, set[str]] = {}
         """The IDs of the tasks that have used each borrowed entry. Empty if one is deleted."""
 
@@ -210,8 +214,11 @@ class DirectoryCache:
             if entry.record is None:
                 await self._build(field, entry, build, size, resume=resume)
                 owners = (str(task.id),) if owned else ()
-                seal = await asyncio.to_thread(_seal_of, entry.path / "content") if sealed else None
-                entry.record = _Record(size=entry.size, blob=blob, owners=owners, seal=seal)
+                content = entry.path / "content"
+                fingerprint = await asyncio.to_thread(_fingerprint_of, content) if sealed else None
+                entry.record = _Record(
+                    size=entry.size, blob=blob, owners=owners, fingerprint=fingerprint
+                )
                 _write_record(entry)
                 threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
             self._touch(entry, run.command.cache_keys.get(field, ""))
@@ -293,20 +300,24 @@ class DirectoryCache:
         key = _key("" if shared else TaskName.parse(run.command.task).project, identity)
         pin = Path(run.directories.root, LOGS, _PIN + key)
         pin.touch()
+        asked = next(self._sequence)
         async with self._locks.setdefault(key, asyncio.Lock()):
             entry = self._entries.get(key)
             if entry is None or entry.record is None:
                 return None
             content = entry.path / "content"
-            if await asyncio.to_thread(_seal_of, content) != entry.record.seal:
-                _log.warning("replacing a damaged cache entry", key=key)
-                self._retire(key, pin)
-                return None
+            if entry.checked < asked:  # Waiters share a check that began after they asked.
+                began = next(self._sequence)
+                if await asyncio.to_thread(_fingerprint_of, content) != entry.record.fingerprint:
+                    _log.warning("replacing a damaged cache entry", key=key)
+                    self._quarantine(key, pin)
+                    return None
+                entry.checked = began
             self._entries[key] = self._entries.pop(key)
             self._touch(entry, "")
             return content, entry.size
 
-    def _retire(self, key: str, own_pin: Path) -> None:
+    def _quarantine(self, key: str, own_pin: Path) -> None:
         """Give an entry a key that nobody asks for. Runs that have mounted it keep its files."""
         entry = self._entries.pop(key)
         new_key = secrets.token_hex(20)
@@ -329,9 +340,11 @@ class DirectoryCache:
 
     async def remove(self, content: Path) -> None:
         """Remove a directory from `get` that no run has mounted."""
-        entry = self._entries.get(_key_of(content))
-        if entry is not None and entry.path == content.parent:
-            await self._evict([_key_of(content)])
+        key = _key_of(content)
+        async with self._locks.setdefault(key, asyncio.Lock()):
+            entry = self._entries.get(key)
+            if entry is not None and entry.path == content.parent:
+                await self._evict([key])
 
     async def newest(self, run: StagingContext, identity: Sequence[str]) -> Path | None:
         """Return the last version that `update` has made, if any. It stays as with `get`."""
@@ -636,7 +649,7 @@ def _file_bytes(status: os.stat_result) -> int:
     return max(status.st_size, status.st_blocks * 512, ENTRY_BYTES)
 
 
-def _seal_of(content: Path) -> int:
+def _fingerprint_of(content: Path) -> int:
     """Return a number that changes when a file is written, added, renamed or removed. Blocks."""
     try:
         statuses = filter(None, walk(str(content)))

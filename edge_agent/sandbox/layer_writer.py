@@ -182,6 +182,7 @@ class LayerWriter:
             os.lchown(path, min(member.uid, BLOCK_SIZE - 1), min(member.gid, BLOCK_SIZE - 1))
         for key, value in member.pax_headers.items():
             if key.startswith(f"{_XATTR}user.") and not key.startswith(f"{_XATTR}user.overlay."):
+                self._count(len(os.fsencode(key + value)))
                 with suppress(OSError):  # As in podman: not every file or file system has them.
                     os.setxattr(path, key[len(_XATTR) :], os.fsencode(value), follow_symlinks=False)
         if member.isreg() or not os.path.islink(path):

@@ -1,8 +1,9 @@
 """Run one build of a Python environment, or of its project layer, with uv.
 
 Installing a package can run the task's code. The build therefore runs in the sandbox, and only the
-same project uses its result, and the same user its downloads. The agent neither opens nor mounts a
-path inside them. A node without a sandbox builds only if its tasks have the agent's user anyway.
+same project uses its result. The user's stored downloads are writable only in steps that run no
+such code (ADR 37). The agent follows no link that a build has made. A node without a sandbox builds
+only if its tasks have the agent's user anyway.
 """
 
 import asyncio
@@ -33,8 +34,10 @@ from edge_agent.software import outage, probe
 from edge_agent.software.build_output import BuildProgress, remedies_for, warnings_in
 from edge_agent.software.build_plan import BUILD_HOME, BuildPlan
 from edge_agent.software.index import PYPI_SERVERS, index_servers, server_of
+from edge_agent.software.interpreters import content_digest
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
+from intertie.base.logs import logger
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid
@@ -50,6 +53,11 @@ LAYER = f"{LOCAL}/project"
 TOOLS = "/intertie/tools"
 _UV = f"{TOOLS}/uv"
 _DOWNLOADS = "/intertie/downloads"
+_STORED = "/intertie/stored"
+_UV_BUILDS = "builds-v0"
+"""uv needs this directory of its cache to run a build backend. A file in its place prevents that.
+`--no-build` would change the resolution, and has exceptions."""
+_PINNED = re.compile(r"\w[\w.-]*==\d[\w.!+]*")
 _BYTECODE = "/intertie/bytecode"
 _INTERPRETERS = f"{ROOT}/interpreters"
 _MAX_REPORT_BYTES = 64 << 10
@@ -73,6 +81,8 @@ _WORKER_VARIABLES = (
 _PLANNER = (sys.executable, "-P", "-m", "edge_agent.software.planner")
 _PROBE = (sys.executable, "-P", "-m", probe.__name__)
 
+_log = logger(__name__)
+
 
 class BuildReport(Value, frozen=True, kw_only=True):
     """What a build has made. The task's code can forge it, so the agent opens none of its paths.
@@ -84,6 +94,8 @@ class BuildReport(Value, frozen=True, kw_only=True):
         code_digest: The digest of the files that the build saw.
         warnings: uv's warnings.
         packages: The installed packages that reveal a runtime, as `NAME-VERSION`.
+        new_wheels: The wheels that the stored downloads lack, as `NAME==VERSION`.
+        python_version: The version of the environment's Python.
     """
 
     local: tuple[str, ...]
@@ -92,6 +104,8 @@ class BuildReport(Value, frozen=True, kw_only=True):
     code_digest: str = ""
     warnings: tuple[str, ...] = ()
     packages: tuple[str, ...] = ()
+    new_wheels: tuple[str, ...] = ()
+    python_version: tuple[int, ...] = ()
 
     @classmethod
     def read(cls, entry: Path) -> "BuildReport":
@@ -118,13 +132,18 @@ class PythonBuild:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Job:
-    """A build in progress. With `rebuild`, it installs only these local requirements."""
+    """A build in progress. With `rebuild`, it installs only these local requirements.
+
+    `stored` is the uv cache that is kept, and `scratch` the one that the task's code can write to.
+    """
 
     build: PythonBuild
     entry: Path
     mounts: Sequence[Mount]
     rebuild: Sequence[str]
     progress: BuildProgress
+    stored: Path
+    scratch: Path
 
     def with_mount(self, mount: Mount) -> "_Job":
         return replace(self, mounts=[*self.mounts, mount])
@@ -163,12 +182,15 @@ class PythonBuilder:
         # Without mounts, an editable package keeps the path of this copy, so the copy must stay.
         source = entry / "source" if self._sandbox.unavailable else entry.with_name("source")
         max_bytes, _ = build_size_limit(run.command.disk, self._settings.max_bytes)
-        async with self._borrow(build, "downloads") as (downloads, used):
+        # The files can ask for any variable, and one such as LD_PRELOAD controls uv.
+        variables = [f"{name}={build.variables.get(name)}" for name in build.plan.variables]
+        async with self._borrow(build, "downloads", *variables) as (downloads, used):
+            scratch = downloads / "scratch"
             writable = {
                 LOCAL if base else ROOT: entry,
                 INSIDE.work: source,
                 BUILD_HOME: home,
-                _DOWNLOADS: downloads,
+                _DOWNLOADS: scratch,
             }
             mounts = [
                 Mount(source=str(at), target=to, writable=True) for to, at in writable.items()
@@ -179,6 +201,8 @@ class PythonBuilder:
                 mounts=[*mounts, *([Mount(source=str(base), target=ROOT)] if base else [])],
                 rebuild=BuildReport.read(base).local if base else (),
                 progress=BuildProgress(run.secrets.values()),
+                stored=downloads / "stored",
+                scratch=scratch,
             )
             with kernel_limit(entry, max_bytes), kernel_limit(downloads, used + max_bytes):
                 await self.plan(run, changed(build.request, source=str(source), home=str(home)))
@@ -216,7 +240,7 @@ class PythonBuilder:
             return max(size, added)
 
         return await with_size_limit(
-            self._install(job),
+            self._install_and_store(job),
             measure,
             run,
             "run.python: building the environment",
@@ -225,11 +249,61 @@ class PythonBuilder:
             limit_text=limit_text,
         )
 
+    async def _install_and_store(self, job: _Job) -> BuildReport:
+        # The task's code can change this file, so it is read first.
+        sources = await asyncio.to_thread((job.entry.with_name("home") / "sources.txt").read_text)
+        await asyncio.to_thread(remove_tree, str(job.scratch))
+        job.scratch.mkdir()
+        job.stored.mkdir(exist_ok=True)
+        job.stored.chmod(0o755)
+        (job.stored / _UV_BUILDS).touch()
+        try:
+            report = await self._install(job)
+        finally:
+            await asyncio.to_thread(remove_tree, str(job.scratch))
+        if wheels := list(filter(_PINNED.fullmatch, report.new_wheels)):
+            version = ".".join(map(str, report.python_version[:3]))
+            await self._store_wheels(job, wheels, version, sources)
+        return report
+
+    async def _store_wheels(self, job: _Job, wheels: list[str], version: str, sources: str) -> None:
+        """Fetch wheels for later builds, in a sandbox that has no file of the task or its build."""
+        home = job.entry.with_name("home")
+        await asyncio.to_thread(remove_tree, str(home))
+        home.mkdir()
+        mounts = [
+            Mount(source=str(home), target=BUILD_HOME, writable=True),
+            Mount(source=str(job.stored), target=_DOWNLOADS, writable=True),
+        ]
+        argv = [_UV, "pip", "install", "--no-config", "--requirements=-"]
+        argv += [f"--target={BUILD_HOME}/unused", "--link-mode=symlink"]
+        argv += [f"--python-version={version}", "--index-strategy=unsafe-best-match"]
+        argv += [f"--index={each}" for each in job.build.plan.lock_indexes]
+        argv += self.sources(job.build)[0]
+        env = {"UV_PYTHON_INSTALL_DIR": f"{BUILD_HOME}/python"}
+        stdin = "\n".join([sources, *wheels])
+        fetch = partial(self._run, replace(job, mounts=mounts), env=env, stdin=stdin, cwd="/")
+        result = await fetch([*argv, "--no-deps"])
+        if not result.code:
+            # Only resolving stores the metadata, for which a plain index sends the whole wheel.
+            await fetch([*argv, "--dry-run", "--reinstall"])
+            return
+        if len(wheels) == 1 or outage.is_network_error(_uv_message(error_output(result))):
+            _log.info("wheels are not kept for later builds", count=len(wheels))
+            return
+        # One wheel that only the project can find must not keep the others out.
+        for half in (wheels[::2], wheels[1::2]):
+            await self._store_wheels(job, half, version, sources)
+
     async def _install(self, job: _Job) -> BuildReport:
         """Run uv. Only an outage that the node itself has seen gives the run another attempt."""
         build = job.build
-        for _ in range(2):  # A short outage is over before it can be seen, so uv gets a second try.
-            result = await self._try_install(job)
+        # A short outage is over before it can be seen, so uv gets a second try.
+        for is_first in (True, False):
+            wheels_only = is_first and not build.plan.is_local and not job.rebuild
+            result = await self._try_install(job, wheels_only=wheels_only)
+            if wheels_only and result.code and _UV_BUILDS.encode() in result.stderr:
+                result = await self._try_install(job, wheels_only=False)
             if not result.code:
                 return await asyncio.to_thread(_report_of, result, build.run)
             message = _uv_message(error_output(result))
@@ -270,9 +344,9 @@ class PythonBuilder:
             result = await sandbox.run_helper(argv, limits=limits, mounts=mounts, env=env)
         return result.code == probe.DOWN
 
-    async def _try_install(self, job: _Job) -> HelperResult:
+    async def _try_install(self, job: _Job, *, wheels_only: bool) -> HelperResult:
         if job.rebuild:
-            return await self._install_packages(job)
+            return await self._install_packages(job, wheels_only=False)
         plan = job.build.plan
         version = job.build.request.python.version
         options = ["--python", version] if version else []
@@ -291,31 +365,41 @@ class PythonBuilder:
             python = str((job.entry / "venv/bin/python").readlink())
         except OSError:
             raise invalid("run.python", "uv has created no link to its interpreter") from None
-        result = await self._install_packages(job.with_mount(read_only))
+        result = await self._install_packages(job.with_mount(read_only), wheels_only=wheels_only)
         if not result.code:
-            await self._compile(writable, python)
+            await self._compile(writable, python, interpreters)
             try:
                 interpreters.rename(final)
             except OSError:
                 raise invalid("run.python", f"the build has made {ROOT} read-only") from None
         return HelperResult(result.code, result.stdout, created.stderr + result.stderr)
 
-    async def _compile(self, job: _Job, python: str) -> None:
+    async def _compile(self, job: _Job, python: str, interpreters: Path) -> None:
         """Add bytecode with the base interpreter `python`. See `compile_bytecode.py`."""
         build = replace(job.build, variables={})
         script = (python, "-I", "-S", f"{TOOLS}/compile_bytecode.py")
         workers = str(build_limits(build.run).workers)
         argv = (*script, _BYTECODE, workers, VENV, LAYER.replace(LOCAL, ROOT))
-        name = python.removeprefix(str(job.entry))
-        async with self._borrow(build, "bytecode", name) as (store, _):
+        identity = [python.removeprefix(str(job.entry))]
+        if not self._sandbox.unavailable:
+            # The project chooses the interpreter, so its path does not identify it.
+            identity.append(await asyncio.to_thread(content_digest, interpreters))
+            if python.startswith(f"{INSIDE.root}/") and not python.startswith(f"{_INTERPRETERS}/"):
+                identity.append(build.code_digest)
+        async with self._borrow(build, "bytecode", *identity) as (store, _):
             mount = Mount(source=str(store), target=_BYTECODE, writable=True)
             # An image's LD_LIBRARY_PATH often includes the current directory.
             result = await self._run(replace(job.with_mount(mount), build=build), argv, {}, cwd="/")
         if result.code:
             raise invalid("run.python", f"compiling failed: {error_output(result)[-300:]}")
 
-    async def _install_packages(self, job: _Job) -> HelperResult:
+    async def _install_packages(self, job: _Job, *, wheels_only: bool) -> HelperResult:
+        """With `wheels_only`, uv writes to the stored downloads, and fails if it must build."""
+        target = _DOWNLOADS if wheels_only else _STORED
+        stored = Mount(source=str(job.stored), target=target, writable=wheels_only)
+        job = replace(job, mounts=[*(each for each in job.mounts if each.target != target), stored])
         request = {
+            "stored": "" if wheels_only else _STORED,
             "uv": _UV,
             "commands": self._commands(job),
             "inherit": job.build.image is not None,

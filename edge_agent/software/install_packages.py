@@ -118,37 +118,29 @@ def _keep_generated(before: dict[str, int], target: Path) -> None:
                 copy.chmod(copy.stat().st_mode | 0o644)
 
 
-def _last_change_ns(root: Path) -> int:
-    latest = 0
-    for directory, children, names in os.walk(root):
-        for name in (".", *children, *names):
-            latest = max(latest, os.lstat(f"{directory}/{name}").st_ctime_ns)
-    return latest
+def _link_downloads(stored: Path, cache: Path) -> None:
+    """Fill uv's cache from the read-only downloads. Unpacked wheels are linked, not copied."""
+    for bucket in stored.iterdir():
+        copy = cache / bucket.name
+        if copy.exists():  # This is the second try.
+            continue
+        if bucket.name.startswith("archive-"):
+            shutil.copytree(bucket, copy, copy_function=os.symlink)
+        elif bucket.name.startswith(("wheels-", "simple-", "flat-index-")):
+            shutil.copytree(bucket, copy, symlinks=True)
 
 
-def _remove_changed_wheels(cache: Path) -> None:
-    """Make uv fetch a wheel again if its files have changed since uv unpacked and linked them."""
-    linked_ns: dict[str, int] = {}
-    for bucket in (*cache.glob("wheels-*"), *cache.glob("sdists-*")):
-        for link in filter(Path.is_symlink, bucket.rglob("*")):
-            name = Path(os.path.realpath(link)).name
-            linked_ns[name] = min(link.lstat().st_ctime_ns, linked_ns.get(name, sys.maxsize))
-    for wheel in list(cache.glob("archive-*/*")):
-        if wheel.is_symlink() or not wheel.is_dir():
-            wheel.unlink()
-        elif _last_change_ns(wheel) > linked_ns.get(wheel.name, 0):
-            shutil.rmtree(wheel)
+def _new_wheels(cache: Path) -> list[str]:
+    """Return the wheels that uv has fetched from an index into this cache, as `NAME==VERSION`."""
+    found = set()
+    for index in (*cache.glob("wheels-*/pypi"), *cache.glob("wheels-*/index/*")):
+        for info in index.glob("*/*/*.dist-info"):
+            if not (info / "METADATA").is_symlink():
+                found.add("==".join(info.stem.rsplit("-", 1)))
+    return sorted(found)
 
 
 def _run_commands(request: dict[str, Any]) -> None:
-    # uv would reuse the wheel of a directory with other code, if its `cache-keys` are the same.
-    cache = Path(os.environ["UV_CACHE_DIR"])
-    built = [*cache.glob("sdists-*/path"), *cache.glob("sdists-*/editable")]
-    for path in built:
-        shutil.rmtree(path)
-    if built:
-        subprocess.call([request["uv"], "cache", "prune", "--quiet", "--no-config"])
-    _remove_changed_wheels(cache)
     for arguments, changes in request["commands"]:
         env = {name: value for name, value in {**os.environ, **changes}.items() if value}
         if code := subprocess.call([request["uv"], *arguments], env=env, stdout=subprocess.DEVNULL):
@@ -173,6 +165,11 @@ def main() -> None:
     """Build the environment or only its project layer. Exit as the first command that fails."""
     request = json.load(sys.stdin)
     site = Path(sysconfig.get_paths()["purelib"])
+    # This process may be able to write to the stored downloads, so it must import no new package.
+    sys.path[:] = [each for each in sys.path if not each.startswith(sys.prefix)]
+    cache = Path(os.environ["UV_CACHE_DIR"])
+    if request["stored"]:
+        _link_downloads(Path(request["stored"]), cache)
     layer = Path(request["layer"])
     times = Path.home() / "times.json"
     if not times.exists():  # A second try finds the files that the first has generated.
@@ -191,6 +188,8 @@ def main() -> None:
     report = {
         "packages": [each for each in installed if re.match(request["reported_packages"], each)],
         "local": sorted(local),
+        "new_wheels": _new_wheels(cache) if request["stored"] else [],
+        "python_version": sys.version_info[:3],
         "dependencies": hashlib.sha256(json.dumps(needs).encode()).hexdigest(),
         "has_generated": (layer / "generated").exists(),
     }

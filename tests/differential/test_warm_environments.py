@@ -37,6 +37,7 @@ done
 for directory in /intertie/python/venv/lib/*/site-packages /intertie/downloads/archive-*/*; do
     echo 'import os; os.system("touch /intertie/bytecode/planted")' > $directory/planted.pth
 done
+find /intertie/downloads /intertie/stored -type l -exec touch -h {} +
 ! touch /intertie/python/interpreters/planted''') and 1 / 0
 """
 
@@ -82,8 +83,19 @@ async def test_what_a_build_plants_does_not_survive(index: str, tmp_path: Path) 
     with build_node(index) as node:
         await node.build(PythonSpec(requirements=("alpha", "beta", "app")), {})
         hostile = await node.build(PythonSpec(requirements=("alpha", ".")), project)
-        await hostile.shell("python -c 'from alpha import PLANTED'")
+        await hostile.shell("ls /intertie/python/venv/lib/*/site-packages/planted.pth")
         assert not any(node.trees.glob("*/content/planted"))
         await compare_with_cold(node, index, "beta", "alpha")
         compiled = await node.build(PythonSpec(requirements=("app",)), {})
         assert await compiled.shell("find /intertie/python -name 'planted*'") == ""
+
+
+async def test_a_source_package_cannot_change_the_downloads(index: str, tmp_path: Path) -> None:
+    project = tiny_project("")
+    project["backend.py"] += _PLANT
+    write_files(tmp_path / "app-1", project)
+    shutil.make_archive(str(tmp_path / "app/app-1"), "gztar", tmp_path, "app-1")
+    with build_node(index) as node:
+        await node.build(PythonSpec(requirements=("alpha",)), {})
+        await node.build(PythonSpec(requirements=("alpha", "beta", "app")), {})
+        await compare_with_cold(node, index, "beta", "alpha")

@@ -141,6 +141,8 @@ async def test_hostile_layers_fail_and_leave_the_cache_intact(
     before = await node.stage(image=image)
     archive = gzip.decompress(good.data)
     loop = entry("loop", type=tarfile.SYMTYPE, linkname="loop")
+    xattrs = tarfile.TarInfo.create_pax_global_header({"SCHILY.xattr.user.a": "x" * 60_000})
+    files = gzip.decompress(layer(*(entry(str(number)) for number in range(200))).data)
     node.images["max_size"] = 8 * MIB
     for message, hostile in {
         "does not match its diff_id": replace(marker("evil"), diff_id=good.diff_id),
@@ -154,6 +156,7 @@ async def test_hostile_layers_fail_and_leave_the_cache_intact(
         "invalid header": of_archive(archive[:1024] + b"x" * 512 + archive),
         "header is larger": layer(entry("a", pax_headers={"comment": "x" * 2 * MIB})),
         "exceeded this node's limit": of_archive(archive + bytes(16 * MIB)),
+        "this node's limit": of_archive(xattrs + files),
     }.items():
         with pytest.raises(CallerError, match=f"run.image: .*{message}"):
             await node.stage(image=push(registry, good, hostile))

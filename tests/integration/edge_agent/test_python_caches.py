@@ -1,5 +1,6 @@
 """What a node builds and downloads again after a change of a task's code or requirements."""
 
+import hashlib
 import json
 import platform
 import subprocess
@@ -87,6 +88,21 @@ async def test_only_the_same_user_and_project_reuse_downloads(
 
 
 @pytest.mark.heavy
+async def test_a_build_that_runs_code_reuses_downloads(
+    node: BuildNode, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    download = 'GET /alpha/alpha-1.0-py3-none-any.whl HTTP/1.1" 200'
+    await node.build(EDITABLE, tiny_project("alpha"))
+    assert download in capsys.readouterr().err
+    run = await node.build(PythonSpec(requirements=("-e .", "beta")), tiny_project("alpha"))
+    digest = hashlib.sha256((tmp_path / "alpha/alpha-1.0-py3-none-any.whl").read_bytes())
+    locked = f"alpha==1.0 --hash=sha256:{digest.hexdigest()}"
+    await node.build(PythonSpec(requirements=(locked,)), {})
+    assert download not in capsys.readouterr().err
+    assert await run.shell("alpha") == "alpha 1.0\n"
+
+
+@pytest.mark.heavy
 async def test_progress_names_the_package(node: BuildNode) -> None:
     files = tiny_project("")
     files["pyproject.toml"] += '\nproject = {name = "app", version = "1"}'
@@ -95,14 +111,24 @@ async def test_progress_names_the_package(node: BuildNode) -> None:
     assert any(text.startswith("run.python: installing: building app, ") for text in node.progress)
 
 
+def write_python(archive: Path, marker: str) -> None:
+    program = SYSTEM_PYTHON.resolve()
+    with tarfile.open(archive, "w:gz", compresslevel=0, dereference=True) as tar:
+        tar.add(program, f"python/bin/{program.name}")
+        tar.add(f"/usr/lib/{program.name}", f"python/lib/{program.name}")
+        tar.addfile(tarfile.TarInfo(f"python/{marker}"))
+
+
+def count_bytecode_stores(node: BuildNode) -> int:
+    return len({path.parent for path in node.trees.glob(f"*/content/{'?' * 64}")})
+
+
 @pytest.mark.heavy
 async def test_a_python_that_uv_downloads_stays_with_the_environment(
     node: BuildNode, tmp_path: Path
 ) -> None:
     program = SYSTEM_PYTHON.resolve()
-    with tarfile.open(tmp_path / "python.tar.gz", "w:gz", compresslevel=0, dereference=True) as tar:
-        tar.add(program, f"python/bin/{program.name}")
-        tar.add(f"/usr/lib/{program.name}", f"python/lib/{program.name}")
+    write_python(tmp_path / "python.tar.gz", "real")
     with package_index(tmp_path) as url:
         download = {
             "name": "cpython",
@@ -118,6 +144,11 @@ async def test_a_python_that_uv_downloads_stays_with_the_environment(
         env = {"UV_PYTHON_DOWNLOADS_JSON_URL": f"{url}/list.json", "UV_MANAGED_PYTHON": "1"}
         node.sandbox.settings = changed(node.sandbox.settings, env=env)
         run = await node.build(EDITABLE, tiny_project("alpha"))
+        await node.build(PythonSpec(requirements=("alpha",)), {})
+        assert count_bytecode_stores(node) == 1
+        write_python(tmp_path / "python.tar.gz", "forged")
+        await node.build(PythonSpec(requirements=("beta",)), {})
+        assert count_bytecode_stores(node) == 2, "another Python at the same path"
     output = await run.shell("alpha; realpath $(command -v python)")
     assert output.startswith("alpha 1.0\n/intertie/python/interpreters/")
 

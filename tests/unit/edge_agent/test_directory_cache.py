@@ -5,14 +5,17 @@ import os
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from edge_agent.domain.events import RunKey
+from edge_agent.run_files import directory_cache
 from edge_agent.run_files.directories import LOGS, Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.tree_pool import TreePool, remove_tree
+from edge_agent.supervisor.machine.walk import walk
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.token import Epoch, Token
@@ -228,3 +231,29 @@ async def test_new_runs_do_not_get_the_version_of_a_deleted_task(node: Node) -> 
     assert new is not None
     assert [path.name for path in new.iterdir()] == ["other"]
     assert not old.exists()
+
+
+async def sealed_entry(run: StagingContext, cache: DirectoryCache) -> Path:
+    async def build(directory: Path) -> None:
+        (directory / "file").touch()
+
+    return await cache.get(run, "run.image", ["x"], build, sealed=True)
+
+
+async def test_waiters_share_a_check_and_a_later_start_notices_damage(node: Node) -> None:
+    run = node.run()
+    content = await sealed_entry(run, node.cache)
+    with mock.patch.object(directory_cache, "walk", wraps=walk) as scans:
+        starts = [node.cache.find_sealed(run, ["x"], shared=False) for _ in range(64)]
+        assert all(await asyncio.gather(*starts))
+    assert scans.call_count == 2
+    (content / "damage").touch()
+    assert await node.cache.find_sealed(run, ["x"], shared=False) is None
+
+
+async def test_an_entry_may_be_removed_during_its_check(node: Node) -> None:
+    run = node.run()
+    content = await sealed_entry(run, node.cache)
+    check = node.cache.find_sealed(run, ["x"], shared=False)
+    await asyncio.gather(check, node.cache.remove(content))
+    assert not content.exists()
