@@ -112,10 +112,9 @@ async def test_a_run_that_forks_is_always_frozen(
     )
     key = translate.to_process(harness.clients[0].start(spec)).key
     harness.clients[0].running(spec.run)
-    for _ in range(500):
+    for _ in range(1_000):
         async with driver.frozen(key) as is_frozen:
             assert is_frozen()
-        await asyncio.sleep(0.002)
 
 
 async def test_cancellation_thaws(harness: SupervisorHarness, driver: TaskDriver) -> None:
