@@ -224,7 +224,7 @@ def settings() -> list[set[str]]:
 def test_every_configuration_example_fits_one_service() -> None:
     for file, body in blocks("toml"):
         given = tomllib.loads(body)
-        if given.keys() & {"project", "rule"}:  # pyproject.toml, or a file of log rules
+        if given.keys() & {"project", "rule", "registry"}:  # pyproject, log rules, registries.conf
             continue
         unknown = []
         for known in settings():

@@ -86,9 +86,7 @@ def _check_item(field: str, item: DataItem, violations: Violations, *, packed: b
 
 def _check_files(field: str, item: DataItem, violations: Violations) -> None:
     """Nodes cache a directory by its URI, so the URI must determine the files."""
-    if len(item.files) > limits.MAX_INPUT_FILES:
-        violations.add(f"{field}.files", f"has more than {limits.MAX_INPUT_FILES} entries")
-    elif problem := next(tree_errors(item.files), None):
+    if problem := next(tree_errors(item.files), None):
         violations.add(f"{field}.files{problem[0]}", problem[1])
     elif (item.uri, item.size) != (f"{BLOB}{tree_digest(item.files)}/", tree_size(item.files)):
         remedy = "Remove it, and name the directory with `uri: file:PATH`."
