@@ -4,14 +4,15 @@ A listing is a file with one line of JSON for each remote file, sorted by name. 
 stream, because it can have a million lines.
 """
 
+import hashlib
 import os
 import stat
-import zlib
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 
+from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import Value
 
 LISTING = "listing"
@@ -44,20 +45,26 @@ class ListedFile(Value, frozen=True, kw_only=True, array_like=True):
     modified_s: int = 0
 
     @property
-    def mtime_s(self) -> int:
+    def mtime_ns(self) -> int:
         """The modification time of a complete copy. Any write to the copy changes it.
 
-        Libraries such as `datasets` identify a file by this time. If the source has none, it is
-        derived from the version, so that it is equal on all nodes and changes with the content.
+        Libraries such as `datasets` identify a file by its path and this time, and different inputs
+        can have the same path. So the fraction of the second comes from the name and the version,
+        and so does the rest if the source has no time. It is equal on all nodes.
         """
-        return self.modified_s or _YEAR_2000_S + zlib.crc32(self.version.encode()) % _TWENTY_YEARS_S
+        digest = hashlib.sha256(ascii((self.name, self.version)).encode()).digest()
+        number, microseconds = divmod(int.from_bytes(digest[:8]), 1_000_000)
+        seconds = self.modified_s or _YEAR_2000_S + number % _TWENTY_YEARS_S
+        return seconds * NS_PER_S + microseconds * 1_000
 
     def is_complete(self, status: os.stat_result) -> bool:
         """Return whether a local copy was verified, and has not been written to since."""
+        exact_ns = self.mtime_ns
+        rounded_ns = exact_ns - exact_ns % NS_PER_S  # Lustre stores only seconds.
         return (
             stat.S_ISREG(status.st_mode)
             and self.size in (None, status.st_size)
-            and status.st_mtime == self.mtime_s
+            and status.st_mtime_ns in (exact_ns, rounded_ns)
         )
 
 

@@ -168,7 +168,7 @@ def refused_write(line: str, command: StartRun, run_directory: str) -> Diagnosis
         return None
     action = "write to the work directory or to $INTERTIE_SCRATCH"
     if any(not item.uri.startswith(inputs.VOLUME) for item in named or items):
-        action = f"to change an input, set its `mode: copy`; or {action}"
+        action = f"set `mode: copy` for the input, or {action}"
     return Diagnosis(
         failure_class=FailureClass.USER,
         confidence=0.9,

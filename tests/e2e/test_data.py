@@ -169,6 +169,12 @@ async def test_download_resumes_shows_progress_and_is_never_stale(
     assert await output(user, await run(user, "cat data/set", item)) == "new"
 
 
+async def test_a_refused_write_names_the_remedy(user: User, web: WebServer) -> None:
+    web.files["/small"] = b"small"
+    task = await run(user, "echo more >> data/x", DataItem(name="x", uri=web.url("/small")))
+    assert_failed_at_once(task, "mode: copy")
+
+
 async def test_hub_repository_with_a_pattern(user: User, web: WebServer) -> None:
     commit, names = "c" * 40, ("config.json", "model.safetensors", "model.h5")
     info = {"id": "team/model", "sha": commit, "siblings": [{"rfilename": n} for n in names]}

@@ -72,6 +72,7 @@ def hub(web: WebServer) -> Iterator[Hub]:
 @pytest.fixture(scope="module")
 def cluster(web: WebServer) -> Iterator[RealCluster]:
     cluster = make_cluster()
+    cluster.change("region", "retention", max_input_bytes="16MiB")
     certificate = str(shutil.copy(web.certificate, cluster.layout.root))
     for name in AGENTS:
         cluster.change(name, "timing", transfer_stall="1s")
@@ -177,3 +178,11 @@ async def test_a_pinned_input_needs_no_origin(
         hub.status = 403
         revoked = await read_on_both_nodes(user, uri, files, token)
         assert (revoked.state, "403" in revoked.message) == (TaskState.FAILED, True)
+
+
+@pytest.mark.heavy
+async def test_each_node_fetches_what_exceeds_the_site_cache(user: User, hub: Hub) -> None:
+    files = {"a": bytes(9 << 20), "b": bytes(9 << 20)}
+    hub.commit("team/large", files)
+    await check(user, "hf://team/large", files)
+    assert hub.take_downloads() == ["a", "a", "b", "b"]

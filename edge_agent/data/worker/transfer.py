@@ -136,7 +136,8 @@ class Transfer:
                 if exc.reason is not Reason.DIGEST_MISMATCH or not found_bytes:
                     raise
                 self._download(target, file)  # The wrong bytes may have come from a cache.
-        os.utime(path, (listed.mtime_s, listed.mtime_s))
+        mtime_ns = listed.mtime_ns
+        os.utime(path, ns=(mtime_ns, mtime_ns))
 
     def _download(self, target: Path, file: RemoteFile) -> None:
         path = target / file.path

@@ -149,7 +149,7 @@ def describe_assumptions(factors: Sequence[Weight]) -> Iterator[str]:
             case "success":
                 yield f"at least {factor.value:.0%} of runs succeed (no history in this region)"
             case "gravity":
-                yield f"copying the inputs takes {1 - factor.value:.0%} of the time"
+                yield f"fetching the inputs takes {1 - factor.value:.0%} of the time"
             case "nearness":
                 yield "the round trip is close to the latency limit (not measured)"
             case _:

@@ -453,8 +453,7 @@ def _after_end(
     is_own_failure = outcome is Outcome.FAILED and recovery.action is Action.STOP
     if is_own_failure and not _asks_for_retry(task, changes.get("exit_code")):
         changes |= _recovery_changes(task, failure, recovery)
-        if recovery.detail:
-            advice = f"not retried, because {recovery.detail}. To run it: {remedy(failure)}."
+        if advice := _advice(failure, recovery):
             changes["message"] = f"{changes['message']}; {advice}"
         return _finish(task, TaskState.FAILED, now_ms, changes)
     changes["backoff"] = task.backoff + 1
@@ -471,6 +470,12 @@ def _after_end(
             return transition(task, TaskState.HELD, now_ms, **changes)
     changes["exit_code"] = None
     return transition(task, TaskState.PENDING, now_ms, **changes)
+
+
+def _advice(failure: FailureClass | None, recovery: Recovery) -> str:
+    if recovery.detail:
+        return f"not retried, because {recovery.detail}. To run it: {remedy(failure)}."
+    return recovery.advice and f"to run it: {recovery.advice}."
 
 
 def _recovery_changes(

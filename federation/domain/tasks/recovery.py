@@ -70,6 +70,9 @@ def choose_recovery(task: Task, update: RunUpdate, router: Router, now: Now) -> 
     if is_too_small and required_variant(task) is not None:
         detail = f"{recovery.detail}, and other variants need checkpoint.portable"
         return changed(recovery, detail=detail)
+    advice = failure.diagnosis.action if failure.diagnosis is not None else ""
+    if failure.failure_class is FailureClass.USER and advice != remedy(FailureClass.USER):
+        return changed(recovery, advice=advice)
     return recovery
 
 
@@ -124,7 +127,7 @@ def explain_end(run: Run, update: RunUpdate, recovery: Recovery, after: Task) ->
         return f"{_cause(failure)} The task continues with its other run."
     kept = f" Snapshot {step} is kept for `task retry` and `submit --resume-from`." if step else ""
     advice = after.held.remedy if after.held is not None else remedy(failure.failure_class)
-    return f"{_cause(failure)} {decision} To run it: {advice}.{kept}"
+    return f"{_cause(failure)} {decision} To run it: {recovery.advice or advice}.{kept}"
 
 
 def _is_valid(spec: TaskSpec) -> bool:

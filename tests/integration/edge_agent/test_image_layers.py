@@ -235,3 +235,16 @@ async def test_the_recipe_for_a_pull_through_cache(
         mirror.stop()
         mirror.http.close()
     assert await pull_on_a_new_node(registry.address) == requests + 1
+
+
+@pytest.mark.heavy
+async def test_a_registry_without_tls_must_be_listed(
+    node: SoftwareNode, registry: Registry
+) -> None:
+    registry.push("plain", marker("plain"))
+    # This address reaches the same server, but does not count as the node's own.
+    address = registry.address.replace("127.0.0.1", "0.0.0.0")
+    with pytest.raises(IntertieError, match=r"images.insecure_registries"):
+        await node.stage(image=f"{address}/plain")
+    node.images = {"insecure_registries": [address]}
+    assert read_marker(await node.stage(image=f"{address}/plain")) == "plain"

@@ -14,6 +14,7 @@ import pytest
 
 from edge_agent.data.checkpoints import KEPT_MS, S3Snapshots
 from edge_agent.data.jobs import Download, Job, PutObjects, Resolve, SourceVersion
+from edge_agent.data.listing import read_listing
 from edge_agent.data.transfers import Transfers
 from edge_agent.data.worker import transfer
 from edge_agent.data.worker.sources import Sources
@@ -241,3 +242,13 @@ def test_a_linked_file_that_was_changed_is_fetched_again(web: WebServer, tmp_pat
     (tmp_path / "files/file").hardlink_to(tmp_path / "earlier")
     run(job)
     assert (tmp_path / "files/file").read_bytes() == b"good"
+
+
+def test_objects_of_the_same_second_get_different_times(keys: list[str], tmp_path: Path) -> None:
+    """`datasets` would take one shard for the other, if `run.caches` has its result."""
+    times = set()
+    for shard in ("shard-0", "shard-1"):
+        keys[:] = [f"{shard}/train.csv"]
+        run(Resolve(uri=f"s3://bucket/{shard}/", target=str(tmp_path)))
+        times |= {file.mtime_ns / 1e9 for file in read_listing(tmp_path)}
+    assert [int(time) for time in times] == [1_767_225_600] * 2

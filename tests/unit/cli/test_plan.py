@@ -84,7 +84,7 @@ def test_plan_explains_its_terms(capsys: pytest.CaptureFixture[str]) -> None:
     show_plan(Plan(verdicts=verdicts), Format.TABLE)
     text = " ".join(capsys.readouterr().out.split())
     assert "weight: the chance that a region is the first to be asked" in text
-    assert "(not measured); copying the inputs takes 25% of the time; duration 10 min" in text
+    assert "(not measured); fetching the inputs takes 25% of the time; duration 10 min" in text
     assert "gravity" not in text
     assert "nearness" not in text
 

@@ -65,12 +65,14 @@ class Recovery(Value, frozen=True):
         detail: For STOP, why the task cannot continue. After an OOM, the new size.
         spec: The spec with more memory after an OOM, or with the runtime that a node has found.
         is_free: Whether the failed placement does not count as an attempt.
+        advice: For STOP, the node's remedy, if it is more exact than that of the failure's class.
     """
 
     action: Action
     detail: str = ""
     spec: TaskSpec | None = None
     is_free: bool = False
+    advice: str = ""
 
 
 def action_for(failure_class: FailureClass | None, diagnosis: Diagnosis | None) -> Action:
