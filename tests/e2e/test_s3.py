@@ -201,7 +201,8 @@ async def test_download_survives_the_loss_of_the_server(
 
     def received() -> int:
         agents = map(cluster.layout.process, cluster.description.agents)
-        return max((f.stat().st_size for a in agents for f in a.glob("trees/*/*/file")), default=0)
+        files = (file for agent in agents for file in agent.glob("trees/*/content/files/file"))
+        return max((file.stat().st_size for file in files), default=0)
 
     await eventually(lambda: received() >= MIB, 120, 0.005)
     s3.kill()
