@@ -61,7 +61,7 @@ class RemoteSource:
 
     @classmethod
     def of(cls, uri: str, variables: Mapping[str, str]) -> "RemoteSource":
-        """Describe a valid URI, given the run's `transfer_variables`."""
+        """Return the cache keys of a URI for a run's `transfer_variables`. Raises ValueError."""
         if uri.startswith(inputs.S3):
             key = _digest(endpoint_of(variables) or region_of(variables), uri)
             return cls(key, key, _digest(key, variables.get("AWS_SECRET_ACCESS_KEY", "")))

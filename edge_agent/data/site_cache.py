@@ -39,7 +39,7 @@ from serverlib.blobs.input_index import (
 CALL_TIMEOUT_S = 10.0
 PART_TIMEOUT_S = 60.0
 RELEASE_TIMEOUT_S = 5.0
-"""Also delays the exit of an agent that is uploading."""
+"""Time limit for releasing the claim of an unfinished upload. A stopping agent waits for it."""
 MAX_LAG_S = 90.0
 MIN_BYTES_PER_S = 1 << 20
 """A node stops waiting for another that falls `MAX_LAG_S` behind this rate."""
