@@ -77,6 +77,7 @@ nav:
           - Upload files and get results: tasks/files.md
           - Read data sets and weights: tasks/datasets.md
           - Pass secrets: tasks/secrets.md
+          - Work in a shared project: tasks/shared-projects.md
           - Request accelerators: tasks/accelerators.md
           - Software and drivers: tasks/drivers.md
           - Run on several kinds of chip: tasks/variants.md

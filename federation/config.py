@@ -45,6 +45,7 @@ from serverlib.store.request_ids import KEEP_MS
 _MIN_BLOB_RETENTION_MS = 600_000
 _ANY_HOST = ("0.0.0.0:", "[::]:")
 ROLE_PATTERN = r"^(admin|billing|project/[a-z][a-z0-9-]{0,61}[a-z0-9])$"
+_GROUP_ROLE_PATTERN = ROLE_PATTERN.replace("project", "(project|manager)")
 MAX_PUSH = 10_000
 """Maximum number of log entries in one push. The mirror must be able to accept a full push."""
 RENEWALS = 6
@@ -481,8 +482,9 @@ class OidcSection(Section):
         description="Claim with the user's jurisdiction path, for residency. Users must not be "
         "able to edit it. Without it, the project's location applies.",
     )
-    groups: dict[str, tuple[Annotated[str, Field(pattern=ROLE_PATTERN)], ...]] = Field(
-        default={}, description="Roles that each group grants: `project/ID`, `billing` or `admin`."
+    groups: dict[str, tuple[Annotated[str, Field(pattern=_GROUP_ROLE_PATTERN)], ...]] = Field(
+        default={},
+        description="Roles of each group: `project/ID`, `manager/ID`, `billing` or `admin`.",
     )
     session_ttl: Millis = Field(
         default=millis("7d"),

@@ -24,6 +24,7 @@ from federation.domain import events
 from federation.domain.copies.controller import CopyController
 from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
+from federation.domain.members import ProjectMembers
 from federation.domain.regions.circuit_breaker import RegionCircuitBreaker, new_breaker
 from federation.domain.regions.drains import RegionDrain, RegionDrains
 from federation.domain.regions.fleet import Fleet
@@ -86,6 +87,7 @@ from intertie.model import federation_session as protocol
 from intertie.model.account import BillingAccount, Spending
 from intertie.model.copies import CopyStatus
 from intertie.model.inputs import FEDERATION
+from intertie.model.members import ProjectMember
 from intertie.model.pool import Summary
 from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
 from intertie.model.service_routes import ServiceLoadReport
@@ -196,6 +198,7 @@ class FederationCore:
         effects, projects = self.effects, self.projects
         self.quotas = QuotaTracker(effects, projects.quotas)
         self.router.device_quota = self.quotas.device_quota
+        self.router.classes.limited_user = self.quotas.limited_user
         self.activity = ActivityTracker()
         self.accounts = Accounts(effects, self.router, self.registry.records, projects.records)
         self.funds = Funds(effects, self.accounts, projects.get)
@@ -391,6 +394,7 @@ class FederationCore:
         fleet = self.fleet
         tasks = self.tasks
         registry, router = self.registry, self.router
+        self.members = ProjectMembers(effects)
         self.admission = Admission(
             effects,
             registry,
@@ -490,6 +494,8 @@ class FederationCore:
                     self.projects.load(project)
                 case BillingAccount() | Spending() as account_row:
                     self.accounts.load(account_row)
+                case ProjectMember() as member:
+                    self.members.load(member)
                 case Hold() as hold:
                     self.funds.load(hold)
                 case StoredBytes() as stored_bytes:
@@ -556,8 +562,7 @@ class FederationCore:
         # Cases are tried in order, so the most frequent events come first.
         match event:
             case events.CreateTask():
-                if (task := self._requests.create(event)) and event.spec.service is not None:
-                    self.catalog.deploy(task)
+                self._create_task(event)
             case events.MessageReceived():
                 self._dispatch_message(event)
             case Tick():
@@ -613,12 +618,20 @@ class FederationCore:
                     self.generations.check_mark(event.mark, "etcd")
             case events.SetProject() | events.SetAccount() | events.UsageRated():
                 self._change_limits(event)
+            case events.SetMember():
+                self.members.set(event)
             case events.PublishTariff():
                 self._tariffs.publish(event)
             case events.PlannedStop():
                 self._leases.extend_for_stop(event)
             case _:
                 assert_never(event)
+
+    def _create_task(self, event: events.CreateTask) -> None:
+        if task := self._requests.create(event):
+            self.members.add_if_new(task.project, task.user)
+            if event.spec.service is not None:
+                self.catalog.deploy(task)
 
     def _change_policy(self, event: events.PolicyChanged) -> None:
         self.router.policy = event.policy
@@ -644,6 +657,9 @@ class FederationCore:
         try:
             if isinstance(event, events.SetProject):
                 reply = self.projects.set(event, self.accounts)
+                if event.settings.quotas.user_device_millis is not None:
+                    for task in [t for t in self.tasks.live.values() if t.project == event.id]:
+                        self._enqueuer.reclassify(task.id)
             elif isinstance(event, events.SetAccount):
                 self.accounts.set(event)
             else:

@@ -11,6 +11,7 @@ from intertie.base.values import Value
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.model.account import AccountSettings, Package, Spending
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
+from intertie.model.members import ProjectMember
 from intertie.model.project import ProjectSettings
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import StoredSecret
@@ -346,6 +347,14 @@ class SetProject(Value, frozen=True, kw_only=True):
     settings: ProjectSettings = ProjectSettings()
 
 
+class SetMember(Value, frozen=True, kw_only=True):
+    """Store a member. With `force`, the project may lose its last manager. The reply is None."""
+
+    correlation_id: int = 0
+    member: ProjectMember
+    force: bool = False
+
+
 class SetAccount(Value, frozen=True, kw_only=True):
     """Create or update a billing account, or add a package to it. The reply is None."""
 
@@ -408,6 +417,7 @@ Event = (
     | PlannedStop
     | PublishTariff
     | SetProject
+    | SetMember
     | SetAccount
     | UsageRated
 )

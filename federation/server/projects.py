@@ -1,6 +1,7 @@
 """ProjectService: read and change the settings and quotas of projects."""
 
 from federation.domain.events import SetProject
+from federation.server.ownership import require_manager
 from federation.server.spending import SpendingReader
 from federation.server.task.lists import page_size
 from federation.server.task.reader import TaskReader
@@ -10,13 +11,18 @@ from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.identity.location import check_location
+from intertie.identity.spiffe import Role
 from intertie.model.money import Money
 from intertie.model.names import PROJECT as PROJECT_ID
 from intertie.model.project import MAX_WEIGHT, ProjectSettings, Quotas
 from intertie.wire.projects import ACTIVITY, PROJECT, PROJECT_SETTINGS
 from serverlib.rpc.call import Context, caller
+from serverlib.rpc.layers.authorization import denied
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.wire.tokens import Tokens
+
+MANAGER_SETTINGS = frozenset({"user_device_millis"})
+"""The fields of `ProjectSettings` and `Quotas` that a project's managers may set and reset."""
 
 
 class ProjectServicer(ProjectServiceServicer):
@@ -79,6 +85,10 @@ class ProjectServicer(ProjectServiceServicer):
         self, request: pb.CreateProjectRequest | pb.UpdateProjectRequest, *, create: bool
     ) -> pb.Project:
         id_, settings = resource_id(request.name), PROJECT_SETTINGS.from_pb(request.settings)
+        require_manager(self._tasks, caller(), id_, "change the project")
+        if caller().role is not Role.ADMIN:
+            _check_manager_settings(request.settings)
+            create = not self._tasks.core.projects.exists(id_)  # It has no task yet.
         _validate(settings)
         if settings.monthly_budget is not None:  # It must count what was spent before it.
             await self._spending.refresh(force=True)
@@ -86,6 +96,13 @@ class ProjectServicer(ProjectServiceServicer):
             lambda n: SetProject(correlation_id=n, id=id_, create=create, settings=settings)
         )
         return self._read(id_)
+
+
+def _check_manager_settings(settings: pb.ProjectSettings) -> None:
+    fields = (*settings.ListFields(), *settings.quotas.ListFields())
+    names = {field.name for field, _ in fields} - {"quotas", "reset"}
+    if refused := names.union(settings.reset) - MANAGER_SETTINGS:
+        raise denied(f"{min(refused)[:80]}: only an administrator may change this setting.")
 
 
 def _validate(settings: ProjectSettings) -> None:

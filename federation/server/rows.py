@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 
 from federation.domain.deletions import DELETION, SECRET, Deletion
+from federation.domain.members import MEMBER
 from federation.domain.regions.drains import DRAIN, RegionDrain
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.generation import GENERATION, Generation
@@ -30,6 +31,7 @@ from federation.domain.tasks.blobs import BLOB
 from federation.server.task.reader import decode_spec, decode_task
 from intertie.base.codec import decoder
 from intertie.model.account import BillingAccount, Spending
+from intertie.model.members import ProjectMember
 from intertie.model.project import Project
 from intertie.model.services import Service
 
@@ -46,6 +48,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     PROJECT: decoder(Project),
     ACCOUNT: decoder(BillingAccount),
     SPENDING: decoder(Spending),
+    MEMBER: decoder(ProjectMember),
     HOLD: decoder(Hold),
     STORED: decoder(StoredBytes),
     SERVICE: decoder(Service),

@@ -20,6 +20,7 @@ from federation.server.enrollment.approvals import Admit, Approvals
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.credential_service import CredentialServicer
 from federation.server.enrollment.join import JoinHandler
+from federation.server.enrollment.members import MemberAdmin
 from federation.server.enrollment.service import EnrollmentServicer
 from federation.server.links import LinkBroker
 from federation.server.policy.egress import FederationEgress
@@ -279,12 +280,15 @@ def add_enrollment(
     oidc: OidcSection,
 ) -> None:
     """Add the services for enrollment, credentials and regions to servers before they start."""
-    credentials = CredentialServicer(context, oidc, deps.tokens)
+    members = MemberAdmin(context, deps.commit_loop, deps.tasks)
+    credentials = CredentialServicer(context, members, oidc, deps.tokens)
     approvals = Approvals(context, admit)
     regions = RegionAdminServicer(
         deps.commit_loop, deps.tasks, deps.tokens, deps.latencies, context, approvals, deps.gate
     )
-    enrollment = EnrollmentServicer(context, JoinHandler(context, approvals), deps.tokens)
+    enrollment = EnrollmentServicer(
+        context, JoinHandler(context, approvals, members), members, deps.tokens
+    )
     for server in servers:
         add_RegionServiceServicer_to_server(regions, server)
         add_CredentialServiceServicer_to_server(credentials, server)

@@ -16,7 +16,7 @@ from intertie.model.validate.violations import Violations
 from intertie.wire.failures import STAGING_PROGRESS
 from intertie.wire.tasks import REPLICAS, SERVICE
 from serverlib.blobs.root import is_digest
-from serverlib.rpc.call import Context
+from serverlib.rpc.call import Context, caller
 from serverlib.runtime.commit_loop import CommitLoop
 
 _NAME = re.compile(rf"projects/({names.PROJECT.pattern})/services/({names.SERVICE.pattern})")
@@ -52,6 +52,7 @@ class ServingServicer(ServingServiceServicer):
                 sha256=request.key_sha256,
                 created_ms=now_ms,
                 requests_per_minute=request.key_requests_per_minute,
+                user=caller().name,
             )
             if key.requests_per_minute < 0:
                 violations.add("key_requests_per_minute", "must not be negative")

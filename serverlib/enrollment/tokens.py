@@ -55,6 +55,7 @@ class StoredJoinToken:
     networks: tuple[str, ...] = ()
     revoked: bool = False
     location: str = ""
+    manager: bool = False
 
     def is_purgeable(self, now_ms: int) -> bool:
         """Return whether the token expired long enough ago to be purged."""

@@ -62,7 +62,16 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "RegionService/RemoveRegion": _DEFAULT,
     _FEDERATION + "RegionService/AcknowledgeCircuitBreaker": _DEFAULT,
     _FEDERATION + "EnrollmentService/CreateJoinToken": AuditRule(
-        details=("purpose", "region", "project", "member", "ttl", "pre_approved", "location")
+        details=(
+            "purpose",
+            "region",
+            "project",
+            "member",
+            "manager",
+            "ttl",
+            "pre_approved",
+            "location",
+        )
     ),
     _FEDERATION + "EnrollmentService/RequestJoin": AuditRule(
         details=("jurisdiction", "hosts"), on_success_only=True
@@ -76,6 +85,12 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "CredentialService/RevokeCredential": _DEFAULT,
     _FEDERATION + "ConsoleService/CreateConsoleLink": AuditRule("subject", on_success_only=True),
     _FEDERATION + "EnrollmentService/RevokeIdentity": AuditRule("subject", details=("serial",)),
+    _FEDERATION + "EnrollmentService/UpdateMember": AuditRule(
+        "parent", details=("member", "manager")
+    ),
+    _FEDERATION + "EnrollmentService/RemoveMember": AuditRule(
+        "parent", details=("member", "end_work")
+    ),
     _FEDERATION + "ProjectService/CreateProject": AuditRule(details=("settings",)),
     _FEDERATION + "ProjectService/UpdateProject": AuditRule(details=("settings",)),
     _FEDERATION + "AccountService/CreateAccount": AuditRule(details=("settings",)),

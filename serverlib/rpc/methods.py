@@ -1,7 +1,8 @@
 """The authorization table: the roles that may call each method.
 
 A server refuses to register a method that is missing here. Access to individual projects and
-regions is checked in `layers.authorization`.
+regions is checked in `layers.authorization`, and access within a project in
+`federation.server.ownership`.
 """
 
 from collections.abc import Mapping
@@ -87,7 +88,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "RegionService/RemoveRegion": _ADMIN,
     _FEDERATION + "RegionService/GetCircuitBreaker": _ADMIN | _OPERATOR,
     _FEDERATION + "RegionService/AcknowledgeCircuitBreaker": _ADMIN,
-    _FEDERATION + "EnrollmentService/CreateJoinToken": _ADMIN,
+    _FEDERATION + "EnrollmentService/CreateJoinToken": _PEOPLE,
     _FEDERATION + "EnrollmentService/RequestJoin": _JOINING,
     _FEDERATION + "EnrollmentService/GetJoin": _JOINING,
     _FEDERATION + "EnrollmentService/RenewCertificate": frozenset(
@@ -96,10 +97,13 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "EnrollmentService/RevokeIdentity": _ADMIN,
     _FEDERATION + "EnrollmentService/ListIdentities": _ADMIN,
     _FEDERATION + "EnrollmentService/WhoAmI": _CERTIFIED,
+    _FEDERATION + "EnrollmentService/ListMembers": _PEOPLE,
+    _FEDERATION + "EnrollmentService/UpdateMember": _PEOPLE,
+    _FEDERATION + "EnrollmentService/RemoveMember": _PEOPLE,
     _FEDERATION + "CredentialService/GetLoginSettings": _JOINING,
     _FEDERATION + "CredentialService/Login": _JOINING,
     _FEDERATION + "CredentialService/Refresh": _JOINING,
-    _FEDERATION + "CredentialService/CreateServiceAccount": _ADMIN,
+    _FEDERATION + "CredentialService/CreateServiceAccount": _PEOPLE,
     _FEDERATION + "CredentialService/ListCredentials": _PEOPLE | {Role.BILLING},
     _FEDERATION + "CredentialService/RevokeCredential": _PEOPLE | {Role.BILLING},
     _FEDERATION + "ConsoleService/CreateConsoleLink": _OPERATOR | _PEOPLE | _ACCOUNTANTS,
@@ -110,7 +114,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "ProjectService/ListProjects": _PEOPLE | _ACCOUNTANTS,
     _FEDERATION + "ProjectService/GetActivity": _PEOPLE,
     _FEDERATION + "ProjectService/CreateProject": _ADMIN,
-    _FEDERATION + "ProjectService/UpdateProject": _ADMIN,
+    _FEDERATION + "ProjectService/UpdateProject": _PEOPLE,
     _FEDERATION + "AccountService/GetAccount": _PEOPLE | _ACCOUNTANTS,
     _FEDERATION + "AccountService/ListAccounts": _PEOPLE | _ACCOUNTANTS,
     _FEDERATION + "AccountService/CreateAccount": _ACCOUNTANTS,

@@ -210,7 +210,7 @@ class CoreHarness:
                 id=task_id(1, self._ids.uuid7()),
                 spec=spec,
                 principal="p-1",
-                actor="ann",
+                actor=more.pop("actor", "ann"),
                 request_id=f"request-{self._count}",
                 request_digest="d",
                 upstream=tuple(map(self.read, upstreams_of(spec))),

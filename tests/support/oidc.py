@@ -23,7 +23,7 @@ from intertie.base.clock import SystemClock
 from intertie.identity.authority import new_key
 from tests.support.waiting import WAIT_TIMEOUT_S
 
-GROUPS = {"ops": ["admin", "billing"], "ml": ["project/vision"]}
+GROUPS = {"leads": ["manager/vision"], "ops": ["admin", "billing"], "ml": ["project/vision"]}
 CLAIMS = {"email": "Ann.Lee@example.org", "groups": ["ops", "ml", "unmapped"]}
 
 

@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from intertie.base.values import changed
+from intertie.cli import members
 from intertie.cli.clients import call_api, fetch_all, open_projects
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
@@ -18,6 +19,7 @@ from intertie.model.units import format_milli, format_size
 from intertie.sdk.protojson import json_of
 
 app = typer.Typer(no_args_is_help=True, help="Show and configure projects.")
+app.add_typer(members.app, name="member")
 
 Id = Annotated[str, typer.Argument(metavar="PROJECT", help="Project ID.")]
 Weight = Annotated[
@@ -48,6 +50,11 @@ def _used(name: str, text: Callable[[int], str] = str) -> Callable[[Project], st
     return format_used
 
 
+def _user_limit(project: Project) -> str:
+    limit = project.quotas.user_device_millis
+    return "" if limit is None else f"up to {format_milli(limit)}"
+
+
 def _spent(project: Project) -> str:
     spent = project.spent and format_money(project.spent.to_decimal(), project.spent.currency)
     return (spent or "0") + (f" of {project.monthly_budget}" if project.monthly_budget else "")
@@ -63,6 +70,7 @@ PROJECTS: View[Project] = View(
         Column("THIS MONTH", _spent),
         Column("DEVICES", _used("device_millis", format_milli)),
         Column("QUEUED TASKS", _used("queued_tasks")),
+        Column("DEVICES PER USER", _user_limit, wide=True),
         Column("LOCATION", lambda project: project.location, wide=True),
         Column("SPECS", _used("spec_bytes", format_size), wide=True),
         Column("STORED FILES", _used("stored_bytes", format_size), wide=True),
@@ -118,6 +126,7 @@ def set_(
         str, typer.Option(help="Where members read results by default, such as DE, or 'none'.")
     ] = "",
     max_devices: Annotated[str, _quota("Accelerators in use at a time")] = "",
+    max_user_devices: Annotated[str, _quota("Accelerators that one user has at a time")] = "",
     max_queued_tasks: Annotated[str, _quota("Unfinished tasks that are not running")] = "",
     max_spec_bytes: Annotated[str, _quota("Size of all unfinished specs, such as 64MiB")] = "",
     max_stored_bytes: Annotated[str, _quota("Size of all uploaded files, such as 1TiB")] = "",
@@ -130,6 +139,7 @@ def set_(
     limits = {
         "monthly_budget": ("--monthly-budget", monthly_budget),
         "device_millis": ("--max-devices", max_devices),
+        "user_device_millis": ("--max-user-devices", max_user_devices),
         "queued_tasks": ("--max-queued-tasks", max_queued_tasks),
         "spec_bytes": ("--max-spec-bytes", max_spec_bytes),
         "stored_bytes": ("--max-stored-bytes", max_stored_bytes),

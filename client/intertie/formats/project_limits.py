@@ -16,7 +16,12 @@ def parse_limits(limits: Mapping[str, tuple[str, str]]) -> ProjectSettings:
         limits: For `monthly_budget` and fields of `Quotas`, the name to use in errors and the
             text. An empty text keeps the limit, and `default` resets it.
     """
-    parsers = {"device_millis": parse_milli, "spec_bytes": parse_bytes, "stored_bytes": parse_bytes}
+    parsers = {
+        "device_millis": parse_milli,
+        "user_device_millis": parse_milli,
+        "spec_bytes": parse_bytes,
+        "stored_bytes": parse_bytes,
+    }
     budget = None
     quotas = {}
     reset = []

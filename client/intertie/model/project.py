@@ -16,6 +16,7 @@ class Quotas(Value, frozen=True, kw_only=True):
         spec_bytes: The specs of its unfinished tasks, as JSON.
         stored_bytes: Files that it has uploaded to the federation.
         requests_per_second: Calls of all its users together.
+        user_device_millis: Like `device_millis`, for each of its users.
     """
 
     device_millis: int | None = None
@@ -23,6 +24,7 @@ class Quotas(Value, frozen=True, kw_only=True):
     spec_bytes: int | None = None
     stored_bytes: int | None = None
     requests_per_second: int | None = None
+    user_device_millis: int | None = None
 
     def over(self, base: "Quotas") -> "Quotas":
         """Return these quotas, with those of `base` where none is set."""

@@ -55,6 +55,7 @@ class ServiceKey(Value, frozen=True, kw_only=True):
     sha256: str
     created_ms: int = 0
     requests_per_minute: int = 0
+    user: str = ""
 
 
 class ServiceRegion(Value, frozen=True, kw_only=True):
@@ -99,6 +100,7 @@ class Service(Value, frozen=True, kw_only=True):
     regions: tuple[ServiceRegion, ...] = ()
     replicas: tuple[Replica, ...] = ()
     settled: bool = False
+    user: str = ""
 
     @property
     def path(self) -> str:

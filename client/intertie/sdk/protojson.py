@@ -15,6 +15,7 @@ from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.forecast import Forecast
 from intertie.model.lending import Lending, Reclaim
+from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.project import Project
 from intertie.model.providers import PilotInfo
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
@@ -64,7 +65,7 @@ from intertie.wire.pool import (
     QUEUED_RUN,
     RESERVED_NODES,
 )
-from intertie.wire.projects import ACCOUNT_STATUS, PROJECT
+from intertie.wire.projects import ACCOUNT_STATUS, MEMBER, MEMBER_REMOVAL, PROJECT
 from intertie.wire.secrets import RANK_STATS, SECRET_INFO
 from intertie.wire.status import STATUS
 from intertie.wire.tasks import (
@@ -92,6 +93,8 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     TaskEvent: EVENT,
     Plan: PLAN,
     Project: PROJECT,
+    ProjectMember: MEMBER,
+    MemberRemoval: MEMBER_REMOVAL,
     AccountStatus: ACCOUNT_STATUS,
     Region: REGION,
     Node: NODE,

@@ -12,11 +12,11 @@ from intertie.model.validate.limits import MAX_VARIANTS
 from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, RouterWeights
 
-DeviceQuota = Callable[[str], tuple[int | None, int]]
-"""Returns a project's limit, if any, and its use, in thousandths of a device."""
+DeviceQuota = Callable[[str, str], tuple[int | None, int]]
+"""Takes a project and a user. Returns the limit, if any, and its use, in thousandths."""
 
 
-def no_quota(_project: str) -> tuple[int | None, int]:
+def no_quota(_project: str, _user: str) -> tuple[int | None, int]:
     """The `DeviceQuota` of a federation without limits."""
     return None, 0
 

@@ -99,7 +99,8 @@ class SchedulingClass:
     tasks, or None for the current prices.
 
     `names` and `speeds` (0 if not declared) are those of the variants, or empty. `pinned` is the
-    only variant that can resume the checkpoint, if there is such a limit.
+    only variant that can resume the checkpoint, if there is such a limit. `user` is set only if the
+    project limits the devices of each user.
     """
 
     requests: tuple[ResourceRequest, ...]
@@ -124,6 +125,7 @@ class SchedulingClass:
     timeout_ms: int = 0
     attempts: int = 1
     project: str = ""
+    user: str = ""
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
@@ -211,6 +213,7 @@ class SchedulingClasses:
         """Returns the peers of a task, given its project, spec and ID."""
         self.regions_near_sources: Callable[[Task], tuple[str, ...]] = lambda _: ()
         self.spread_region: Callable[[Task], str] = lambda _: ""
+        self.limited_user: Callable[[Task], str] = lambda _: ""
         self._history = history
         self._places = places if places is not None else {}
         self._interned = BoundedCache[tuple[object, ...], SchedulingClass](MAX_INTERNED_CHARS)
@@ -239,7 +242,7 @@ class SchedulingClasses:
         excluded = task.excluded
         if task.checkpoint is not None:
             excluded = tuple(sorted({*excluded, *self.forbidden_regions(task)}))
-        return self.of(
+        shared = self.of(
             spec,
             excluded,
             task.project,
@@ -250,6 +253,15 @@ class SchedulingClasses:
             pinned=required_variant(task),
             task_id=task.id,
         )
+        user = self.limited_user(task)
+        return self._of_user(shared, user) if user else shared
+
+    def _of_user(self, shared: SchedulingClass, user: str) -> SchedulingClass:
+        own = self._interned.get((shared, user))
+        if own is None:
+            own = replace(shared, user=user)
+            self._interned.put((shared, user), own)
+        return own
 
     def _preferred_regions(self, task: Task) -> tuple[str, ...]:
         """Prefer the checkpoint's region, which needs no transfer, unless the task must move."""

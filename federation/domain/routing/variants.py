@@ -181,7 +181,7 @@ def _evaluate(
         free = fitting.free_units(request, member.classes)
         if member.summary.lending is not None:
             free = min(free, lendable_units(request, member.summary.lending))
-    quota = facts.device_quota(single.project)
+    quota = facts.device_quota(single.project, single.user)
     counted = counted_request(request, member, quota)
     return VariantOption(
         variant=variant,

@@ -108,7 +108,7 @@ class Catalog:
     def deploy(self, task: Task) -> None:
         """Add a new revision, and create its service if necessary."""
         settings, name = settings_of(task), task.display_name
-        new = Service(project=task.project, name=name, protocol=settings.protocol)
+        new = Service(project=task.project, name=name, protocol=settings.protocol, user=task.user)
         service = self.services.get(new.path, new)
         number = service.revisions[-1].number + 1 if service.revisions else 1
         revision = Revision(

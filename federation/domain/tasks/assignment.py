@@ -118,9 +118,9 @@ class Assigner:
         if shortfall := self._ledger.shortfall(task, hourly_nanos, prices):
             self._wait_for_budget_or_fail(task, shortfall)
             return False
-        quota = self._quotas.device_quota(task.project)
+        quota = self._quotas.device_quota(task.project, task.user)
         request = counted_request(request, self._fleet.members[region], quota, offer.units)
-        if detail := self._quotas.device_shortfall(task.project, request):
+        if detail := self._quotas.device_shortfall(task.project, task.user, request):
             self._queue.block(task.id, WaitReason.QUOTA, detail)
             return False
         hold = self._funds.new_hold(task.project, prices, resources, terms, request.nodes)

@@ -12,7 +12,9 @@ from federation.server.enrollment.credentials import (
     CredentialStore,
     StoredCredential,
 )
+from federation.server.enrollment.members import MemberAdmin, invited_location
 from federation.server.enrollment.service import check_reason
+from federation.server.ownership import is_manager, require_manager
 from federation.server.task.lists import page_size
 from intertie.api.federation.v1 import credential_service_pb2 as pb
 from intertie.api.federation.v1 import credential_service_pb2_grpc as pb_grpc
@@ -26,6 +28,7 @@ from intertie.identity.profile import CA_TTL_MS
 from intertie.identity.public_keys import key_digest
 from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import Role, parse
+from intertie.model.members import MemberRole
 from intertie.model.units import DAY_MS
 from intertie.wire.scalars import fill_timestamp
 from serverlib.enrollment.issuing import token_ttl_ms
@@ -42,9 +45,12 @@ SERVICE_TTL_MS = 365 * DAY_MS
 class CredentialServicer(pb_grpc.CredentialServiceServicer):
     """Implements CredentialService. See docs/reference/protocol.md for the methods."""
 
-    def __init__(self, enrollment: EnrollmentContext, oidc: OidcSection, tokens: Tokens) -> None:
+    def __init__(
+        self, enrollment: EnrollmentContext, members: MemberAdmin, oidc: OidcSection, tokens: Tokens
+    ) -> None:
         self._enrollment = enrollment
         self._credentials = CredentialStore(enrollment)
+        self._members = members
         self._oidc = oidc
         self._tokens = tokens
         # A slow provider must not let anonymous callers occupy all threads.
@@ -84,6 +90,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         if credential.newest.key_sha256 != key_digest(key):
             raise credential_error("The ID token was already used.", "Run intertie login again.")
         self._credentials.check_active(credential)
+        await self._members.log_in(subject, user.managed)
         response = self._certificate_to_pb(credential.newest)
         response.user = user.login
         response.roles.extend(user.roles)
@@ -103,10 +110,14 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         self, request: pb.CreateServiceAccountRequest, context: Context
     ) -> pb.Credential:
         enrollment, creator = self._enrollment, str(caller())
+        project = request.role.partition("/")[2]
+        require_manager(self._members.tasks, caller(), project, "create this service account")
         if not re.fullmatch(ROLE_PATTERN, request.role):
             raise invalid("role", "must be project/PROJECT, billing or admin.")
         subject = self._subject(request.role, request.member)
         check_location(request.location, parse(subject, enrollment.access.trust_domain).role)
+        self._members.check_invitation(caller(), subject, MemberRole.SERVICE)
+        location = invited_location(caller(), request.location)
         ttl_ms = token_ttl_ms(request.ttl, SERVICE_TTL_MS)
         if not 0 < ttl_ms <= CA_TTL_MS:
             raise invalid("ttl", f"must be above 0 and at most {CA_TTL_MS // DAY_MS}d.")
@@ -123,13 +134,14 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         credential = StoredCredential(
             id=secret.credential_id,
             kind=CredentialKind.SERVICE,
-            newest=Issuance(subject=subject, key_sha256="", location=request.location),
+            newest=Issuance(subject=subject, key_sha256="", location=location),
             creator=creator,
             created_ms=now_ms,
             expires_ms=now_ms + ttl_ms,
             secret_sha256=hash_secret(secret.secret),
         )
         self._credentials.check_active(credential)
+        await self._members.add(subject, MemberRole.SERVICE)
         if await self._credentials.create(credential) != credential:
             raise error(
                 Reason.ALREADY_EXISTS,
@@ -143,7 +155,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
     async def ListCredentials(
         self, request: pb.ListCredentialsRequest, context: Context
     ) -> pb.ListCredentialsResponse:
-        found = [credential for credential in await self._credentials.all() if _may_see(credential)]
+        found = list(filter(self._may_see, await self._credentials.all()))
         size = page_size(request.page_size, 100)
         page, token = self._tokens.paginate("credentials", (), request.page_token, found, size)
         return pb.ListCredentialsResponse(credentials=map(self._to_pb, page), next_page_token=token)
@@ -152,7 +164,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         self, request: pb.RevokeCredentialRequest, context: Context
     ) -> pb.Credential:
         credential = await self._credentials.get(request.name.removeprefix("credentials/")[:64])
-        if credential is None or not _may_see(credential):
+        if credential is None or not self._may_see(credential):
             message = f"{request.name[:80]} does not exist."
             raise error(Reason.NOT_FOUND, message, remedy="Run intertie auth credential list.")
         reason = check_reason(request.reason)
@@ -205,7 +217,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         start, end = subject.removesuffix(user.name), user.name[user.name.rindex("-") :]
         if any(id_.startswith(start) and id_.endswith(end) for id_ in self._enrollment.bans.ids):
             raise error(Reason.BANNED, f"{subject} is banned.", remedy="Ask an administrator.")
-        return subject
+        return self._members.subject_of_login(subject)
 
     def _subject(self, role: str, name: str) -> str:
         domain = self._enrollment.access.trust_domain
@@ -236,6 +248,10 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
             fill_timestamp(credential.newest.issued_ms, message.issue_time)
         return message
 
-
-def _may_see(credential: StoredCredential) -> bool:
-    return caller().role is Role.ADMIN or credential.newest.subject == str(caller())
+    def _may_see(self, credential: StoredCredential) -> bool:
+        subject = credential.newest.subject
+        if caller().role is Role.ADMIN or subject == str(caller()):
+            return True
+        if credential.kind is not CredentialKind.SERVICE:
+            return False
+        return is_manager(self._members.tasks, caller(), self._members.member_of(subject).project)

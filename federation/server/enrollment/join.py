@@ -13,6 +13,7 @@ from federation.server.enrollment.credentials import (
     CredentialStore,
     StoredCredential,
 )
+from federation.server.enrollment.members import MemberAdmin
 from federation.server.enrollment.rejoin import RejoinHandler
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
@@ -26,6 +27,7 @@ from intertie.identity.public_keys import key_digest, key_to_text
 from intertie.identity.requests import JoinRequest, JoinState
 from intertie.identity.spiffe import parse
 from intertie.model.jurisdiction import Jurisdiction
+from intertie.model.members import MemberRole
 from intertie.model.validate.iso3166 import code_error
 from intertie.transport.versions import negotiate
 from intertie.wire.join import credentials_to_pb, purpose_to_pb, request_to_pb
@@ -40,9 +42,12 @@ _log = logger(__name__)
 class JoinHandler:
     """Redeems join tokens and reports the state of join requests."""
 
-    def __init__(self, enrollment: EnrollmentContext, approvals: Approvals) -> None:
+    def __init__(
+        self, enrollment: EnrollmentContext, approvals: Approvals, members: MemberAdmin
+    ) -> None:
         self._enrollment = enrollment
         self._approvals = approvals
+        self._members = members
         self._credentials = CredentialStore(enrollment)
         self._rejoins = RejoinHandler(enrollment)
 
@@ -117,6 +122,10 @@ class JoinHandler:
                 created_ms=redeemed.issuance.issued_ms,
                 expires_ms=redeemed.issuance.issued_ms + ttl_ms,
             )
+            # A replay must not undo a demotion.
+            is_manager = token.manager and await self._credentials.get(id_) is None
+            role = MemberRole.MANAGER if is_manager else MemberRole.MEMBER
+            await self._members.add(token.subject, role)
             await self._credentials.create(credential)
         _log.info("token redeemed", token=token.id, subject=token.subject, address=address)
         return await self._build_response(redeemed)

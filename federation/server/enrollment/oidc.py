@@ -16,6 +16,7 @@ from intertie.identity.location import check_location
 MAX_AGE_S, LEEWAY_S, KEYS_TTL_S = 600, 60, 300
 MIN_KEYS_TTL_S = 5
 """Anyone can present an unknown key ID, and must not be able to flood the provider with it."""
+_MANAGER = "manager/"
 _ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA")
 """Only public-key algorithms: `none` and HMAC would let anyone sign."""
 
@@ -28,6 +29,7 @@ class OidcUser:
         login: Their name at the provider.
         name: The last part of their SPIFFE IDs. It ends in a hash of `sub`, which is unique.
         roles: What their groups grant, least privileged first.
+        managed: The projects that their groups let them manage.
         token_id: 16 hex digits that identify the token.
         location: Their jurisdiction path, or empty if the provider gives none.
     """
@@ -35,6 +37,7 @@ class OidcUser:
     login: str
     name: str
     roles: tuple[str, ...]
+    managed: tuple[str, ...]
     token_id: str
     location: str
 
@@ -76,6 +79,11 @@ class IdTokenVerifier:
             login=login,
             name=f"{slug or 'user'}-{_digest(settings.issuer + ' ' + claims['sub'])[:10]}",
             roles=roles_of(claims, settings),
+            managed=tuple(
+                role.removeprefix(_MANAGER)
+                for role in _granted(claims, settings)
+                if role.startswith(_MANAGER)
+            ),
             # Without the signature, because an ECDSA signature can be changed and stay valid.
             token_id=_digest(token.rpartition(".")[0])[:16],
             location=_location_of(claims, settings),
@@ -126,11 +134,14 @@ def login_of(claims: dict[str, Any]) -> str:
 
 def roles_of(claims: dict[str, Any], settings: OidcSection) -> tuple[str, ...]:
     """Return the roles that the user's groups grant, least privileged first."""
+    roles = dict.fromkeys(role.replace(_MANAGER, "project/") for role in _granted(claims, settings))
+    return tuple(sorted(roles, key=lambda role: (role == "admin", role == "billing")))
+
+
+def _granted(claims: dict[str, Any], settings: OidcSection) -> list[str]:
     found = claims.get(settings.groups_claim)
     groups = found if isinstance(found, list) else [found]
-    mapping = settings.groups.items()
-    roles = dict.fromkeys(role for group, roles in mapping if group in groups for role in roles)
-    return tuple(sorted(roles, key=lambda role: (role == "admin", role == "billing")))
+    return [role for group, roles in settings.groups.items() if group in groups for role in roles]
 
 
 def _location_of(claims: dict[str, Any], settings: OidcSection) -> str:

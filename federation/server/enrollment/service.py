@@ -6,7 +6,10 @@ from functools import partial
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.credentials import CredentialStore
 from federation.server.enrollment.join import JoinHandler
+from federation.server.enrollment.members import MemberAdmin, invited_location
+from federation.server.ownership import require_manager
 from federation.server.task.lists import page_size
+from federation.server.task.reader import parse_project
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import enrollment_service_pb2_grpc as pb_grpc
 from intertie.api.federation.v1 import join_pb2
@@ -18,8 +21,10 @@ from intertie.identity.key_proof import credential_error
 from intertie.identity.location import check_location
 from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import parse, region_trust_domain
+from intertie.model.members import MemberRole
 from intertie.model.names import PROJECT
 from intertie.wire.join import purpose_from_pb
+from intertie.wire.projects import MEMBER, MEMBER_REMOVAL
 from intertie.wire.scalars import fill_timestamp
 from serverlib.enrollment.issuing import token_ttl_ms
 from serverlib.enrollment.listener import peer_address
@@ -36,9 +41,16 @@ _log = logger(__name__)
 class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     """Implements EnrollmentService. See docs/reference/protocol.md for the methods."""
 
-    def __init__(self, enrollment: EnrollmentContext, joins: JoinHandler, tokens: Tokens) -> None:
+    def __init__(
+        self,
+        enrollment: EnrollmentContext,
+        joins: JoinHandler,
+        members: MemberAdmin,
+        tokens: Tokens,
+    ) -> None:
         self._enrollment = enrollment
         self._joins = joins
+        self._members = members
         self._tokens = tokens
 
     # --- joining ---------------------------------------------------------------------------------
@@ -47,10 +59,14 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         self, request: pb.CreateJoinTokenRequest, context: Context
     ) -> join_pb2.JoinToken:
         enrollment, creator = self._enrollment, str(caller())
+        require_manager(self._members.tasks, caller(), request.project, "create this join token")
         issuer = enrollment.issuer
         purpose = purpose_from_pb(request.purpose)
         subject = _subject(purpose, request, issuer.trust_domain)
         check_location(request.location, parse(subject, issuer.trust_domain).role)
+        warning = self._members.check_invitation(caller(), subject, MemberRole.MEMBER)
+        if request.manager and purpose is not Purpose.CLIENT:
+            raise invalid("manager", f"must be omitted for a {purpose}.")
         if purpose is Purpose.REGION:
             enrollment.check_region(request.region)
         request_key = f"{creator}\n{request.request_id}" if request.request_id else ""
@@ -66,11 +82,13 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 created_ms=now_ms,
                 expires_ms=now_ms + token_ttl_ms(request.ttl, MAX_TTL_MS[purpose]),
                 pre_approved=request.pre_approved,
-                location=request.location,
+                location=invited_location(caller(), request.location),
+                manager=request.manager,
             )
         )
         _log.info("join token created", token=token.id, subject=subject, by=creator)
         message = token_to_pb(token, revealed=join_string.reveal())
+        message.warning = warning
         message.endpoints.extend(enrollment.access.join_endpoints)
         return message
 
@@ -98,7 +116,11 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             parse(request.subject, self._enrollment.access.trust_domain)
         reason = check_reason(request.reason)
         ban = await self._enrollment.ban(caller(), request.subject, request.serial, reason)
-        return ban_to_pb(ban)
+        message = ban_to_pb(ban)
+        if request.subject and self._members.member_of(request.subject).project:
+            removal = await self._members.remove(caller(), request.subject, reason, force=True)
+            MEMBER_REMOVAL.fill(removal, message.removal)
+        return message
 
     async def ListIdentities(
         self, request: pb.ListIdentitiesRequest, context: Context
@@ -145,6 +167,38 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             fill_timestamp(issuance.expires_ms, message.expire_time)
             messages.append(message)
         return messages
+
+    # --- members of projects ---------------------------------------------------------------------
+
+    async def ListMembers(
+        self, request: pb.ListMembersRequest, context: Context
+    ) -> pb.ListMembersResponse:
+        members = self._members.tasks.core.members.of_project(parse_project(request.parent))
+        size = page_size(request.page_size, 100)
+        page, token = self._tokens.paginate("members", (), request.page_token, members, size)
+        return pb.ListMembersResponse(members=map(MEMBER.to_pb, page), next_page_token=token)
+
+    async def UpdateMember(
+        self, request: pb.UpdateMemberRequest, context: Context
+    ) -> pb.ProjectMember:
+        subject = self._members.find(caller(), parse_project(request.parent), request.member)
+        return MEMBER.to_pb(await self._members.set_manager(subject, manager=request.manager))
+
+    async def RemoveMember(
+        self, request: pb.RemoveMemberRequest, context: Context
+    ) -> pb.MemberRemoval:
+        project = parse_project(request.parent)
+        members = self._members
+        subject = members.find(caller(), project, request.member)
+        reason = check_reason(request.reason)
+        if rejection := members.tasks.core.members.last_manager_error(project, request.member):
+            raise rejection
+        if subject == str(caller()):  # They could not repeat an interrupted removal.
+            raise invalid("member", "is your own name", remedy="Ask another manager to remove you.")
+        if request.validate_only:
+            return MEMBER_REMOVAL.to_pb(await members.preview(subject))
+        removal = await members.remove(caller(), subject, reason, end_work=request.end_work)
+        return MEMBER_REMOVAL.to_pb(removal)
 
 
 def check_reason(reason: str) -> str:

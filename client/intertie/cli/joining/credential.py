@@ -58,7 +58,7 @@ def create(
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List logins and service accounts. Only an administrator sees those of others.
+    """List logins and service accounts. A manager also sees the project's service accounts.
 
     Example: intertie auth credential list
     """

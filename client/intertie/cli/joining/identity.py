@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import fetch_all, open_admin, run
+from intertie.cli.members import removal_lines
 from intertie.cli.options import AuditReason, Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.formats.text import format_time
@@ -71,6 +72,8 @@ def revoke(
 ) -> None:
     """Ban an identity. New calls are refused at once, and open streams close within seconds.
 
+    A member of a project also loses their API keys. Their work continues, and is listed.
+
     Example: intertie admin identity revoke spiffe://example.org/project/vision/ann --reason left
     """
     is_id = target.startswith("spiffe://")
@@ -88,4 +91,9 @@ def revoke(
                 )
             return ban
 
-    BANS.print_one(run(call()), output)
+    ban = run(call())
+    BANS.print_one(ban, output)
+    if ban.removal is not None:
+        *_, project, name = target.split("/")
+        for line in removal_lines(ban.removal, project, name, end_work=False):
+            print_notice(line)

@@ -33,6 +33,7 @@ class TokenRole(StrEnum):
     REGION = "region"
     NODE = "node"
     CLIENT = "client"
+    MANAGER = "manager"
     ADMIN = "admin"
     BILLING = "billing"
 
@@ -72,7 +73,7 @@ def create(
     ctx: typer.Context,
     role: Annotated[TokenRole, typer.Option("--role", help="Role that the token grants.")],
     region: Annotated[str, typer.Option("--region", help="ID of the region that will join.")] = "",
-    project: Annotated[str, typer.Option("--project", help="Project, for a client token.")] = "",
+    project: Annotated[str, typer.Option("--project", help="Project of a client or manager.")] = "",
     name: Annotated[
         str,
         typer.Option(
@@ -120,7 +121,8 @@ def create(
     async def call() -> JoinToken:
         async with open_admin(ctx) as client:
             return await client.create_token(
-                Purpose(role.value),
+                Purpose.CLIENT if role is TokenRole.MANAGER else Purpose(role.value),
+                manager=role is TokenRole.MANAGER,
                 region=region,
                 project=project,
                 member=name,
@@ -168,6 +170,8 @@ def revoke(
 
 def print_new_token(token: JoinToken, output: Format) -> None:
     """Print a new token and the command that redeems it."""
+    if token.warning:
+        print_notice(f"warning: {token.warning}")
     match output:
         case Format.JSON | Format.YAML:
             print_structured(json_of(token), output)

@@ -1,4 +1,4 @@
-"""Client for federation administrators."""
+"""Client for federation administrators and project managers."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -14,6 +14,7 @@ from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.identity.join_string import Purpose
 from intertie.identity.spiffe import Role
 from intertie.model.circuit_breaker import CircuitBreakerStatus
+from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.names import full_name
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.changes import Gate
@@ -36,6 +37,7 @@ from intertie.sdk.membership.values import (
 from intertie.sdk.resources import REGION, Region
 from intertie.wire.failures import circuit_breaker_from_pb
 from intertie.wire.join import purpose_to_pb
+from intertie.wire.projects import MEMBER, MEMBER_REMOVAL
 from intertie.wire.scalars import fill_duration
 
 PAGE = 200
@@ -75,6 +77,7 @@ class AdminClient(ServiceClient):
         ttl_ms: int = 0,
         pre_approved: bool = False,
         location: str = "",
+        manager: bool = False,
     ) -> JoinToken:
         """Create a join token.
 
@@ -86,6 +89,7 @@ class AdminClient(ServiceClient):
             ttl_ms: Token lifetime. 0 uses the server's default.
             pre_approved: Let a region join without a separate approval.
             location: Jurisdiction path from which a user reads results, for residency.
+            manager: Make the user a manager of the project.
 
         Returns:
             The token with its secret, which cannot be retrieved again.
@@ -97,6 +101,7 @@ class AdminClient(ServiceClient):
             member=member,
             pre_approved=pre_approved,
             location=location,
+            manager=manager,
             request_id=self._ids.uuid7(),
         )
         if ttl_ms:
@@ -144,6 +149,37 @@ class AdminClient(ServiceClient):
         request = credential_pb.RevokeCredentialRequest(name=name, reason=reason)
         response = await self.connection.unary(CredentialServiceStub, "RevokeCredential", request)
         return CREDENTIAL.from_pb(response)
+
+    # --- members of projects ---------------------------------------------------------------------
+
+    async def list_members(self, project: str) -> AsyncIterator[ProjectMember]:
+        """Yield the members of a project, including removed ones, ordered by name."""
+        request = pb.ListMembersRequest(parent=full_name("projects", project), page_size=PAGE)
+        async for page in self.connection.pages(EnrollmentServiceStub, "ListMembers", request):
+            for message in page.members:
+                yield MEMBER.from_pb(message)
+
+    async def update_member(self, project: str, name: str, *, manager: bool) -> ProjectMember:
+        """Appoint or demote a manager. Raises NOT_FOUND, or WRONG_STATE for the last manager."""
+        parent = full_name("projects", project)
+        request = pb.UpdateMemberRequest(parent=parent, member=name, manager=manager)
+        return MEMBER.from_pb(await self._enrollment("UpdateMember", request))
+
+    async def remove_member(
+        self, project: str, name: str, reason: str, *, end_work: bool = False, dry_run: bool = False
+    ) -> MemberRemoval:
+        """Ban a member permanently, and revoke their keys. Raises as `update_member`.
+
+        `end_work` also cancels their tasks, stops their workspaces and deletes their services.
+        """
+        request = pb.RemoveMemberRequest(
+            parent=full_name("projects", project),
+            member=name,
+            reason=reason,
+            end_work=end_work,
+            validate_only=dry_run,
+        )
+        return MEMBER_REMOVAL.from_pb(await self._enrollment("RemoveMember", request))
 
     # --- regions ---------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from intertie.api.regional.v1 import enrollment_service_pb2 as regional_pb2
 from intertie.base.values import Value
 from intertie.identity.join_string import Purpose
 from intertie.identity.requests import JoinState
+from intertie.model.members import MemberRemoval
 from intertie.wire.mapping import mapper
 
 
@@ -32,6 +33,7 @@ class JoinToken(Value, frozen=True, kw_only=True):
     created_ms: int = 0
     revoked: bool = False
     endpoints: tuple[str, ...] = ()
+    warning: str = ""
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
         """Keep the secret out of logs and tracebacks."""
@@ -138,6 +140,7 @@ class Ban(Value, frozen=True, kw_only=True):
     reason: str = ""
     banned_by: str = ""
     created_ms: int = 0
+    removal: MemberRemoval | None = None
 
 
 class IssuedIdentity(Value, frozen=True, kw_only=True):

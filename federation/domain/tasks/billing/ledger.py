@@ -41,6 +41,7 @@ class FencedDevices(Value, frozen=True):
 
     project: str
     millis: int
+    user: str = ""
 
 
 class RunTimeReservation(Value, frozen=True, kw_only=True):
@@ -181,7 +182,7 @@ class ReservationLedger:
             if reservation is None:
                 continue
             if run.may_be_alive:
-                fenced = FencedDevices(task.project, device_millis_of(task, run))
+                fenced = FencedDevices(task.project, device_millis_of(task, run), task.user)
                 self._remove(reservation)
                 self._write(changed(reservation, fenced=reservation.fenced or fenced))
             elif run.outcome is Outcome.REJECTED and not run.placements:
@@ -447,7 +448,7 @@ class ReservationLedger:
 
     def _count(self, reservation: RunTimeReservation, sign: int) -> None:
         if (fenced := reservation.fenced) is not None:
-            self._quotas.count_devices(fenced.project, sign * fenced.millis)
+            self._quotas.count_devices(fenced.project, fenced.user, sign * fenced.millis)
         if reservation.account:
             account = self._account(reservation.account)
             account.reserved += sign * reservation.nanos

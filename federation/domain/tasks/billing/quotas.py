@@ -38,6 +38,7 @@ class QuotaTracker:
         self.limits = limits
         self._effects = effects
         self._device_millis: Counter[str] = Counter()
+        self._user_millis: Counter[tuple[str, str]] = Counter()
         self._queued: Counter[str] = Counter()
         self._spec_bytes: Counter[str] = Counter()
         self._stored: Counter[str] = Counter()
@@ -63,11 +64,12 @@ class QuotaTracker:
         if before is None or live is None or before.spec is not live.spec:
             self._spec_bytes[project] += _own_spec_bytes(live) - _own_spec_bytes(before)
         if before is None or live is None or before.runs is not live.runs:
-            self._device_millis[project] += _held_millis(live) - _held_millis(before)
+            self.count_devices(project, after.user, _held_millis(live) - _held_millis(before))
 
-    def count_devices(self, project: str, millis: int) -> None:
-        """Count thousandths of devices that a fenced run may hold. Negative ones release them."""
+    def count_devices(self, project: str, user: str, millis: int) -> None:
+        """Count thousandths of devices that a run may hold. Negative ones release them."""
         self._device_millis[project] += millis
+        self._user_millis[project, user] += millis
 
     def count_blob(self, project: str, size: int, sign: int) -> None:
         """Count a blob that a project now owns, or no longer owns if `sign` is -1."""
@@ -93,6 +95,13 @@ class QuotaTracker:
             if needed > devices:
                 detail = f"may use {format_milli(devices)} devices, not {format_milli(needed)}"
                 return _exceeded(project, detail, "Request fewer", "devices")
+        if (devices := limits.user_device_millis) is not None:
+            needed = min(map(_min_millis, resource_requests(spec)))
+            if needed > devices:
+                detail = (
+                    f"allows {format_milli(devices)} devices per user, not {format_milli(needed)}"
+                )
+                return _exceeded(project, detail, "Request fewer", "user-devices", "its manager")
         return None
 
     def check_upload(self, project: str, size: int, pending: int = 0) -> None:
@@ -109,19 +118,37 @@ class QuotaTracker:
             remedy = "Delete old tasks (intertie task delete), wait until unused files expire"
             raise _exceeded(project, detail, remedy, "stored-bytes")
 
-    def device_quota(self, project: str) -> tuple[int | None, int]:
-        """Return a project's limit, if any, and its use, in thousandths of a device."""
-        return self.limits(project).device_millis, self._device_millis[project]
+    def limited_user(self, task: Task) -> str:
+        """Return a task's user if they have their own limit, which must not block the others."""
+        return "" if self.limits(task.project).user_device_millis is None else task.user
 
-    def device_shortfall(self, project: str, request: ResourceRequest) -> str:
-        """Return why a run must wait for the project's device quota, or an empty string."""
-        limit, used = self.device_quota(project)
-        if limit is None or not request.device_millis or used + _millis(request) <= limit:
-            return ""
-        return (
-            f"the project {project} uses {format_milli(used)} of its {format_milli(limit)} "
-            f"devices, and this task needs {format_milli(_millis(request))}"
-        )
+    def device_quota(self, project: str, user: str) -> tuple[int | None, int]:
+        """Return the lowest limit, if any, and how much of it is not free, in thousandths."""
+        quotas = self._device_quotas(project, user)
+        if not quotas:
+            return None, 0
+        lowest = min(limit for _, limit, _ in quotas)
+        return lowest, lowest - min(limit - used for _, limit, used in quotas)
+
+    def device_shortfall(self, project: str, user: str, request: ResourceRequest) -> str:
+        """Return why a run must wait for a device quota, or an empty string."""
+        for holder, limit, used in self._device_quotas(project, user):
+            if request.device_millis and used + _millis(request) > limit:
+                return (
+                    f"{holder} uses {format_milli(used)} of its {format_milli(limit)} "
+                    f"devices, and this task needs {format_milli(_millis(request))}"
+                )
+        return ""
+
+    def _device_quotas(self, project: str, user: str) -> list[tuple[str, int, int]]:
+        """Return the holder, the limit and the use of each quota that applies."""
+        limits = self.limits(project)
+        quotas = []
+        if (limit := limits.device_millis) is not None:
+            quotas.append((f"the project {project}", limit, self._device_millis[project]))
+        if (limit := limits.user_device_millis) is not None:
+            quotas.append((f"the user account {user}", limit, self._user_millis[project, user]))
+        return quotas
 
 
 def _millis(request: ResourceRequest) -> int:
@@ -162,11 +189,13 @@ def _too_many_bytes(what: str, used: int, size: int, limit: int) -> str:
     )
 
 
-def _exceeded(project: str, detail: str, remedy: str, quota: str) -> IntertieError:
+def _exceeded(
+    project: str, detail: str, remedy: str, quota: str, who: str = "an administrator"
+) -> IntertieError:
     return error(
         Reason.QUOTA_EXCEEDED,
         f"The project {project} {detail}.",
-        remedy=f"{remedy}, or ask an administrator to raise the quota: "
+        remedy=f"{remedy}, or ask {who} to raise the quota: "
         f"intertie project update {project} --max-{quota} LIMIT",
         metadata={"resource": f"projects/{project}", "quota": quota},
     )

@@ -65,6 +65,23 @@ def test_runs_wait_in_order_for_the_device_quota() -> None:
     assert [assignment.task.id for assignment in harness.place()] == [tasks[2].id]
 
 
+def test_a_user_at_their_device_limit_does_not_block_a_colleague() -> None:
+    harness = limited()
+    users = ("ann", "ann", "ann", "bob")
+    tasks = [harness.submit(with_devices(1), actor=user) for user in users]
+    settings = ProjectSettings(quotas=Quotas(user_device_millis=1_000))
+    harness.handle(SetProject(correlation_id=0, id=PROJECT, create=False, settings=settings))
+    harness.connect(classes=(make_gpu_class(),))
+    assert "--max-user-devices" in refusal(harness.create(with_devices(2)))
+    assert {assignment.task.id for assignment in harness.place()} == {tasks[0].id, tasks[3].id}
+    harness.restart()
+    harness.connect(classes=(make_gpu_class(),))
+    assert not harness.place()
+    harness.end(tasks[0])
+    harness.advance(1)
+    assert [assignment.task.id for assignment in harness.place()] == [tasks[1].id]
+
+
 def test_blobs_for_no_task_count_until_they_are_purged() -> None:
     harness, digest = limited(stored_bytes=10_000), "ab" * 32
     for is_new in (True, False):

@@ -106,7 +106,8 @@ class CredentialServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListCredentials(self, request, context):
-        """Lists all credentials for an administrator, and the caller's own for anyone else.
+        """Lists all credentials for an administrator, and the caller's own for anyone else. A project
+        manager also gets those of the project's service accounts.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

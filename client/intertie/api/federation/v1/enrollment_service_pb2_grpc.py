@@ -74,6 +74,21 @@ class EnrollmentServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.WhoAmIRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.WhoAmIResponse.FromString,
                 _registered_method=True)
+        self.ListMembers = channel.unary_unary(
+                '/intertie.api.federation.v1.EnrollmentService/ListMembers',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ListMembersRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ListMembersResponse.FromString,
+                _registered_method=True)
+        self.UpdateMember = channel.unary_unary(
+                '/intertie.api.federation.v1.EnrollmentService/UpdateMember',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.UpdateMemberRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ProjectMember.FromString,
+                _registered_method=True)
+        self.RemoveMember = channel.unary_unary(
+                '/intertie.api.federation.v1.EnrollmentService/RemoveMember',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.RemoveMemberRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.MemberRemoval.FromString,
+                _registered_method=True)
 
 
 class EnrollmentServiceServicer(object):
@@ -84,7 +99,8 @@ class EnrollmentServiceServicer(object):
     """
 
     def CreateJoinToken(self, request, context):
-        """Creates a join token. Only this response contains its secret.
+        """Creates a join token. Only this response contains its secret. A project manager can invite
+        new members of their project.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -132,6 +148,28 @@ class EnrollmentServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListMembers(self, request, context):
+        """Lists the members of a project, including removed ones, ordered by name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateMember(self, request, context):
+        """Appoints or demotes a project manager. Callers: the project's managers, administrators.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveMember(self, request, context):
+        """Bans a member permanently, revokes their keys, and lists or ends their work. Their files are
+        kept. It can be repeated. Callers: the project's managers, administrators.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_EnrollmentServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -169,6 +207,21 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
                     servicer.WhoAmI,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.WhoAmIRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.WhoAmIResponse.SerializeToString,
+            ),
+            'ListMembers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListMembers,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ListMembersRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ListMembersResponse.SerializeToString,
+            ),
+            'UpdateMember': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateMember,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.UpdateMemberRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ProjectMember.SerializeToString,
+            ),
+            'RemoveMember': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveMember,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.RemoveMemberRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.MemberRemoval.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -364,6 +417,87 @@ class EnrollmentService(object):
             '/intertie.api.federation.v1.EnrollmentService/WhoAmI',
             intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.WhoAmIRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.WhoAmIResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListMembers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.EnrollmentService/ListMembers',
+            intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ListMembersRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ListMembersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateMember(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.EnrollmentService/UpdateMember',
+            intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.UpdateMemberRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.ProjectMember.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveMember(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.EnrollmentService/RemoveMember',
+            intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.RemoveMemberRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2.MemberRemoval.FromString,
             options,
             channel_credentials,
             insecure,

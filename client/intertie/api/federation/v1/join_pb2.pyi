@@ -39,7 +39,7 @@ JOIN_STATE_APPROVED: JoinState
 JOIN_STATE_REJECTED: JoinState
 
 class JoinToken(_message.Message):
-    __slots__ = ("name", "purpose", "token", "subject", "expire_time", "max_uses", "uses", "pre_approved", "networks", "creator", "create_time", "revoked", "endpoints")
+    __slots__ = ("name", "purpose", "token", "subject", "expire_time", "max_uses", "uses", "pre_approved", "networks", "creator", "create_time", "revoked", "endpoints", "warning")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PURPOSE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -53,6 +53,7 @@ class JoinToken(_message.Message):
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
     ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     name: str
     purpose: JoinPurpose
     token: str
@@ -66,7 +67,8 @@ class JoinToken(_message.Message):
     create_time: _timestamp_pb2.Timestamp
     revoked: bool
     endpoints: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., purpose: _Optional[_Union[JoinPurpose, str]] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., max_uses: _Optional[int] = ..., uses: _Optional[int] = ..., pre_approved: bool = ..., networks: _Optional[_Iterable[str]] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., revoked: bool = ..., endpoints: _Optional[_Iterable[str]] = ...) -> None: ...
+    warning: str
+    def __init__(self, name: _Optional[str] = ..., purpose: _Optional[_Union[JoinPurpose, str]] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., max_uses: _Optional[int] = ..., uses: _Optional[int] = ..., pre_approved: bool = ..., networks: _Optional[_Iterable[str]] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., revoked: bool = ..., endpoints: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class Credentials(_message.Message):
     __slots__ = ("cert_pem", "chain_pem", "trust_pem", "serial", "expire_time", "region_trust_pem", "join_endpoints")

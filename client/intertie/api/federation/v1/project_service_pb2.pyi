@@ -41,18 +41,20 @@ class Project(_message.Message):
     def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., location: _Optional[str] = ...) -> None: ...
 
 class Quotas(_message.Message):
-    __slots__ = ("device_millis", "queued_tasks", "spec_bytes", "stored_bytes", "requests_per_second")
+    __slots__ = ("device_millis", "queued_tasks", "spec_bytes", "stored_bytes", "requests_per_second", "user_device_millis")
     DEVICE_MILLIS_FIELD_NUMBER: _ClassVar[int]
     QUEUED_TASKS_FIELD_NUMBER: _ClassVar[int]
     SPEC_BYTES_FIELD_NUMBER: _ClassVar[int]
     STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    USER_DEVICE_MILLIS_FIELD_NUMBER: _ClassVar[int]
     device_millis: int
     queued_tasks: int
     spec_bytes: int
     stored_bytes: int
     requests_per_second: int
-    def __init__(self, device_millis: _Optional[int] = ..., queued_tasks: _Optional[int] = ..., spec_bytes: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., requests_per_second: _Optional[int] = ...) -> None: ...
+    user_device_millis: int
+    def __init__(self, device_millis: _Optional[int] = ..., queued_tasks: _Optional[int] = ..., spec_bytes: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., requests_per_second: _Optional[int] = ..., user_device_millis: _Optional[int] = ...) -> None: ...
 
 class ProjectSettings(_message.Message):
     __slots__ = ("payer", "weight", "max_priority", "monthly_budget", "quotas", "reset", "location")

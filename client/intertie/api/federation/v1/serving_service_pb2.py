@@ -29,37 +29,37 @@ from intertie.api.federation.v1 import service_routes_pb2 as intertie_dot_api_do
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/serving_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a)intertie/api/federation/v1/forecast.proto\x1a/intertie/api/federation/v1/run_conditions.proto\x1a/intertie/api/federation/v1/service_routes.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xda\x02\n\x07Service\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12=\n\x08protocol\x18\x03 \x01(\x0e\x32+.intertie.api.federation.v1.ServiceProtocol\x12\x37\n\trevisions\x18\x04 \x03(\x0b\x32$.intertie.api.federation.v1.Revision\x12\x34\n\x04keys\x18\x05 \x03(\x0b\x32&.intertie.api.federation.v1.ServiceKey\x12:\n\x07regions\x18\x06 \x03(\x0b\x32).intertie.api.federation.v1.ServiceRegion\x12\x35\n\x08replicas\x18\x07 \x03(\x0b\x32#.intertie.api.federation.v1.Replica\x12\x0f\n\x07settled\x18\x08 \x01(\x08\"\x81\x02\n\x08Revision\x12\x0e\n\x06number\x18\x01 \x01(\x05\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x38\n\x05state\x18\x03 \x01(\x0e\x32).intertie.api.federation.v1.RevisionState\x12\x36\n\x08replicas\x18\x04 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07message\x18\x06 \x01(\t\x12\x13\n\x0b\x66\x61iled_task\x18\x07 \x01(\t\x12\x0e\n\x06models\x18\x08 \x03(\t\"v\n\nServiceKey\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12/\n\x0b\x63reate_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1b\n\x13requests_per_minute\x18\x04 \x01(\x05\"\xff\x02\n\rServiceRegion\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\r\n\x05peers\x18\x02 \x03(\t\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\x11\n\ttrust_pem\x18\x04 \x01(\t\x12\x11\n\treachable\x18\x05 \x01(\x08\x12\x0f\n\x07\x64\x65sired\x18\x06 \x01(\x05\x12\x11\n\tin_flight\x18\x07 \x01(\x05\x12\x0e\n\x06queued\x18\x08 \x01(\x05\x12\x36\n\x08\x66orecast\x18\t \x01(\x0b\x32$.intertie.api.federation.v1.Forecast\x12;\n\x07traffic\x18\n \x01(\x0b\x32*.intertie.api.federation.v1.ServiceTraffic\x12\x33\n\x05usage\x18\x0b \x03(\x0b\x32$.intertie.api.federation.v1.KeyUsage\x12\x1a\n\x12public_certificate\x18\x14 \x01(\x08\x12\x0e\n\x06public\x18\x15 \x01(\x08\x12\x12\n\nwebsockets\x18\x16 \x01(\x05\"\xd2\x01\n\x07Replica\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x05\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x37\n\x05state\x18\x04 \x01(\x0e\x32(.intertie.api.federation.v1.ReplicaState\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\x03\x12\x0f\n\x07message\x18\x06 \x01(\t\x12=\n\x08progress\x18\x07 \x01(\x0b\x32+.intertie.api.federation.v1.StagingProgress\"!\n\x11GetServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"%\n\x13ListServicesRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\"M\n\x14ListServicesResponse\x12\x35\n\x08services\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Service\"\xdf\x01\n\x14UpdateServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x36\n\x08replicas\x18\x02 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12\x13\n\x0brollback_to\x18\x03 \x01(\x05\x12\x0f\n\x07\x61\x64\x64_key\x18\x04 \x01(\t\x12\x12\n\nkey_sha256\x18\x05 \x01(\t\x12\x17\n\nrevoke_key\x18\x06 \x01(\tH\x00\x88\x01\x01\x12\x1f\n\x17key_requests_per_minute\x18\x07 \x01(\x05\x42\r\n\x0b_revoke_key\"$\n\x14\x44\x65leteServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t*\xa0\x01\n\rRevisionState\x12\x1e\n\x1aREVISION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18REVISION_STATE_DEPLOYING\x10\x01\x12\x1a\n\x16REVISION_STATE_SERVING\x10\x02\x12\x1a\n\x16REVISION_STATE_RETIRED\x10\x03\x12\x19\n\x15REVISION_STATE_FAILED\x10\x04*\x84\x02\n\x0cReplicaState\x12\x1d\n\x19REPLICA_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15REPLICA_STATE_PENDING\x10\x01\x12\x1a\n\x16REPLICA_STATE_STARTING\x10\x02\x12\x1b\n\x17REPLICA_STATE_NOT_READY\x10\x03\x12\x17\n\x13REPLICA_STATE_READY\x10\x04\x12\x19\n\x15REPLICA_STATE_UNKNOWN\x10\x05\x12\x1a\n\x16REPLICA_STATE_STOPPING\x10\x06\x12\x19\n\x15REPLICA_STATE_EVICTED\x10\x07\x12\x16\n\x12REPLICA_STATE_LOST\x10\x08\x32\xb5\x03\n\x0eServingService\x12`\n\nGetService\x12-.intertie.api.federation.v1.GetServiceRequest\x1a#.intertie.api.federation.v1.Service\x12q\n\x0cListServices\x12/.intertie.api.federation.v1.ListServicesRequest\x1a\x30.intertie.api.federation.v1.ListServicesResponse\x12\x66\n\rUpdateService\x12\x30.intertie.api.federation.v1.UpdateServiceRequest\x1a#.intertie.api.federation.v1.Service\x12\x66\n\rDeleteService\x12\x30.intertie.api.federation.v1.DeleteServiceRequest\x1a#.intertie.api.federation.v1.Serviceb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/serving_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a)intertie/api/federation/v1/forecast.proto\x1a/intertie/api/federation/v1/run_conditions.proto\x1a/intertie/api/federation/v1/service_routes.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xe8\x02\n\x07Service\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12=\n\x08protocol\x18\x03 \x01(\x0e\x32+.intertie.api.federation.v1.ServiceProtocol\x12\x37\n\trevisions\x18\x04 \x03(\x0b\x32$.intertie.api.federation.v1.Revision\x12\x34\n\x04keys\x18\x05 \x03(\x0b\x32&.intertie.api.federation.v1.ServiceKey\x12:\n\x07regions\x18\x06 \x03(\x0b\x32).intertie.api.federation.v1.ServiceRegion\x12\x35\n\x08replicas\x18\x07 \x03(\x0b\x32#.intertie.api.federation.v1.Replica\x12\x0f\n\x07settled\x18\x08 \x01(\x08\x12\x0c\n\x04user\x18\t \x01(\t\"\x81\x02\n\x08Revision\x12\x0e\n\x06number\x18\x01 \x01(\x05\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x38\n\x05state\x18\x03 \x01(\x0e\x32).intertie.api.federation.v1.RevisionState\x12\x36\n\x08replicas\x18\x04 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07message\x18\x06 \x01(\t\x12\x13\n\x0b\x66\x61iled_task\x18\x07 \x01(\t\x12\x0e\n\x06models\x18\x08 \x03(\t\"\x84\x01\n\nServiceKey\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12/\n\x0b\x63reate_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1b\n\x13requests_per_minute\x18\x04 \x01(\x05\x12\x0c\n\x04user\x18\x05 \x01(\t\"\xff\x02\n\rServiceRegion\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\r\n\x05peers\x18\x02 \x03(\t\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\x11\n\ttrust_pem\x18\x04 \x01(\t\x12\x11\n\treachable\x18\x05 \x01(\x08\x12\x0f\n\x07\x64\x65sired\x18\x06 \x01(\x05\x12\x11\n\tin_flight\x18\x07 \x01(\x05\x12\x0e\n\x06queued\x18\x08 \x01(\x05\x12\x36\n\x08\x66orecast\x18\t \x01(\x0b\x32$.intertie.api.federation.v1.Forecast\x12;\n\x07traffic\x18\n \x01(\x0b\x32*.intertie.api.federation.v1.ServiceTraffic\x12\x33\n\x05usage\x18\x0b \x03(\x0b\x32$.intertie.api.federation.v1.KeyUsage\x12\x1a\n\x12public_certificate\x18\x14 \x01(\x08\x12\x0e\n\x06public\x18\x15 \x01(\x08\x12\x12\n\nwebsockets\x18\x16 \x01(\x05\"\xd2\x01\n\x07Replica\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x05\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x37\n\x05state\x18\x04 \x01(\x0e\x32(.intertie.api.federation.v1.ReplicaState\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\x03\x12\x0f\n\x07message\x18\x06 \x01(\t\x12=\n\x08progress\x18\x07 \x01(\x0b\x32+.intertie.api.federation.v1.StagingProgress\"!\n\x11GetServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"%\n\x13ListServicesRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\"M\n\x14ListServicesResponse\x12\x35\n\x08services\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Service\"\xdf\x01\n\x14UpdateServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x36\n\x08replicas\x18\x02 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12\x13\n\x0brollback_to\x18\x03 \x01(\x05\x12\x0f\n\x07\x61\x64\x64_key\x18\x04 \x01(\t\x12\x12\n\nkey_sha256\x18\x05 \x01(\t\x12\x17\n\nrevoke_key\x18\x06 \x01(\tH\x00\x88\x01\x01\x12\x1f\n\x17key_requests_per_minute\x18\x07 \x01(\x05\x42\r\n\x0b_revoke_key\"$\n\x14\x44\x65leteServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t*\xa0\x01\n\rRevisionState\x12\x1e\n\x1aREVISION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18REVISION_STATE_DEPLOYING\x10\x01\x12\x1a\n\x16REVISION_STATE_SERVING\x10\x02\x12\x1a\n\x16REVISION_STATE_RETIRED\x10\x03\x12\x19\n\x15REVISION_STATE_FAILED\x10\x04*\x84\x02\n\x0cReplicaState\x12\x1d\n\x19REPLICA_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15REPLICA_STATE_PENDING\x10\x01\x12\x1a\n\x16REPLICA_STATE_STARTING\x10\x02\x12\x1b\n\x17REPLICA_STATE_NOT_READY\x10\x03\x12\x17\n\x13REPLICA_STATE_READY\x10\x04\x12\x19\n\x15REPLICA_STATE_UNKNOWN\x10\x05\x12\x1a\n\x16REPLICA_STATE_STOPPING\x10\x06\x12\x19\n\x15REPLICA_STATE_EVICTED\x10\x07\x12\x16\n\x12REPLICA_STATE_LOST\x10\x08\x32\xb5\x03\n\x0eServingService\x12`\n\nGetService\x12-.intertie.api.federation.v1.GetServiceRequest\x1a#.intertie.api.federation.v1.Service\x12q\n\x0cListServices\x12/.intertie.api.federation.v1.ListServicesRequest\x1a\x30.intertie.api.federation.v1.ListServicesResponse\x12\x66\n\rUpdateService\x12\x30.intertie.api.federation.v1.UpdateServiceRequest\x1a#.intertie.api.federation.v1.Service\x12\x66\n\rDeleteService\x12\x30.intertie.api.federation.v1.DeleteServiceRequest\x1a#.intertie.api.federation.v1.Serviceb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.serving_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REVISIONSTATE']._serialized_start=2044
-  _globals['_REVISIONSTATE']._serialized_end=2204
-  _globals['_REPLICASTATE']._serialized_start=2207
-  _globals['_REPLICASTATE']._serialized_end=2467
+  _globals['_REVISIONSTATE']._serialized_start=2073
+  _globals['_REVISIONSTATE']._serialized_end=2233
+  _globals['_REPLICASTATE']._serialized_start=2236
+  _globals['_REPLICASTATE']._serialized_end=2496
   _globals['_SERVICE']._serialized_start=299
-  _globals['_SERVICE']._serialized_end=645
-  _globals['_REVISION']._serialized_start=648
-  _globals['_REVISION']._serialized_end=905
-  _globals['_SERVICEKEY']._serialized_start=907
-  _globals['_SERVICEKEY']._serialized_end=1025
-  _globals['_SERVICEREGION']._serialized_start=1028
-  _globals['_SERVICEREGION']._serialized_end=1411
-  _globals['_REPLICA']._serialized_start=1414
-  _globals['_REPLICA']._serialized_end=1624
-  _globals['_GETSERVICEREQUEST']._serialized_start=1626
-  _globals['_GETSERVICEREQUEST']._serialized_end=1659
-  _globals['_LISTSERVICESREQUEST']._serialized_start=1661
-  _globals['_LISTSERVICESREQUEST']._serialized_end=1698
-  _globals['_LISTSERVICESRESPONSE']._serialized_start=1700
-  _globals['_LISTSERVICESRESPONSE']._serialized_end=1777
-  _globals['_UPDATESERVICEREQUEST']._serialized_start=1780
-  _globals['_UPDATESERVICEREQUEST']._serialized_end=2003
-  _globals['_DELETESERVICEREQUEST']._serialized_start=2005
-  _globals['_DELETESERVICEREQUEST']._serialized_end=2041
-  _globals['_SERVINGSERVICE']._serialized_start=2470
-  _globals['_SERVINGSERVICE']._serialized_end=2907
+  _globals['_SERVICE']._serialized_end=659
+  _globals['_REVISION']._serialized_start=662
+  _globals['_REVISION']._serialized_end=919
+  _globals['_SERVICEKEY']._serialized_start=922
+  _globals['_SERVICEKEY']._serialized_end=1054
+  _globals['_SERVICEREGION']._serialized_start=1057
+  _globals['_SERVICEREGION']._serialized_end=1440
+  _globals['_REPLICA']._serialized_start=1443
+  _globals['_REPLICA']._serialized_end=1653
+  _globals['_GETSERVICEREQUEST']._serialized_start=1655
+  _globals['_GETSERVICEREQUEST']._serialized_end=1688
+  _globals['_LISTSERVICESREQUEST']._serialized_start=1690
+  _globals['_LISTSERVICESREQUEST']._serialized_end=1727
+  _globals['_LISTSERVICESRESPONSE']._serialized_start=1729
+  _globals['_LISTSERVICESRESPONSE']._serialized_end=1806
+  _globals['_UPDATESERVICEREQUEST']._serialized_start=1809
+  _globals['_UPDATESERVICEREQUEST']._serialized_end=2032
+  _globals['_DELETESERVICEREQUEST']._serialized_start=2034
+  _globals['_DELETESERVICEREQUEST']._serialized_end=2070
+  _globals['_SERVINGSERVICE']._serialized_start=2499
+  _globals['_SERVINGSERVICE']._serialized_end=2936
 # @@protoc_insertion_point(module_scope)

@@ -49,7 +49,7 @@ REPLICA_STATE_EVICTED: ReplicaState
 REPLICA_STATE_LOST: ReplicaState
 
 class Service(_message.Message):
-    __slots__ = ("project", "name", "protocol", "revisions", "keys", "regions", "replicas", "settled")
+    __slots__ = ("project", "name", "protocol", "revisions", "keys", "regions", "replicas", "settled", "user")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
@@ -58,6 +58,7 @@ class Service(_message.Message):
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     SETTLED_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     protocol: _task_spec_pb2.ServiceProtocol
@@ -66,7 +67,8 @@ class Service(_message.Message):
     regions: _containers.RepeatedCompositeFieldContainer[ServiceRegion]
     replicas: _containers.RepeatedCompositeFieldContainer[Replica]
     settled: bool
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., revisions: _Optional[_Iterable[_Union[Revision, _Mapping]]] = ..., keys: _Optional[_Iterable[_Union[ServiceKey, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[ServiceRegion, _Mapping]]] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., settled: bool = ...) -> None: ...
+    user: str
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., revisions: _Optional[_Iterable[_Union[Revision, _Mapping]]] = ..., keys: _Optional[_Iterable[_Union[ServiceKey, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[ServiceRegion, _Mapping]]] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., settled: bool = ..., user: _Optional[str] = ...) -> None: ...
 
 class Revision(_message.Message):
     __slots__ = ("number", "task", "state", "replicas", "create_time", "message", "failed_task", "models")
@@ -89,16 +91,18 @@ class Revision(_message.Message):
     def __init__(self, number: _Optional[int] = ..., task: _Optional[str] = ..., state: _Optional[_Union[RevisionState, str]] = ..., replicas: _Optional[_Union[_task_spec_pb2.Replicas, _Mapping]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., message: _Optional[str] = ..., failed_task: _Optional[str] = ..., models: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServiceKey(_message.Message):
-    __slots__ = ("id", "sha256", "create_time", "requests_per_minute")
+    __slots__ = ("id", "sha256", "create_time", "requests_per_minute", "user")
     ID_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_PER_MINUTE_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
     id: str
     sha256: str
     create_time: _timestamp_pb2.Timestamp
     requests_per_minute: int
-    def __init__(self, id: _Optional[str] = ..., sha256: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., requests_per_minute: _Optional[int] = ...) -> None: ...
+    user: str
+    def __init__(self, id: _Optional[str] = ..., sha256: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., requests_per_minute: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
 
 class ServiceRegion(_message.Message):
     __slots__ = ("region", "peers", "url", "trust_pem", "reachable", "desired", "in_flight", "queued", "forecast", "traffic", "usage", "public_certificate", "public", "websockets")

@@ -1,0 +1,125 @@
+"""`intertie project member`: list, invite, appoint and remove the members of a project."""
+
+from typing import Annotated
+
+import typer
+
+from intertie.cli.clients import call_api, fetch_all, open_admin, open_client
+from intertie.cli.joining.token import print_new_token
+from intertie.cli.options import AuditReason, Format, Output, Project, Yes, confirm
+from intertie.cli.printing import Column, View, print_notice, print_result
+from intertie.identity.join_string import Purpose
+from intertie.model.members import MemberRemoval, ProjectMember
+from intertie.sdk.protojson import json_of
+
+app = typer.Typer(no_args_is_help=True, help="List, invite and remove the members of a project.")
+
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the member.")]
+Manager = Annotated[bool, typer.Option(help="Whether they manage the project.")]
+
+MEMBERS: View[ProjectMember] = View(
+    "members",
+    (
+        Column("NAME", lambda member: member.name),
+        Column("ROLE", lambda member: member.role + (" (by group)" if member.by_group else "")),
+    ),
+    lambda member: member.name,
+    json_of,
+)
+
+
+@app.command("list")
+def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TABLE) -> None:
+    """List the people and service accounts of the project.
+
+    Example: intertie project member list
+    """
+    project = open_client(ctx, project).project
+    MEMBERS.print_list(fetch_all(open_admin(ctx), lambda c: c.list_members(project)), output)
+
+
+@app.command()
+def invite(
+    ctx: typer.Context,
+    name: Name,
+    manager: Manager = False,
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Create a token with which one person can join the project within an hour.
+
+    Example: intertie project member invite bob
+    """
+    project = open_client(ctx, project).project
+    token = call_api(
+        open_admin(ctx),
+        lambda c: c.create_token(Purpose.CLIENT, project=project, member=name, manager=manager),
+    )
+    print_new_token(token, output)
+
+
+@app.command()
+def update(
+    ctx: typer.Context,
+    name: Name,
+    manager: Manager,
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Appoint or demote a manager.
+
+    Example: intertie project member update bob --manager
+    """
+    project = open_client(ctx, project).project
+    member = call_api(open_admin(ctx), lambda c: c.update_member(project, name, manager=manager))
+    MEMBERS.print_one(member, output)
+
+
+@app.command()
+def remove(
+    ctx: typer.Context,
+    name: Name,
+    reason: AuditReason,
+    end_work: Annotated[
+        bool, typer.Option("--end-work", help="Also end their tasks, workspaces and services.")
+    ] = False,
+    yes: Yes = False,
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Remove a member permanently, and revoke their keys. Their files are kept.
+
+    Example: intertie project member remove bob --reason graduated --end-work
+    """
+    project = open_client(ctx, project).project
+
+    def call(*, dry_run: bool) -> MemberRemoval:
+        return call_api(
+            open_admin(ctx),
+            lambda c: c.remove_member(project, name, reason, end_work=end_work, dry_run=dry_run),
+        )
+
+    for line in removal_lines(call(dry_run=True), project, name, end_work=end_work):
+        print_notice(line)
+    confirm(f"Remove {name} from {project}? The name cannot be used again.", yes=yes)
+    print_result(json_of(call(dry_run=False)), output, [f"removed {name} from {project}"])
+
+
+def removal_lines(removal: MemberRemoval, project: str, name: str, *, end_work: bool) -> list[str]:
+    """Describe what the removal of a member does to their keys and their work."""
+    fate = "end" if end_work else "continue"
+    unlisted = removal.task_count - len(removal.tasks)
+    groups = {
+        "API keys that stop working": removal.keys,
+        "service accounts that need a new secret": removal.service_accounts,
+        f"tasks that {fate}": (*removal.tasks, f"{unlisted} more") if unlisted else removal.tasks,
+        f"workspaces that {'stop' if end_work else 'stay'}": removal.workspaces,
+        f"services that {fate}": removal.services,
+    }
+    lines = [f"{title}: {', '.join(names)}" for title, names in groups.items() if names]
+    command = f"intertie project member remove {name} --project {project} --end-work --reason TEXT"
+    if not end_work and (removal.tasks or removal.workspaces or removal.services):
+        lines.append(f"This work is still billed. To end it, run: {command}")
+    if removal.was_last_manager:
+        lines.append(f"warning: {project} has no manager now. See: intertie project member update")
+    return lines
