@@ -25,6 +25,7 @@ from federation.domain.copies.controller import CopyController
 from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
 from federation.domain.members import ProjectMembers
+from federation.domain.ownership import AccessKind, access_error
 from federation.domain.regions.circuit_breaker import RegionCircuitBreaker, new_breaker
 from federation.domain.regions.drains import RegionDrain, RegionDrains
 from federation.domain.regions.fleet import Fleet
@@ -567,12 +568,8 @@ class FederationCore:
                 self._dispatch_message(event)
             case Tick():
                 self._tick()
-            case events.CancelTask():
-                self._requests.cancel(event)
-            case events.RetryTask():
-                self._requests.retry(event)
-            case events.FenceRun():
-                self._requests.fence(event)
+            case events.CancelTask() | events.RetryTask() | events.FenceRun() | events.ShareTask():
+                self._change_task(event)
             case events.PlanTask():
                 self._planner.plan(event)
             case events.GrantRead():
@@ -586,7 +583,7 @@ class FederationCore:
             case events.PurgeDecisions():
                 purge_decisions(event, self.effects)
             case events.ChangeSecrets():
-                change_secrets(event, self.effects)
+                change_secrets(event, self.members, self.effects)
             case events.ChangeService():
                 self.catalog.change(event)
             case events.RetainBlob():
@@ -628,10 +625,31 @@ class FederationCore:
                 assert_never(event)
 
     def _create_task(self, event: events.CreateTask) -> None:
-        if task := self._requests.create(event):
+        if refusal := self.deploy_error(event.project, event.actor.rpartition("/")[2], event.spec):
+            self.effects.fail(event.correlation_id, refusal)
+        elif task := self._requests.create(event):
             self.members.add_if_new(task.project, task.user)
             if event.spec.service is not None:
                 self.catalog.deploy(task)
+
+    def _change_task(self, event: events.TaskRequest) -> None:
+        match event:
+            case events.CancelTask():
+                self._requests.cancel(event)
+            case events.RetryTask():
+                self._requests.retry(event)
+            case events.FenceRun():
+                self._requests.fence(event)
+            case events.ShareTask():
+                self._requests.share(event)
+
+    def deploy_error(self, project: str, user: str | None, spec: TaskSpec) -> IntertieError | None:
+        """Return an error if a spec would replace a service that the user may not change."""
+        service = self.catalog.services.get(f"{project}/{spec.name}") if spec.service else None
+        if service is None:
+            return None
+        name = f"projects/{project}/services/{spec.name}"
+        return access_error(self.members, user, AccessKind.CHANGE, name, service.user)
 
     def _change_policy(self, event: events.PolicyChanged) -> None:
         self.router.policy = event.policy

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 
 from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import ChangeSecrets, DeleteTasks
+from federation.domain.members import ProjectMembers
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.rows import DONE, SPEC
 from federation.domain.tasks.billing.ledger import ReservationLedger
@@ -80,10 +81,11 @@ def _holders(task: Task, regions: Sequence[str]) -> Sequence[str]:
     return [region for region in regions if region in holders]
 
 
-def change_secrets(event: ChangeSecrets, effects: EffectBuffer) -> None:
+def change_secrets(event: ChangeSecrets, members: ProjectMembers, effects: EffectBuffer) -> None:
     """Delete secrets, then store one."""
     erase_secrets(event.remove, effects)
     if (stored := event.put) is not None:
+        members.add_if_new(stored.project, stored.user)
         listed = TASK_SECRETS if stored.scope else stored.project
         effects.emit(Write(GLOBAL_SHARD, SECRET, stored.key, stored, listed, stored.key))
     effects.reply(event.correlation_id, None)

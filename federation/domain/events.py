@@ -107,6 +107,12 @@ class FenceRun(TaskRequest, frozen=True, kw_only=True):
     ended: Task | None = None
 
 
+class ShareTask(TaskRequest, frozen=True, kw_only=True):
+    """Replace `Task.shared_with`. A repetition is harmless, so the request ID is not used."""
+
+    users: tuple[str, ...]
+
+
 class PlanTask(Value, frozen=True, kw_only=True):
     """Ask where a spec would run, now or in a what-if scenario. The reply is a `Plan`."""
 
@@ -392,6 +398,7 @@ Event = (
     | CancelTask
     | RetryTask
     | FenceRun
+    | ShareTask
     | PlanTask
     | GrantRead
     | EndedTasksRead

@@ -3,7 +3,11 @@
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
+from federation.domain.ownership import AccessKind
 from federation.server.links import LinkBroker
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import debug_service_pb2 as pb
@@ -30,6 +34,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         links: LinkBroker,
     ) -> None:
         self._tasks = tasks
+        self._ownership = Ownership(tasks, trail)
         self._egress = egress
         self._tunnels = tunnels
         self._trail = trail
@@ -51,10 +56,12 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         start.relay = self._egress.relays()[-1].path
         details = {"run": run.n, "rank": start.rank, "region": run.region}
         if start.save:
+            await self._ownership.check(AccessKind.CHANGE, task)
             await self._trail.record_save(start.actor, str(name), details)
         if start.command:
             if identity.role is not Role.PROJECT:
                 raise denied(f"Only project {name.project} may run commands in its tasks.")
+            await self._ownership.check(AccessKind.ENTER, task)
             self._egress.check(task, run.region, identity)
             await self._trail.record_exec(start.actor, str(name), details | port_details(start))
         async with aclosing(self._tunnels.open(run.region, start, request_iterator)) as responses:

@@ -3,7 +3,11 @@
 from collections.abc import Sequence
 from contextlib import aclosing
 
+from federation.domain.ownership import AccessKind
 from federation.domain.tasks.lifecycle import spec_of
+from federation.server.ownership import (
+    task_access_error,
+)
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.capabilities import Capabilities
 from federation.server.task.reader import TaskReader
@@ -92,6 +96,8 @@ class LinkBroker:
             raise _no_such_link(caller)
         if target.is_final:
             raise error(Reason.NOT_FOUND, f"The target has ended: it is {target.state}.")
+        if task_access_error(self._tasks, source.user, AccessKind.ENTER, target):
+            raise denied("The target is no longer shared with the user of this task.")
         if target.run is None or not target.region:
             raise not_running_error("The target", target.state)
         if problem := self._violation(source, region, target, ()):

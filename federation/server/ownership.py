@@ -1,10 +1,18 @@
-"""Who may do what within a project (docs/tasks/shared-projects.md, ADR 38)."""
+"""Apply the rule of `federation.domain.ownership` to callers, and audit what it allows."""
 
+from federation.domain.ownership import AccessKind, access_error
+from federation.domain.tasks.dependencies import find_live
 from federation.server.task.reader import TaskReader
-from intertie.errors import Reason, error
+from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
+from intertie.model.links import link_references
 from intertie.model.members import MemberRole
+from intertie.model.names import TaskName
+from intertie.model.spec import TaskSpec
+from intertie.model.task import Task
+from serverlib.rpc.audit_trail import AuditTrail
+from serverlib.rpc.call import caller as current_caller
 
 
 def is_manager(tasks: TaskReader, caller: Identity, project: str) -> bool:
@@ -20,3 +28,65 @@ def require_manager(tasks: TaskReader, caller: Identity, project: str, action: s
         who = f"a manager of project {project[:63]}" if project else "an administrator"
         message = f"{caller} may not {action}."
         raise error(Reason.PERMISSION_DENIED, message, remedy=f"Ask {who}.")
+
+
+def member_name(caller: Identity) -> str | None:
+    """Return the name of a project's member. An administrator of the same name is not that user."""
+    return caller.name if caller.role is Role.PROJECT else None
+
+
+def require_owner(tasks: TaskReader, caller: Identity, resource: str, owner: str) -> None:
+    """Raise PERMISSION_DENIED unless the caller may change a resource. Its method is audited."""
+    user = member_name(caller)
+    if refusal := access_error(tasks.core.members, user, AccessKind.CHANGE, resource, owner):
+        raise refusal
+
+
+def task_access_error(
+    tasks: TaskReader, user: str | None, access: AccessKind, task: Task
+) -> IntertieError | None:
+    """Return why a `member_name` may not access a task, or None. Sharing ends with the task."""
+    live = tasks.core.tasks.live.get(task.group or task.id)
+    shared_with = live.shared_with if live else ()
+    return access_error(tasks.core.members, user, access, str(task.name), task.user, shared_with)
+
+
+class Ownership:
+    """Authorizes the current call for a task. `TaskReader.get_for` does that for regions."""
+
+    def __init__(self, tasks: TaskReader, trail: AuditTrail) -> None:
+        self._tasks = tasks
+        self._trail = trail
+
+    def refusal(self, access: AccessKind, task: Task) -> IntertieError | None:
+        """Return the error that `check` would raise, or None."""
+        caller = current_caller()
+        if caller.role is Role.SCHEDULER:
+            return None
+        return task_access_error(self._tasks, member_name(caller), access, task)
+
+    async def check(self, access: AccessKind, task: Task) -> None:
+        """Raise PERMISSION_DENIED, or record an access to the task of another person."""
+        caller = current_caller()
+        if caller.role is Role.SCHEDULER or member_name(caller) == task.user:
+            return
+        if refusal := self.refusal(access, task):
+            raise refusal
+        if access is AccessKind.CHANGE and caller.role is Role.ADMIN:
+            return  # The audit log already has the call.
+        name = str(TaskName(task.project, task.group or task.id))
+        await self._trail.record_access(access.name.title(), str(caller), name, task.user)
+
+    async def check_checkpoint(self, task: Task) -> None:
+        """Like `check`. A checkpoint is a result like any other, unless it is a home."""
+        await self.check(AccessKind.HOME if task.has_home else AccessKind.READ, task)
+
+    async def check_spec(self, project: str, spec: TaskSpec) -> None:
+        """Check the service that a spec replaces, and the live tasks that it connects to."""
+        user = member_name(current_caller())
+        if spec.service and (refusal := self._tasks.core.deploy_error(project, user, spec)):
+            raise refusal
+        for _, id_ in link_references(spec):
+            target = find_live(self._tasks.core.tasks.live, id_)
+            if target is not None and target.project == project:
+                await self.check(AccessKind.ENTER, target)

@@ -6,6 +6,10 @@ from collections.abc import AsyncIterator, Sequence
 from federation.domain.deletions import SECRET, TASK_SECRETS
 from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.events import ChangeSecrets
+from federation.server.ownership import (
+    member_name,
+    require_owner,
+)
 from federation.server.policy.ingress import Ingress
 from federation.server.task.reader import TaskReader, not_found, parse_project
 from intertie.api.federation.v1 import secret_service_pb2 as pb
@@ -72,17 +76,24 @@ class Secrets(pb_grpc.SecretServiceServicer):
             regions=tuple(dict.fromkeys(request.regions)),
             updated_ms=self._clock.now().utc_ms,
             updated_by=str(caller()),
+            shared=request.shared,
         )
-        key = secret_key(project, request.scope, secret.name)
+        key = secret_key(
+            project, "" if request.shared else caller().name, request.scope, secret.name
+        )
         stored = StoredSecret(
             project=project,
             scope=request.scope,
+            user=caller().name,
             secret=secret,
             version=request.version,
             sealed=seal(self._key, request.value, key),
         )
         async with self._changing:
             before = await self._get(key)
+            if before is not None:
+                self._require_owner(before)
+                stored = changed(stored, user=before.user)
             if request.scope:
                 await self._reserve(stored)
             elif before is None:
@@ -95,14 +106,26 @@ class Secrets(pb_grpc.SecretServiceServicer):
         self, request: pb.ListSecretsRequest, context: Context
     ) -> pb.ListSecretsResponse:
         listed = self._list(parse_project(request.parent))
-        return pb.ListSecretsResponse(secrets=[SECRET_INFO.to_pb(s.secret) async for s in listed])
+        user = member_name(caller())
+        usable = [each.secret async for each in listed if each.secret.shared or each.user == user]
+        usable.sort(key=lambda secret: secret.name)
+        return pb.ListSecretsResponse(secrets=map(SECRET_INFO.to_pb, usable))
 
     async def DeleteSecret(self, request: pb.DeleteSecretRequest, context: Context) -> pb.Secret:
         project = parse_project(request.parent)
         if problem := secret_name_error(request.secret):
             raise invalid("secret", problem)
         async with self._changing:
-            stored = await self._find(project, "", request.secret, Reason.NOT_FOUND)
+            user = "" if request.shared else member_name(caller())
+            stored = None
+            if user is not None:
+                stored = await self._get(secret_key(project, user, "", request.secret))
+            if stored is None:
+                kind = "is shared" if request.shared else "is your own"
+                message = f"Project {project} has no secret {request.secret} that {kind}."
+                remedy = "See `intertie secret list`. A shared secret needs --shared."
+                raise error(Reason.NOT_FOUND, message, remedy=remedy)
+            self._require_owner(stored)
             await self._change(None, [stored])
         return SECRET_INFO.to_pb(stored.secret)
 
@@ -135,7 +158,7 @@ class Secrets(pb_grpc.SecretServiceServicer):
         if run is None or run.n != request.run or run.state is RunState.ENDED or task.spec is None:
             raise not_found(name)
         response = pb.GetRunSecretsResponse()
-        for stored in await self._of_task(task.project, task.spec):
+        for stored in await self._of_task(task.project, task.user, task.spec):
             secret = stored.secret
             # The secret or the policy may have changed since the task was submitted.
             if secret.within and region not in self._eligible(Residency(within=secret.within)):
@@ -153,13 +176,13 @@ class Secrets(pb_grpc.SecretServiceServicer):
         return response
 
     async def admit(self, project: str, spec: TaskSpec) -> TaskSpec:
-        """Return the spec, with `placement.only` narrowed to where its secrets may go.
+        """Return the caller's spec, with `placement.only` narrowed to where its secrets may go.
 
         Raises:
             IntertieError: INVALID_FIELD for a missing secret; RESIDENCY_VIOLATION if no region is
                 left.
         """
-        for stored in await self._of_task(project, spec):
+        for stored in await self._of_task(project, member_name(caller()) or "", spec):
             if not stored.secret.within:
                 continue
             placement, allowed = spec.placement, set(self._eligible(spec.residency))
@@ -178,21 +201,28 @@ class Secrets(pb_grpc.SecretServiceServicer):
             spec = changed(spec, placement=narrowed)
         return spec
 
-    async def of_scope(self, project: str, scope: str) -> list[StoredSecret]:
+    async def of_scope(self, project: str, user: str, scope: str) -> list[StoredSecret]:
         """Return the secrets that were submitted with a task."""
-        prefix = secret_key(project, scope, "")
+        if not scope:
+            return []
+        prefix = secret_key(project, user, scope, "")
         return [stored async for stored in self._list(TASK_SECRETS, prefix, f"{prefix}~")]
+
+    async def delete_personal(self, project: str, user: str) -> None:
+        """Delete the secrets that a user has stored and not shared."""
+        prefix = secret_key(project, user, "", "")
+        await self._change(None, [each async for each in self._list(project, prefix, f"{prefix}~")])
 
     async def sweep(self) -> int:
         """Delete the secrets of tasks that were purged or never created. Return their number."""
         before_ms = self._clock.now().utc_ms - UNUSED_MS
         old = [s async for s in self._list(TASK_SECRETS) if s.secret.updated_ms < before_ms]
         used = {
-            (project, spec.run.secret_scope)
+            (project, task.user, spec.run.secret_scope)
             for project in {stored.project for stored in old}
-            async for _, spec in self._tasks.specs(project)
+            async for task, spec in self._tasks.specs(project)
         }
-        unused = [stored for stored in old if (stored.project, stored.scope) not in used]
+        unused = [each for each in old if (each.project, each.user, each.scope) not in used]
         for stored in unused:
             await self._change(None, [stored])
         return len(unused)
@@ -214,25 +244,23 @@ class Secrets(pb_grpc.SecretServiceServicer):
             and decide(policy, constraints, record.jurisdiction, day).allowed
         )
 
-    async def _of_task(self, project: str, spec: TaskSpec) -> list[StoredSecret]:
-        scope = spec.run.secret_scope
-        return [
-            await self._find(project, scope, name, Reason.INVALID_FIELD)
-            for name in secret_names(spec.run)
-        ]
+    def _require_owner(self, stored: StoredSecret) -> None:
+        name = f"projects/{stored.project}/secrets/{stored.secret.name}"
+        require_owner(self._tasks, caller(), name, stored.user)
 
-    async def _find(self, project: str, scope: str, name: str, reason: Reason) -> StoredSecret:
-        for each in dict.fromkeys((scope, "")):
-            if stored := await self._get(secret_key(project, each, name)):
+    async def _of_task(self, project: str, user: str, spec: TaskSpec) -> list[StoredSecret]:
+        scope = spec.run.secret_scope
+        return [await self._find(project, user, scope, name) for name in secret_names(spec.run)]
+
+    async def _find(self, project: str, user: str, scope: str, name: str) -> StoredSecret:
+        for each in dict.fromkeys(((user, scope), (user, ""), ("", ""))):
+            if stored := await self._get(secret_key(project, *each, name)):
                 return stored
-        if reason is Reason.NOT_FOUND:
-            message = f"Project {project} has no secret {name}."
-            raise error(reason, message, remedy="List the secrets: intertie secret list.")
         raise invalid(
             "run.secrets",
-            f"project {project} has no secret {name}",
+            f"project {project} has no secret {name} that is your own or shared",
             remedy=f"Store it with `intertie secret set {name}`, or export it and submit with "
-            f"`--secret {name}`.",
+            f"`--secret {name}`. Colleagues and service accounts need one set with --shared.",
         )
 
     async def _get(self, key: str) -> StoredSecret | None:
@@ -282,6 +310,8 @@ def _cost(stored: StoredSecret) -> int:
 def _check_set_request(request: pb.SetSecretRequest) -> None:
     if problem := secret_name_error(request.secret):
         raise invalid("secret", problem)
+    if request.scope and request.shared:
+        raise invalid("shared", "cannot be combined with scope")
     if request.scope and not rules.OPAQUE_ID.fullmatch(request.scope):
         raise invalid("scope", "must be 32 hex digits")
     if not request.regions:

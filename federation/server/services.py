@@ -23,6 +23,9 @@ from federation.server.enrollment.join import JoinHandler
 from federation.server.enrollment.members import MemberAdmin
 from federation.server.enrollment.service import EnrollmentServicer
 from federation.server.links import LinkBroker
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.policy.egress import FederationEgress
 from federation.server.policy.ingress import Ingress
 from federation.server.policy.service import PolicyServicer
@@ -219,14 +222,17 @@ def _check_payer(tasks: TaskReader, payer: str, caller: Identity) -> None:
 
 def _task_servicer(deps: ServiceDeps, blobs: BlobServicer, trail: AuditTrail) -> TaskServicer:
     tasks = deps.tasks
-    checkpoints = CheckpointReader(tasks, deps.relay, deps.egress)
+    ownership = Ownership(tasks, trail)
+    checkpoints = CheckpointReader(tasks, ownership, deps.relay, deps.egress)
     return TaskServicer(
         deps.commit_loop,
         deps.clock,
         tasks=tasks,
+        ownership=ownership,
         submissions=Submissions(
             deps.commit_loop,
             tasks,
+            ownership,
             deps.blob_access,
             checkpoints,
             deps.clock,
@@ -236,13 +242,13 @@ def _task_servicer(deps: ServiceDeps, blobs: BlobServicer, trail: AuditTrail) ->
         ),
         ingress=deps.ingress,
         egress=deps.egress,
-        recovery=ManualRecovery(deps.commit_loop, tasks, deps.blob_access, checkpoints),
+        recovery=ManualRecovery(deps.commit_loop, tasks, ownership, deps.blob_access, checkpoints),
         deletion=TaskDeletion(deps.commit_loop, tasks, deps.blob_access, deps.secrets, deps.scrub),
         checkpoints=checkpoints,
         capabilities=Capabilities(tasks, deps.egress, deps.signer, deps.clock, trail, deps.probes),
         lists=TaskLister(tasks, deps.commit_loop.store, deps.tokens),
         watches=TaskWatcher(deps.event_feed, tasks, deps.tokens, deps.clock),
-        file_reader=FileReader(tasks, deps.event_feed, deps.relay, deps.egress),
+        file_reader=FileReader(tasks, ownership, deps.event_feed, deps.relay, deps.egress),
         principal_of=deps.principal_of,
         blobs=blobs,
     )
@@ -280,7 +286,7 @@ def add_enrollment(
     oidc: OidcSection,
 ) -> None:
     """Add the services for enrollment, credentials and regions to servers before they start."""
-    members = MemberAdmin(context, deps.commit_loop, deps.tasks)
+    members = MemberAdmin(context, deps.commit_loop, deps.tasks, deps.secrets)
     credentials = CredentialServicer(context, members, oidc, deps.tokens)
     approvals = Approvals(context, admit)
     regions = RegionAdminServicer(

@@ -3,6 +3,9 @@
 import re
 
 from federation.domain.events import ChangeService
+from federation.server.ownership import (
+    require_owner,
+)
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import serving_service_pb2 as pb
 from intertie.api.federation.v1.serving_service_pb2_grpc import ServingServiceServicer
@@ -72,6 +75,9 @@ class ServingServicer(ServingServiceServicer):
         return await self._change(ChangeService(path=_path(request.name), delete=True))
 
     async def _change(self, event: ChangeService) -> pb.Service:
+        before = self._tasks.core.catalog.get(event.path)
+        name = f"projects/{before.project}/services/{before.name}"
+        require_owner(self._tasks, caller(), name, before.user)
         service = await self._commit_loop.call(lambda id_: changed(event, correlation_id=id_))
         assert isinstance(service, Service), "expected a Service"
         return self._describe(service)

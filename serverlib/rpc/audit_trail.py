@@ -5,7 +5,8 @@ before the response. With `AuditRule.on_success_only`, one entry is written afte
 the response, and a replay is not recorded again. Refused calls are aggregated
 (`serverlib.rpc.refusals`) and written every few seconds.
 
-If the log cannot be written, audited actions fail. Reads and refusals are not affected.
+If the log cannot be written, audited actions fail. Refusals, and reads of the caller's own data,
+are not affected.
 """
 
 import asyncio
@@ -36,7 +37,7 @@ MAX_BUFFERED = 10_000
 """Maximum entries buffered while the log is unavailable."""
 MAX_REMEMBERED = 1_000
 """Number of callers whose last result is remembered, to detect replays."""
-PORT_WINDOW_MS = 600_000
+REPEAT_WINDOW_MS = 600_000
 _DENIED = frozenset({"PERMISSION_DENIED", "UNAUTHENTICATED"})
 
 T = TypeVar("T")
@@ -59,8 +60,8 @@ class AuditTrail:
         self._refusals = RefusalCounter(clock.now().utc_ms)
         self._buffer: list[AuditEntry] = []
         self._last_results: dict[tuple[str, str], str] = {}
-        self._ports_until_ms: dict[tuple[str, str, str], int] = {}
-        self._recording_port = asyncio.Lock()
+        self._recorded_until_ms: dict[tuple[str, ...], int] = {}
+        self._recording = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -127,32 +128,41 @@ class AuditTrail:
         """Durably record that a user may run a command inside a task, before it starts.
 
         A browser opens many connections. Those with the same details, which include a `port`, are
-        recorded once in `PORT_WINDOW_MS`.
+        recorded once in `REPEAT_WINDOW_MS`.
         """
         if "port" not in details:
-            await self._append_session("Exec", actor, task, details)
-            return
-        key = (actor, task, json.dumps(details))
-        async with self._recording_port:
+            await self._append_session("DebugService/Exec", actor, task, details)
+        else:
+            await self._append_once("DebugService/Exec", actor, task, details)
+
+    async def record_access(self, kind: str, actor: str, task: str, owner: str) -> None:
+        """Durably record an access to another person's task, once in `REPEAT_WINDOW_MS`."""
+        await self._append_once(f"Access/{kind}", actor, task, {"owner": owner})
+
+    async def _append_once(
+        self, action: str, actor: str, task: str, details: Mapping[str, object]
+    ) -> None:
+        key = (action, actor, task, json.dumps(details))
+        async with self._recording:
             now_ms = self._clock.now().utc_ms
-            if now_ms >= self._ports_until_ms.get(key, 0):
-                await self._append_session("Exec", actor, task, details)
-                if len(self._ports_until_ms) >= MAX_REMEMBERED:
-                    self._ports_until_ms.clear()
-                self._ports_until_ms[key] = now_ms + PORT_WINDOW_MS
+            if now_ms >= self._recorded_until_ms.get(key, 0):
+                await self._append_session(action, actor, task, details)
+                if len(self._recorded_until_ms) >= MAX_REMEMBERED:
+                    self._recorded_until_ms.clear()
+                self._recorded_until_ms[key] = now_ms + REPEAT_WINDOW_MS
 
     async def record_save(self, actor: str, task: str, details: Mapping[str, object]) -> None:
         """Durably record that a user requests a snapshot of a task."""
-        await self._append_session("Save", actor, task, details)
+        await self._append_session("DebugService/Save", actor, task, details)
 
     async def _append_session(
-        self, kind: str, actor: str, task: str, details: Mapping[str, object]
+        self, action: str, actor: str, task: str, details: Mapping[str, object]
     ) -> None:
         entry = AuditEntry(
             kind=AuditEntryKind.ACTION,
             at_ms=self._clock.now().utc_ms,
             actor=actor,
-            action=f"DebugService/{kind}",
+            action=action,
             subject=task,
             details=json.dumps(details),
             outcome=OK,

@@ -44,11 +44,12 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "TaskService/CancelTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/RetryTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/DeleteTasks": AuditRule("parent", details=("tasks",)),
+    _FEDERATION + "TaskService/ShareTask": AuditRule(details=("users",)),
     _FEDERATION + "TaskService/FenceRun": AuditRule(reason="attestation"),
     _FEDERATION + "SecretService/SetSecret": AuditRule(
-        "parent", details=("secret", "scope", "within", "regions")
+        "parent", details=("secret", "scope", "shared", "within", "regions")
     ),
-    _FEDERATION + "SecretService/DeleteSecret": AuditRule("parent", details=("secret",)),
+    _FEDERATION + "SecretService/DeleteSecret": AuditRule("parent", details=("secret", "shared")),
     _FEDERATION + "ServingService/UpdateService": AuditRule(details=("add_key", "revoke_key")),
     _FEDERATION + "ServingService/DeleteService": _DEFAULT,
     _FEDERATION + "RegionService/ApproveJoinRequest": _DEFAULT,

@@ -39,6 +39,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "TaskService/DeleteTasks": _PEOPLE,
     _FEDERATION + "TaskService/RetryTask": _PEOPLE,
     _FEDERATION + "TaskService/FenceRun": _PEOPLE,
+    _FEDERATION + "TaskService/ShareTask": _PROJECT,
     _FEDERATION + "TaskService/PlanTask": _PEOPLE,
     _FEDERATION + "TaskService/ExplainTask": _PEOPLE,
     _FEDERATION + "TaskService/ListTaskEvents": _PEOPLE,

@@ -162,6 +162,7 @@ def new_member(array: Task, index: int) -> Task:
         group=array.id,
         index=index,
         members=None,
+        shared_with=(),
         wait=None,
         exit_code=None,
         version=0,

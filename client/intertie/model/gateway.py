@@ -61,6 +61,7 @@ class Capability(Value, frozen=True, kw_only=True):
         payload: Digest of the task's payload, if regions store it.
         consumer_run: For a link, the number of the consumer's run.
         port: For a link, the only port that it may reach.
+        hides_checkpoint: The task's checkpoint is a home that the caller may not read.
     """
 
     subject: str
@@ -73,6 +74,7 @@ class Capability(Value, frozen=True, kw_only=True):
     payload: str = ""
     consumer_run: int = 0
     port: int = 0
+    hides_checkpoint: bool = False
 
     @property
     def project(self) -> str:

@@ -32,6 +32,8 @@ TRUST_DOMAIN = re.compile(rf"(?=.{{1,255}}\Z){_DNS_LABEL}(\.{_DNS_LABEL})*")
 TASK_ID = re.compile(_TASK_ID)
 REQUEST_ID = re.compile(_UUID)
 _LABEL_PREFIX = rf"(?=[^/]{{1,253}}/){_DNS_LABEL}(\.{_DNS_LABEL})*/"
+USER_LABEL = "intertie:user"
+"""Names the submitter in charges. It is not a valid `LABEL_KEY`, so no task can forge it."""
 LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
 """Matches every key that Kubernetes allows, such as `app.kubernetes.io/name`."""
 DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")

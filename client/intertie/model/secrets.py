@@ -28,7 +28,8 @@ class Secret(Value, frozen=True, kw_only=True):
     """A secret of a project, without its value.
 
     `within` lists the zones or jurisdictions that the value may go to; empty allows all. `regions`
-    store the value, or the federation does if it is empty. `updated_ms` is UTC.
+    store the value, or the federation does if it is empty. `updated_ms` is UTC. Unless it is
+    `shared`, only the tasks of the user who set it get it.
     """
 
     name: str
@@ -36,10 +37,11 @@ class Secret(Value, frozen=True, kw_only=True):
     regions: tuple[str, ...] = ()
     updated_ms: int = 0
     updated_by: str = ""
+    shared: bool = False
 
 
 class StoredSecret(Value, frozen=True, kw_only=True):
-    """A secret as the federation stores it. `scope` is empty for a secret of the project.
+    """A secret as the federation stores it. `user` owns it; `scope` ties it to a submission.
 
     `sealed` is the encrypted value. If regions store the value, it is the encrypted key of their
     ciphertext, and `version` identifies that ciphertext.
@@ -50,16 +52,18 @@ class StoredSecret(Value, frozen=True, kw_only=True):
     secret: Secret
     sealed: bytes
     version: str = ""
+    user: str = ""
 
     @property
     def key(self) -> str:
         """The key of the row."""
-        return secret_key(self.project, self.scope, self.secret.name)
+        user = "" if self.secret.shared else self.user
+        return secret_key(self.project, user, self.scope, self.secret.name)
 
 
-def secret_key(project: str, scope: str, name: str) -> str:
-    """Return the row key of a secret."""
-    return f"{project}/{scope}/{name}"
+def secret_key(project: str, user: str, scope: str, name: str) -> str:
+    """Return the row key of a secret. The `user` of a shared one is empty."""
+    return f"{project}/{user}/{scope}/{name}"
 
 
 def secret_names(run: RunSpec) -> tuple[str, ...]:

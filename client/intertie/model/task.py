@@ -326,6 +326,8 @@ class Task(Value, frozen=True, kw_only=True):
     index: int = 0
     principal: str = ""
     user: str = ""
+    shared_with: tuple[str, ...] = ()
+    resumes_home: bool = False
     request_id: str = ""
     state: TaskState = TaskState.PENDING
     wait: Wait | None = None
@@ -374,6 +376,11 @@ class Task(Value, frozen=True, kw_only=True):
     def is_workspace(self) -> bool:
         """Whether this is a workspace. One that is HELD is stopped."""
         return self.spec is not None and self.spec.workspace is not None
+
+    @property
+    def has_home(self) -> bool:
+        """Whether its checkpoint is the home of a workspace, or began as a copy of one."""
+        return self.is_workspace or self.resumes_home
 
     @property
     def is_final(self) -> bool:

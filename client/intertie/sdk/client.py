@@ -507,6 +507,14 @@ class Client(WorkspaceCalls, ServiceCalls):
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "CancelTask", request))
 
+    async def share_task(self, name: str, users: Sequence[str]) -> Task:
+        """Set the members who may enter one of your unfinished tasks, and read its home.
+
+        They can read its secrets too. An empty list makes the task private again.
+        """
+        request = pb.ShareTaskRequest(name=name, users=users)
+        return task_from_pb(await self.connection.unary(TaskServiceStub, "ShareTask", request))
+
     async def delete_tasks(self, names: Sequence[str]) -> list[str]:
         """Delete finished tasks or arrays with their payload and results. Metering records stay.
 
@@ -950,29 +958,34 @@ class Client(WorkspaceCalls, ServiceCalls):
 
     # --- secrets ---------------------------------------------------------------------------------
 
-    async def set_secret(self, name: str, value: str, *, within: Sequence[str] = ()) -> Secret:
-        """Create or replace a secret of the project. Runs that start later get the new value.
+    async def set_secret(
+        self, name: str, value: str, *, within: Sequence[str] = (), shared: bool = False
+    ) -> Secret:
+        """Create or replace a secret. Runs that start later get the new value.
 
         Args:
             name: Name of the environment variable, as in `run.secrets`.
             value: Up to 32 KiB of text. No method returns it.
             within: Zones or jurisdiction paths. Regions there store the value, and tasks that use
                 it run only there.
+            shared: Let all members use it. A member's own secret of that name takes precedence.
 
         Raises:
             IntertieError: INVALID_FIELD; RESIDENCY_VIOLATION if nothing in the area can store it.
         """
-        return await set_secret(self.connection, self._parent, name, value, within)
+        return await set_secret(self.connection, self._parent, name, value, within, shared)
 
     async def list_secrets(self) -> list[Secret]:
-        """Return the secrets of the project by name, without their values."""
+        """Return your secrets and the shared ones by name, without their values."""
         request = secret_service_pb2.ListSecretsRequest(parent=self._parent)
         response = await self.connection.unary(SecretServiceStub, "ListSecrets", request)
         return [SECRET_INFO.from_pb(secret) for secret in response.secrets]
 
-    async def delete_secret(self, name: str) -> Secret:
-        """Delete a secret of the project. Raises NOT_FOUND."""
-        request = secret_service_pb2.DeleteSecretRequest(parent=self._parent, secret=name)
+    async def delete_secret(self, name: str, *, shared: bool = False) -> Secret:
+        """Delete your secret, or a `shared` one. Raises NOT_FOUND or PERMISSION_DENIED."""
+        request = secret_service_pb2.DeleteSecretRequest(
+            parent=self._parent, secret=name, shared=shared
+        )
         response = await self.connection.unary(SecretServiceStub, "DeleteSecret", request)
         return SECRET_INFO.from_pb(response)
 

@@ -172,6 +172,10 @@ class SyncMethods:
         """Cancel a task and return it. It stays CANCELLING until its region confirms the stop."""
         return self._loop.run(self._client.cancel_task(name, reason, etag=etag))
 
+    def share_task(self, name: str, users: Sequence[str]) -> Task:
+        """Set the members who may enter one of your unfinished tasks, and read its home."""
+        return self._loop.run(self._client.share_task(name, users))
+
     def delete_tasks(self, names: Sequence[str]) -> list[str]:
         """Delete finished tasks or arrays with their payload and results. Metering records stay."""
         return self._loop.run(self._client.delete_tasks(names))
@@ -381,17 +385,19 @@ class SyncMethods:
             )
         )
 
-    def set_secret(self, name: str, value: str, *, within: Sequence[str] = ()) -> Secret:
-        """Create or replace a secret of the project. Runs that start later get the new value."""
-        return self._loop.run(self._client.set_secret(name, value, within=within))
+    def set_secret(
+        self, name: str, value: str, *, within: Sequence[str] = (), shared: bool = False
+    ) -> Secret:
+        """Create or replace a secret. Runs that start later get the new value."""
+        return self._loop.run(self._client.set_secret(name, value, within=within, shared=shared))
 
     def list_secrets(self) -> list[Secret]:
-        """Return the secrets of the project by name, without their values."""
+        """Return your secrets and the shared ones by name, without their values."""
         return self._loop.run(self._client.list_secrets())
 
-    def delete_secret(self, name: str) -> Secret:
-        """Delete a secret of the project. Raises NOT_FOUND."""
-        return self._loop.run(self._client.delete_secret(name))
+    def delete_secret(self, name: str, *, shared: bool = False) -> Secret:
+        """Delete your secret, or a `shared` one. Raises NOT_FOUND or PERMISSION_DENIED."""
+        return self._loop.run(self._client.delete_secret(name, shared=shared))
 
     def attach_secrets(
         self, spec: TaskSpec, values: Mapping[str, str], *, request_id: str = ""

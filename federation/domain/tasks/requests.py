@@ -5,7 +5,14 @@ has no second effect.
 """
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.events import CancelTask, CreateTask, FenceRun, RetryTask, TaskRequest
+from federation.domain.events import (
+    CancelTask,
+    CreateTask,
+    FenceRun,
+    RetryTask,
+    ShareTask,
+    TaskRequest,
+)
 from federation.domain.restore.generation import Generations
 from federation.domain.routing.router import Router
 from federation.domain.rows import REQUESTS
@@ -200,6 +207,14 @@ class TaskRequests:
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, after)
 
+    def share(self, event: ShareTask) -> None:
+        """Replace the members who may enter a task."""
+        if task := self._find_or_fail(event):
+            after = changed(task, shared_with=event.users, version=task.version + 1)
+            self._tasks.update(task, after, "SHARED")
+            self._tasks.record_event(task, after, "SHARED", event.reason, actor=event.actor)
+            self._effects.reply(event.correlation_id, after)
+
     def _find_or_fail(self, event: TaskRequest, final: Task | None = None) -> Task | None:
         """Return the live task of a request, or else `final`. Fail the request on a mismatch."""
         task = self._tasks.live.get(event.id, final)
@@ -231,6 +246,7 @@ class TaskRequests:
             waits_for=upstreams_of(event.spec),
             principal=event.principal,
             user=event.actor.rpartition("/")[2],  # The name ends a SPIFFE ID.
+            resumes_home=event.source is not None and event.source.has_home,
             relays=event.relays,
             price_epoch=self._router.prices.epoch,
             request_id=event.request_id,

@@ -13,6 +13,7 @@ from federation.server.enrollment.credentials import (
     StoredCredential,
 )
 from federation.server.ownership import require_manager
+from federation.server.secrets import Secrets
 from federation.server.task.reader import TaskReader
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
@@ -34,9 +35,14 @@ class MemberAdmin:
     """Keeps the member records and the enrollment ledger in step. A `subject` is a SPIFFE ID."""
 
     def __init__(
-        self, enrollment: EnrollmentContext, commit_loop: CommitLoop, tasks: TaskReader
+        self,
+        enrollment: EnrollmentContext,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
+        secrets: Secrets,
     ) -> None:
         self.tasks = tasks
+        self._secrets = secrets
         self._enrollment = enrollment
         self._credentials = CredentialStore(enrollment)
         self._commit_loop = commit_loop
@@ -161,6 +167,8 @@ class MemberAdmin:
             await self._commit(ChangeService(path=service.path, revoke_key=key))
         if end_work:
             await self._end_work(member, caller)
+        if end_work or not any(self._work_of(member)):
+            await self._secrets.delete_personal(member.project, member.name)
         return removal
 
     async def _end_work(self, member: ProjectMember, caller: Identity) -> None:

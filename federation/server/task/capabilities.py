@@ -1,5 +1,9 @@
 """Issue the capabilities with which clients and regions call gateways (ADR 19)."""
 
+from federation.domain.ownership import AccessKind
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.policy.egress import FederationEgress
 from federation.server.region.probes import AddressProbes
 from federation.server.task.reader import TaskReader, parse_project
@@ -34,6 +38,7 @@ class Capabilities:
         self._probes = probes
         self._trail = trail
         self._tasks = tasks
+        self._ownership = Ownership(tasks, trail)
         self._egress = egress
         self._signer = signer
         self._clock = clock
@@ -57,7 +62,13 @@ class Capabilities:
         )
         if capability.scope is Scope.TASK:
             name = TaskName.parse(request.name)
-            spec = (await self._tasks.get_for(name, caller, request.consumer)).spec
+            task = await self._tasks.get_for(name, caller, request.consumer)
+            if task.has_home and self._ownership.refusal(AccessKind.HOME, task):
+                capability = changed(capability, hides_checkpoint=True)
+                await self._ownership.check(AccessKind.READ, task)
+            else:
+                await self._ownership.check_checkpoint(task)
+            spec = task.spec
             # A region that runs a downstream task needs this task's results, but not its payload.
             is_own = capability.consumer in ("", request.name)
             if spec is not None and spec.payload is not None and is_own:
@@ -66,6 +77,7 @@ class Capabilities:
             task = await self._tasks.get_for(TaskName.parse(request.name), caller)
             if caller.role is not Role.PROJECT:
                 raise denied(f"Only project {task.project} may run commands in its tasks.")
+            await self._ownership.check(AccessKind.ENTER, task)
             if capability.scope is Scope.EXEC:
                 details = {"gateway": request.region[:60]}
                 await self._trail.record_exec(str(caller), request.name, details)

@@ -6,6 +6,9 @@ from contextlib import aclosing
 from federation.domain.copies.holdings import holdings_of
 from federation.domain.tasks.lifecycle import MAX_CHECKPOINT_STEP
 from federation.domain.tasks.resume import check_residency, matching_variant
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.files import CHUNK, RegionReader, read_to_end
 from federation.server.task.lists import run_of
@@ -26,8 +29,11 @@ from serverlib.rpc.call import caller
 class CheckpointReader:
     """Serves ReadTaskCheckpoint, and checks a checkpoint before a task comes to depend on it."""
 
-    def __init__(self, tasks: TaskReader, relay: RegionReader, egress: FederationEgress) -> None:
+    def __init__(
+        self, tasks: TaskReader, ownership: Ownership, relay: RegionReader, egress: FederationEgress
+    ) -> None:
         self._tasks = tasks
+        self._ownership = ownership
         self._relay = relay
         self._egress = egress
 
@@ -38,6 +44,7 @@ class CheckpointReader:
         name, identity = TaskName.parse(request.name), caller()
         check_digests([request.sha256])
         task = await self._tasks.get_for(name, identity, request.consumer)
+        await self._ownership.check_checkpoint(task)
         if request.run and task.checkpoint is None:  # The task may have given its checkpoint up.
             run = run_of(task, request.run)
             task = changed(task, checkpoint=run.passed_over or run.checkpoint)
@@ -98,6 +105,7 @@ class CheckpointReader:
                 remedy=f"Name a task of project {project}.",
             )
         source = await self._tasks.get(name)
+        await self._ownership.check_checkpoint(source)
         if has_selector:
             source = with_selected(source, selector)
         source = self._tasks.core.copies.fallback.readable(source)

@@ -12,6 +12,9 @@ from federation.domain.events import DeleteTasks
 from federation.domain.rows import SPEC, scope_of
 from federation.domain.tasks.blobs import digests_of
 from federation.server.blob_access import FederationBlobAccess
+from federation.server.ownership import (
+    require_owner,
+)
 from federation.server.secrets import Secrets
 from federation.server.task.reader import TaskReader, not_found, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -21,6 +24,7 @@ from intertie.model.arrays import array_id_of
 from intertie.model.dependencies import upstreams_of
 from intertie.model.names import TaskName
 from intertie.model.task import Task
+from serverlib.rpc.call import caller
 from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_TASKS = 500
@@ -67,13 +71,13 @@ class TaskDeletion:
                 return pb.DeleteTasksResponse(more=True)
         specs = [task.spec for task in tasks.values() if task.spec is not None]
         digests = {digest for spec in specs for digest in digests_of(spec)}
-        scopes = {spec.run.secret_scope for spec in specs} - {""}
-        for _, spec in others:
+        scopes = {(t.user, t.spec.run.secret_scope) for t in tasks.values() if t.spec}
+        for other, spec in others:
             digests -= digests_of(spec) if digests else set()
-            scopes.discard(spec.run.secret_scope)
+            scopes.discard((other.user, spec.run.secret_scope))
         payloads = digests & {spec.payload.sha256 for spec in specs if spec.payload}
         await self._blobs.purge(project, digests - payloads)
-        secrets = [each for s in scopes for each in await self._secrets.of_scope(project, s)]
+        secrets = [each for s in scopes for each in await self._secrets.of_scope(project, *s)]
         await self._commit(
             DeleteTasks(
                 tasks=tuple(tasks.values()),
@@ -92,6 +96,7 @@ class TaskDeletion:
         if name.project != project:
             raise not_found(name)
         task = await self._tasks.get(name)
+        require_owner(self._tasks, caller(), str(name), task.user)
         if task.group:
             raise _refusal(task, "it is a member of an array", f"Delete the array {task.group}.")
         if not task.is_final:

@@ -8,6 +8,10 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Protocol
 
+from federation.domain.ownership import AccessKind
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import outputs_of, run_of
@@ -64,11 +68,13 @@ class FileReader:
     def __init__(
         self,
         tasks: TaskReader,
+        ownership: Ownership,
         event_feed: EventFeed,
         relay: RegionReader,
         egress: FederationEgress,
     ) -> None:
         self._tasks = tasks
+        self._ownership = ownership
         self._event_feed = event_feed
         self._relay = relay
         self._egress = egress
@@ -85,7 +91,8 @@ class FileReader:
         for_copy = caller().role is Role.SCHEDULER and request.consumer == RESULTS_COPY
         if caller().role is Role.SCHEDULER and stream != REPORT and not for_copy:
             raise denied("A region may read only the stream `report`.")
-        await self._tasks.get_for(name, caller(), request.consumer)
+        task = await self._tasks.get_for(name, caller(), request.consumer)
+        await self._ownership.check(AccessKind.READ, task)
         run = self._tasks.readable(await self._find_run(name, request))
         relay, reader = await self._check_residency(name, run)
         # Only the region knows the size of the log, so a negative offset counts from the end.
@@ -114,6 +121,7 @@ class FileReader:
         """Stream one output file."""
         name = TaskName.parse(request.name)
         task = await self._tasks.get_for(name, caller(), request.consumer)
+        await self._ownership.check(AccessKind.READ, task)
         if request.offset < 0:
             raise invalid("offset", "must not be negative")
         run = run_of(task, request.run) if request.run else _run_of_output(task, request)

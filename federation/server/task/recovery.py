@@ -7,9 +7,14 @@ import asyncio
 from weakref import WeakValueDictionary
 
 from federation.domain.events import FenceRun, RetryTask
+from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS, scope_of
 from federation.domain.tasks.blobs import digests_of
+from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.purge import created_ms_of
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.task.checkpoints import CheckpointReader
 from federation.server.task.reader import TaskReader
 from federation.server.task.submit import MAX_REASON, Uploads
@@ -40,6 +45,7 @@ class ManualRecovery:
     Args:
         commit_loop: Submits requests to the core.
         tasks: Reads tasks.
+        ownership: Authorizes what a retry does beyond the task itself.
         uploads: Checks that the files of a failed task are still stored.
         checkpoints: Checks that its checkpoint is still stored.
     """
@@ -48,11 +54,13 @@ class ManualRecovery:
         self,
         commit_loop: CommitLoop,
         tasks: TaskReader,
+        ownership: Ownership,
         uploads: Uploads,
         checkpoints: CheckpointReader,
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
+        self._ownership = ownership
         self._uploads = uploads
         self._checkpoints = checkpoints
         self._retrying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -85,6 +93,9 @@ class ManualRecovery:
             previous_checkpoint=request.previous_checkpoint,
             from_start=request.from_start,
         )
+        task = await self._tasks.get(name)
+        if event.workspace.placement not in (None, spec_of(task).placement):
+            await self._ownership.check(AccessKind.HOME, task)  # It chooses who gets the home.
         task = await self._retry(event)
         await self._retry_dependents(task, event)
         return task
@@ -138,6 +149,7 @@ class ManualRecovery:
             if retried.isdisjoint(map(array_id_of, (*other.waits_for, *targets_of(other.spec)))):
                 continue
             try:
+                await self._ownership.check(AccessKind.CHANGE, other)
                 await self._retry(
                     RetryTask(
                         correlation_id=0,
@@ -150,7 +162,7 @@ class ManualRecovery:
                     )
                 )
             except CallerError:
-                continue  # It stays FAILED, for example because another upstream task failed too.
+                continue  # It stays FAILED, for example because it is a colleague's.
             retried.add(array_id_of(other.id))
 
     async def _failed(self, name: TaskName, *, from_start: bool) -> Task | None:

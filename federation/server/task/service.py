@@ -7,10 +7,14 @@ from functools import partial
 import grpc.aio
 
 from federation.domain.events import PlanTask
+from federation.domain.ownership import AccessKind
 from federation.domain.regions.unreachable import describe_policy
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import unknown_region_warnings
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.policy.egress import FederationEgress
 from federation.server.policy.ingress import Ingress
 from federation.server.task.capabilities import Capabilities
@@ -21,6 +25,7 @@ from federation.server.task.lists import TaskLister
 from federation.server.task.producers import list_producers
 from federation.server.task.reader import TaskReader, parse_project
 from federation.server.task.recovery import ManualRecovery
+from federation.server.task.sharing import share_task
 from federation.server.task.submit import Submissions, check_spec_project
 from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1 import gateway_pb2, task_pb2, task_spec_pb2
@@ -69,6 +74,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         clock: Clock,
         *,
         tasks: TaskReader,
+        ownership: Ownership,
         submissions: Submissions,
         ingress: Ingress,
         egress: FederationEgress,
@@ -85,6 +91,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._commit_loop = commit_loop
         self._clock = clock
         self._tasks = tasks
+        self._ownership = ownership
         self._submissions = submissions
         self._ingress = ingress
         self._egress = egress
@@ -187,6 +194,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         return response
 
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Context) -> task_pb2.Task:
+        await self._check_change(request.name)
         task = await self._submissions.cancel(request, caller())
         return self._tasks.to_pb(task)
 
@@ -196,12 +204,21 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         return await self._deletion.delete(request)
 
     async def RetryTask(self, request: pb.RetryTaskRequest, context: Context) -> task_pb2.Task:
+        await self._check_change(request.name)
         task = await self._recovery.retry(request, caller())
         return self._tasks.to_pb(task)
 
     async def FenceRun(self, request: pb.FenceRunRequest, context: Context) -> task_pb2.Task:
+        await self._check_change(request.name)
         task = await self._recovery.fence(request, caller())
         return self._tasks.to_pb(task)
+
+    async def ShareTask(self, request: pb.ShareTaskRequest, context: Context) -> task_pb2.Task:
+        task = await share_task(self._commit_loop, self._tasks, request, caller())
+        return self._tasks.to_pb(task)
+
+    async def _check_change(self, name: str) -> None:
+        await self._ownership.check(AccessKind.CHANGE, await self._tasks.get(TaskName.parse(name)))
 
     async def PlanTask(self, request: pb.PlanTaskRequest, context: Context) -> task_pb2.Plan:
         project = parse_project(request.parent)
@@ -216,6 +233,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         check_spec_project(spec, project)
         spec = with_defaults(spec)
         try:
+            await self._ownership.check_spec(project, spec)
             spec, refusal = await self._submissions.admit_secrets(project, spec), ""
         except CallerError as exc:
             refusal = f"{exc.message} {exc.remedy}"

@@ -12,8 +12,12 @@ from typing import Protocol
 from weakref import WeakValueDictionary
 
 from federation.domain.events import CancelTask, CreateTask
+from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import blobs_of, digests_of
+from federation.server.ownership import (
+    Ownership,
+)
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import CheckpointReader
 from federation.server.task.reader import TaskReader, parse_project
@@ -71,6 +75,7 @@ class Submissions:
     Args:
         commit_loop: Submits requests to the core.
         tasks: Reads tasks, to answer repeated requests.
+        ownership: Authorizes references to the work of other members.
         uploads: Checks that the project has uploaded the task's files.
         checkpoints: Resolves `resume_from`.
         clock: Timestamps the results of `validate_only`.
@@ -83,6 +88,7 @@ class Submissions:
         self,
         commit_loop: CommitLoop,
         tasks: TaskReader,
+        ownership: Ownership,
         uploads: Uploads,
         checkpoints: CheckpointReader,
         clock: Clock,
@@ -92,6 +98,7 @@ class Submissions:
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
+        self._ownership = ownership
         self._uploads = uploads
         self._checkpoints = checkpoints
         self._clock = clock
@@ -237,7 +244,9 @@ class Submissions:
         await slices.run(validation_steps(spec))
         self.check_areas(spec)
         check_spec_project(spec, project)
-        return with_defaults(spec)
+        spec = with_defaults(spec)
+        await self._ownership.check_spec(project, spec)
+        return spec
 
     async def _check_uploads(
         self,
@@ -316,6 +325,7 @@ class Submissions:
                 remedy = "Use a task ID. The intertie command and the SDK look up names for you."
                 raise invalid(field, f"{id_!r} is not the ID of a task", remedy=remedy)
             upstream[id_] = await self._tasks.get(TaskName(project, id_))
+            await self._ownership.check(AccessKind.READ, upstream[id_])
         specs = {id_: task.spec for id_, task in upstream.items() if task.spec is not None}
         if (needed := inherit_residency(spec, specs, self._ingress.policy())) != spec:
             residency = without_defaults(needed.residency)

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceServicer
 from intertie.base.values import changed
-from intertie.errors import invalid
+from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.copies import COPY_CONSUMERS, RESULTS_COPY
 from intertie.model.federation_session import ReadBytes
@@ -56,6 +56,12 @@ class ResultServicer(TaskServiceServicer):
     async def ReadTaskCheckpoint(
         self, request: pb.ReadTaskCheckpointRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskCheckpointResponse]:
+        if capability().hides_checkpoint:
+            raise error(
+                Reason.PERMISSION_DENIED,
+                f"{caller().name} may not use the home of {request.name}: it is private.",
+                remedy="Its owner can let a member in with: intertie task share ID NAME",
+            )
         check_digests([request.sha256])
         read = changed(_read(request.run, 0, request.offset), checkpoint_blob=request.sha256)
         async for offset, data in self._stream(read):

@@ -51,11 +51,12 @@ def test_a_prefix_or_the_name_of_a_colleagues_task_is_refused(
 def test_a_repeated_delete_spares_the_tasks_of_a_colleague(harness: CliHarness) -> None:
     own = submit(harness, "exp1")
     others = [submit(harness, name, identity=BOB) for name in ("exp1", "exp10")]
-    harness.ok("task", "cancel", own, *others)
+    harness.ok("task", "cancel", own)
+    harness.ok("task", "cancel", *others, identity=BOB)
 
     assert own in harness.ok("task", "delete", "exp1")
     assert f"another user: {others[0]} (exp1 of bob" in harness.cli("task", "delete", "exp1").stderr
-    harness.ok("task", "delete", others[0])
+    harness.ok("task", "delete", others[0], identity=BOB)
     assert harness.cli("task", "delete", "exp1").exit_code == Exit.NOT_FOUND
     assert f"using {others[1]} (exp10 of bob" in harness.cli("task", "show", "exp1").stderr
 
@@ -63,7 +64,7 @@ def test_a_repeated_delete_spares_the_tasks_of_a_colleague(harness: CliHarness) 
 def test_many_newer_namesakes_do_not_hide_a_task(harness: CliHarness) -> None:
     own = submit(harness, "common")
     live, *ended = (submit(harness, "common", identity=BOB) for _ in range(MAX_NAMED + 2))
-    harness.ok("task", "cancel", *ended)
+    harness.ok("task", "cancel", *ended, identity=BOB)
 
     assert own in harness.ok("task", "show", "common", "-o", "name")
     assert live in harness.cli("task", "exec", "common", "--", "true", identity=BOB).stderr
@@ -76,6 +77,12 @@ def test_an_input_is_the_callers_own_task_or_else_that_of_a_colleague(harness: C
         assert harness.json("task", "show", reader)["spec"]["depends_on"] == [upstream]
     result = harness.cli("submit", harness.task_file("resumed"), "--resume-from", "prep")
     assert result.exit_code == Exit.NOT_FOUND
+
+
+@pytest.mark.usefixtures("near_misses")
+@pytest.mark.parametrize("field", ["resume_from=of-bob", "connect=[{task: of-bob, port: 8000}]"])
+def test_a_name_resumes_or_connects_to_only_ones_own_task(harness: CliHarness, field: str) -> None:
+    assert "another user" in harness.cli("submit", harness.task_file("next"), "--set", field).stderr
 
 
 def test_a_name_cannot_be_the_id_of_a_task(harness: CliHarness) -> None:
@@ -111,7 +118,7 @@ def test_the_name_of_a_deleted_workspace_reaches_no_other(
     assert f"another user: {of_bob}" in harness.cli(*proxy).stderr
     for command in ("stop", "start", "open", "delete --yes"):
         assert f"another user: {of_bob}" in harness.cli("workspace", *command.split(), "lab").stderr
-    harness.ok("workspace", "delete", of_bob, "--yes")
+    harness.ok("workspace", "delete", of_bob, "--yes", identity=BOB)
 
 
 def test_deleting_by_label_asks_before_it_takes_a_colleagues_task(harness: CliHarness) -> None:
@@ -121,6 +128,11 @@ def test_deleting_by_label_asks_before_it_takes_a_colleagues_task(harness: CliHa
     harness.ok(*delete)
 
     of_bob = submit(harness, "trial", *label, identity=BOB)
-    harness.ok("task", "cancel", of_bob)
-    assert "--yes" in harness.cli(*delete).stderr
-    assert of_bob in harness.ok(*delete, "--yes")
+    harness.ok("task", "cancel", "--label", "stage=trial", identity=BOB)
+    for verb in ("cancel", "delete"):
+        assert "--all-users" in harness.cli("task", verb, "--label", "stage=trial").stderr
+    assert "belongs to bob" in harness.cli(*delete, "--all-users", "--yes").stderr
+    appoint = ("project", "member", "update", "ann", "--manager", "--project", "demo")
+    harness.ok(*appoint, identity="admin/root")
+    assert "--yes" in harness.cli(*delete, "--all-users").stderr
+    assert of_bob in harness.ok(*delete, "--all-users", "--yes")

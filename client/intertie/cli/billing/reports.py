@@ -40,12 +40,12 @@ def usage(
     ctx: typer.Context,
     month: Month = "",
     by: Annotated[
-        str, typer.Option(metavar="GROUP", help="project, task, region or label:KEY.")
+        str, typer.Option(metavar="GROUP", help="project, user, task, region or label:KEY.")
     ] = "project",
     payer: Payer = "",
     output: Output = ReportFormat.TABLE,
 ) -> None:
-    """Show a month's hours and cost by project, task, region or label. The table is rounded.
+    """Show a month's hours and cost by project, user, task, region or label. The table is rounded.
 
     Example: intertie bill usage --month 2026-11 --by label:team -o csv > teams.csv
     """

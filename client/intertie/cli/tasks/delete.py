@@ -5,7 +5,7 @@ import typer
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, Project, Yes, confirm
 from intertie.cli.printing import print_lines, print_notice, print_structured
-from intertie.cli.tasks.resolve import Selector, TaskIds, select
+from intertie.cli.tasks.resolve import AllUsers, Selector, TaskIds, select
 from intertie.sdk.client import Client
 
 
@@ -13,6 +13,7 @@ def delete(
     ctx: typer.Context,
     task_ids: TaskIds = None,
     selector: Selector = None,
+    all_users: AllUsers = False,
     yes: Yes = False,
     project: Project = "",
     output: Output = Format.TABLE,
@@ -20,13 +21,13 @@ def delete(
     """Permanently delete finished tasks with their files, secrets, logs, outputs and checkpoints.
 
     Metering records stay, and so do files that other tasks use. Cancel a running task first.
-    If --label matches tasks of other users, the command asks before it deletes anything.
+    With --all-users, the command asks before it deletes the tasks of others.
 
     Example: intertie task delete --label stage=test
     """
 
     async def find(client: Client) -> tuple[list[str], list[str]]:
-        tasks = await select(client, task_ids, selector)
+        tasks = await select(client, task_ids, selector, all_users=all_users)
         others = {task.user for task in tasks} - {client.connection.user}
         return list(dict.fromkeys(str(task.name) for task in tasks)), sorted(others)
 

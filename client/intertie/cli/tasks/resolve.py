@@ -27,6 +27,10 @@ Selector = Annotated[
         help="Select tasks by label, such as team=vision,stage!=test. Repeatable.",
     ),
 ]
+AllUsers = Annotated[
+    bool,
+    typer.Option("--all-users", help="For managers: let --label select the tasks of all users."),
+]
 
 
 async def resolve_live(client: Client, text: str) -> Task:
@@ -61,10 +65,12 @@ async def select(
     selector: Sequence[str] | None,
     *,
     newest: bool = False,
+    all_users: bool = False,
 ) -> list[Task]:
     """Return the named tasks in order, or those that match the selector, oldest first.
 
-    With `newest`, a name that several tasks share selects the newest of them.
+    With `newest`, a name that several tasks share selects the newest of them. The selector
+    skips the tasks of other users, unless `all_users` is set.
 
     Raises:
         IntertieError: NOT_FOUND if a name or the selector matches nothing.
@@ -72,10 +78,22 @@ async def select(
     if bool(names) == bool(selector):
         raise typer.BadParameter("give either task names or --label", param_hint="ID")
     if names:
+        if all_users and not newest:
+            raise typer.BadParameter("needs --label", param_hint="--all-users")
         find = resolve_newest if newest else find_task
         return [await find(client, text) for text in names]
     tasks = [task async for task in client.list_tasks(" AND ".join(label_filter(selector)))]
     if not tasks:
         message = f"No task in project {client.project} has the labels {','.join(selector or ())}."
         raise error(Reason.NOT_FOUND, message, remedy="List the tasks: intertie task list.")
+    if not all_users:
+        own = [task for task in tasks if task.user == client.connection.user]
+        remedy = "A project manager can add --all-users."
+        if not own:
+            raise error(
+                Reason.NOT_FOUND, "--label matches only tasks of other users.", remedy=remedy
+            )
+        if len(own) < len(tasks):
+            print_notice(f"note: skipping {len(tasks) - len(own)} of other users. {remedy}")
+        tasks = own
     return tasks[::-1]

@@ -9,7 +9,7 @@ import typer
 
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, Project, reject_options
-from intertie.cli.printing import Column, View, print_lines
+from intertie.cli.printing import Column, View, print_lines, print_notice
 from intertie.cli.tasks.inline import from_environment
 from intertie.errors import invalid
 from intertie.formats.text import format_time
@@ -20,11 +20,15 @@ from intertie.sdk.protojson import json_of
 app = typer.Typer(no_args_is_help=True, help="Store tokens and passwords for tasks.")
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the variable, as in HF_TOKEN.")]
+Shared = Annotated[
+    bool, typer.Option("--shared", help="The secret that all members can use, not your own.")
+]
 
 SECRETS: View[Secret] = View(
     "secrets",
     (
         Column("NAME", lambda secret: secret.name),
+        Column("SHARED", lambda secret: "yes" if secret.shared else "no"),
         Column("WITHIN", lambda secret: ", ".join(secret.within) or "anywhere"),
         Column("STORED AT", lambda secret: ", ".join(secret.regions) or "the federation"),
         Column("UPDATED", lambda secret: format_time(secret.updated_ms)),
@@ -52,6 +56,7 @@ def set_(
             "--within", metavar="ZONE", help="Keep it in this zone or jurisdiction. Repeatable."
         ),
     ] = None,
+    shared: Shared = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
@@ -71,9 +76,12 @@ def set_(
     value = from_environment("--from-env", name) if from_env else _read_value(name, from_file)
     secret = call_api(
         open_client(ctx, project),
-        lambda client: client.set_secret(name, value, within=within or ()),
+        lambda client: client.set_secret(name, value, within=within or (), shared=shared),
     )
     SECRETS.print_one(secret, output)
+    listed = call_api(open_client(ctx, project), lambda client: client.list_secrets())
+    if any(other.name == name and other.shared != shared for other in listed):
+        print_notice(f"note: your tasks get your own {name}, and not the shared one.")
 
 
 def _read_value(name: str, file: Path | None) -> str:
@@ -92,7 +100,7 @@ def _read_value(name: str, file: Path | None) -> str:
 
 @app.command("list")
 def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TABLE) -> None:
-    """List the secrets of the project, without their values.
+    """List your secrets and the shared ones, without their values.
 
     Example: intertie secret list
     """
@@ -102,13 +110,19 @@ def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TAB
 
 @app.command()
 def delete(
-    ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
+    ctx: typer.Context,
+    name: Name,
+    shared: Shared = False,
+    project: Project = "",
+    output: Output = Format.TABLE,
 ) -> None:
     """Delete a secret. Runs that have started keep its value; later runs that need it fail.
 
     Example: intertie secret delete HF_TOKEN
     """
-    secret = call_api(open_client(ctx, project), lambda client: client.delete_secret(name))
+    secret = call_api(
+        open_client(ctx, project), lambda client: client.delete_secret(name, shared=shared)
+    )
     if output in (Format.TABLE, Format.WIDE):
         print_lines([f"deleted secret {secret.name}"])
     else:

@@ -210,9 +210,7 @@ def _with_source(ctx: typer.Context, project: str, spec: TaskSpec, option: str) 
     if not (source := option or spec.resume_from):
         return spec
     source, at, selector = source.partition("@")
-    task = call_api(
-        open_client(ctx, project), lambda client: client.find_task(source, any_user=True)
-    )
+    task = call_api(open_client(ctx, project), lambda client: client.find_task(source))
     if task.is_stranded and task.wait is not None:
         print_notice(f"note: {source} may still be running. It {task.wait.next}.")
     return changed(spec, resume_from=f"{task.name}{at}{selector}")

@@ -21,10 +21,24 @@ from intertie.cli.options import (
     WaitTimeout,
     reject_options,
 )
-from intertie.cli.printing import print_json_line, print_lines, print_notice, print_structured
+from intertie.cli.printing import (
+    print_json_line,
+    print_lines,
+    print_notice,
+    print_result,
+    print_structured,
+)
 from intertie.cli.tasks import checkpoint, recovery
 from intertie.cli.tasks.plan_view import show_plan
-from intertie.cli.tasks.resolve import Selector, TaskIds, label_filter, resolve_newest, select
+from intertie.cli.tasks.resolve import (
+    AllUsers,
+    Selector,
+    TaskIds,
+    label_filter,
+    resolve_live,
+    resolve_newest,
+    select,
+)
 from intertie.cli.tasks.views import EVENTS, MEMBERS, RUNS, TASK, TASKS, event_line
 from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
 from intertie.errors import IntertieError, Reason, invalid
@@ -234,7 +248,7 @@ def wait(
 
     async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
-            tasks = await select(client, task_ids, selector, newest=True)
+            tasks = await select(client, task_ids, selector, newest=True, all_users=True)
             names.extend(str(task.name) for task in tasks)
             return await wait_for(client, names, timeout_s=timeout, quiet=False)
 
@@ -316,6 +330,7 @@ def cancel(
     ctx: typer.Context,
     task_ids: TaskIds = None,
     selector: Selector = None,
+    all_users: AllUsers = False,
     reason: TaskReason = "",
     wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task has stopped.")] = False,
     timeout: WaitTimeout = None,
@@ -331,7 +346,7 @@ def cancel(
 
     async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
-            tasks = await select(client, task_ids, selector)
+            tasks = await select(client, task_ids, selector, all_users=all_users)
             # Newest first, so that a task is cancelled before its upstream task can fail it.
             for i in sorted(range(len(tasks)), key=lambda i: -tasks[i].created_ms):
                 name = str(tasks[i].name)
@@ -349,3 +364,30 @@ def cancel(
             )
 
     TASKS.print_list(run(call()), output)
+
+
+@app.command()
+def share(
+    ctx: typer.Context,
+    task_id: TaskId,
+    users: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[NAME]...", help="Members. They replace the earlier ones."),
+    ] = None,
+    nobody: Annotated[bool, typer.Option("--nobody", help="Make it private again.")] = False,
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Let colleagues enter your task or workspace. They can then read its home and its secrets.
+
+    Example: intertie task share lab bob chen
+    """
+    if bool(users) == nobody:
+        raise typer.BadParameter("give either names or --nobody", param_hint="NAME")
+
+    async def call(client: Client) -> Task:
+        return await client.share_task(str((await resolve_live(client, task_id)).name), users or ())
+
+    task = call_api(open_client(ctx, project), call)
+    names = ", ".join(task.shared_with) or "nobody else"
+    print_result(json_of(task), output, [f"{names} can enter {task.id} and read its secrets"])

@@ -138,6 +138,7 @@ TASKS: View[Task] = View(
         Column("CREATED", lambda task: format_time(task.created_ms), wide=True),
         Column("ENDED", lambda task: format_time(task.ended_ms), wide=True),
         Column("GROUP", lambda task: task.group, wide=True),
+        Column("USER", lambda task: task.user, wide=True),
     ),
     lambda task: str(task.name),
     json_of,
@@ -153,6 +154,8 @@ TASK: View[Task] = View(
     (
         Column("task", lambda task: str(task.name)),
         Column("display name", lambda task: task.display_name),
+        Column("user", lambda task: task.user),
+        Column("shared with", lambda task: ", ".join(task.shared_with)),
         Column("state", lambda task: task.state),
         Column("reason", state_reason),
         Column("conditions", _conditions),

@@ -1,6 +1,7 @@
 """Prepare tasks that depend on others: order them, look up names, and inherit residency."""
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import count
@@ -143,7 +144,7 @@ async def _connect(
         field = f"{source}: {field}" if len(specs) > 1 else field
         name, index = split_member(text)
         if name == source or name not in specs:
-            task = await _find_upstream(client, field, text, list(specs), prefer_live=True)
+            task = await _find_upstream(client, field, text, list(specs), is_link=True)
             if must_be_viable and task.is_final:
                 message = f"{field}: {text} has ended: it is {task.state}."
                 raise error(Reason.WRONG_STATE, message, remedy="Submit or retry it first.")
@@ -222,13 +223,13 @@ def _in_order(specs: Sequence[TaskSpec]) -> list[TaskSpec]:
 
 
 async def _find_upstream(
-    client: TaskSource, field: str, text: str, names: Sequence[str], *, prefer_live: bool = False
+    client: TaskSource, field: str, text: str, names: Sequence[str], *, is_link: bool = False
 ) -> Task:
     if text.startswith("projects/") and not text.startswith(f"projects/{client.project}/"):
         remedy = f"Name a task of project {client.project}."
         raise invalid(field, f"{text} belongs to another project", remedy=remedy)
     try:
-        return await find_task(client, text, any_user=True, prefer_live=prefer_live)
+        task = await find_task(client, text, any_user=not is_link, prefer_live=is_link)
     except IntertieError as exc:
         if exc.reason not in (Reason.NOT_FOUND, Reason.INVALID_FIELD):
             raise
@@ -237,6 +238,11 @@ async def _find_upstream(
         else:
             problem = exc.message.rstrip(".") + f"{suggestion(text, tuple(names))}."
         raise error(exc.reason, f"{field}: {problem}", remedy=exc.remedy) from None
+    if task.user != client.connection.user and text == task.display_name:
+        logging.getLogger("intertie.files").warning(
+            "%s: %s is a task of %s", field, text, task.user
+        )
+    return task
 
 
 def _check_viable(field: str, task: Task, spec: TaskSpec) -> None:

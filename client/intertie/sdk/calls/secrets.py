@@ -27,10 +27,11 @@ _log = logging.getLogger("intertie.files")
 
 
 async def set_secret(
-    connection: Connection, parent: str, name: str, value: str, within: Sequence[str]
+    connection: Connection, parent: str, name: str, value: str, within: Sequence[str], shared: bool
 ) -> Secret:
     """Store a secret of the project. See `Client.set_secret`."""
     request = _request(parent, name, value)
+    request.shared = shared
     request.within.extend(within)
     regions = await _locate(connection, parent, Residency(within=tuple(within))) if within else ()
     return await _store(connection, request, regions)

@@ -20,6 +20,7 @@ from intertie.billing.metering.observation import RunObservation, timeout_limit_
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import max_hourly_nanos
 from intertie.model.money import NANOS, Money
+from intertie.model.names import USER_LABEL
 from intertie.model.spec import Budget
 from intertie.model.states import FailureClass, OnDisconnect, Outcome
 from intertie.model.task import Task
@@ -62,7 +63,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         hourly_nanos: price of one hour, if there is an account.
         limited: whether the grant has a budget. Other runs are granted time retroactively.
         resynced: whether it was rebuilt from a region's report after a restore.
-        labels: the task's labels, if it has any. Reports need them after the task is deleted.
+        labels: the task's labels and its user. Reports need them after the task is deleted.
         fenced: set if a user has fenced the run, which may still compute.
     """
 
@@ -325,7 +326,7 @@ class ReservationLedger:
             account=_account_of(task) if hourly_nanos else "",
             hourly_nanos=hourly_nanos,
             limited=bool(grant.budget_ms),
-            labels=spec_of(task).labels or None,
+            labels={**spec_of(task).labels, USER_LABEL: task.user},
         )
         self._write(reservation)
         if reservation.account:

@@ -98,12 +98,13 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
     async def _usage(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         by = request.group_by or "project"
         is_label = by.startswith("label:") and LABEL_KEY.fullmatch(by.partition(":")[2])
-        if by not in ("project", "task", "region") and not is_label:
-            remedy = "Use project, task, region or label:KEY, such as label:team."
+        if by not in ("project", "user", "task", "region") and not is_label:
+            remedy = "Use project, user, task, region or label:KEY, such as label:team."
             raise invalid("group_by", f"cannot group by {by[:80]!r}", remedy=remedy)
         columns = columns_of(text=f"month payer {by} currency", decimal=SUM_COLUMNS)
         pages = _pages(columns, usage_rows(self._store, self._scope(request.payer, month), by))
-        if is_label:  # It subtracts one query from another, so both must see the same charges.
+        if is_label or by == "user":
+            # It subtracts one query from another, so both must see the same charges.
             async with self._billing.snapshot():
                 complete = [page async for page in pages]
             for page in complete:

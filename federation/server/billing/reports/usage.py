@@ -9,6 +9,7 @@ from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.reports.focus import Exporter
 from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import SUM_COLUMNS, Sums
+from intertie.model.names import USER_LABEL
 
 _KINDS = (*BILLED, ChargeKind.INFO)
 _Groups = dict[tuple[str, str, str], Sums]
@@ -35,7 +36,7 @@ async def usage_rows(store: ChargeStore, scope: ReportScope, group_by: str) -> A
     on the number of records. Usage without the label has an empty group.
     """
     groups: _Groups = defaultdict(Sums)
-    label = group_by.partition(":")[2]
+    label = USER_LABEL if group_by == "user" else group_by.partition(":")[2]
     if label:
         async for charge in store.totals(scope.period, scope.payer, label=label, kinds=_KINDS):
             if scope.includes(charge):

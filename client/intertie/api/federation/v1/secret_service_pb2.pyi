@@ -11,21 +11,23 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Secret(_message.Message):
-    __slots__ = ("name", "within", "regions", "update_time", "updated_by")
+    __slots__ = ("name", "within", "regions", "update_time", "updated_by", "shared")
     NAME_FIELD_NUMBER: _ClassVar[int]
     WITHIN_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     UPDATE_TIME_FIELD_NUMBER: _ClassVar[int]
     UPDATED_BY_FIELD_NUMBER: _ClassVar[int]
+    SHARED_FIELD_NUMBER: _ClassVar[int]
     name: str
     within: _containers.RepeatedScalarFieldContainer[str]
     regions: _containers.RepeatedScalarFieldContainer[str]
     update_time: _timestamp_pb2.Timestamp
     updated_by: str
-    def __init__(self, name: _Optional[str] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., updated_by: _Optional[str] = ...) -> None: ...
+    shared: bool
+    def __init__(self, name: _Optional[str] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., updated_by: _Optional[str] = ..., shared: bool = ...) -> None: ...
 
 class SetSecretRequest(_message.Message):
-    __slots__ = ("parent", "secret", "scope", "value", "within", "regions", "version")
+    __slots__ = ("parent", "secret", "scope", "value", "within", "regions", "version", "shared")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +35,7 @@ class SetSecretRequest(_message.Message):
     WITHIN_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    SHARED_FIELD_NUMBER: _ClassVar[int]
     parent: str
     secret: str
     scope: str
@@ -40,7 +43,8 @@ class SetSecretRequest(_message.Message):
     within: _containers.RepeatedScalarFieldContainer[str]
     regions: _containers.RepeatedScalarFieldContainer[str]
     version: str
-    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., scope: _Optional[str] = ..., value: _Optional[bytes] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ...) -> None: ...
+    shared: bool
+    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., scope: _Optional[str] = ..., value: _Optional[bytes] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., shared: bool = ...) -> None: ...
 
 class ListSecretsRequest(_message.Message):
     __slots__ = ("parent",)
@@ -55,12 +59,14 @@ class ListSecretsResponse(_message.Message):
     def __init__(self, secrets: _Optional[_Iterable[_Union[Secret, _Mapping]]] = ...) -> None: ...
 
 class DeleteSecretRequest(_message.Message):
-    __slots__ = ("parent", "secret")
+    __slots__ = ("parent", "secret", "shared")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
+    SHARED_FIELD_NUMBER: _ClassVar[int]
     parent: str
     secret: str
-    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ...) -> None: ...
+    shared: bool
+    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., shared: bool = ...) -> None: ...
 
 class LocateSecretRequest(_message.Message):
     __slots__ = ("parent", "residency")

@@ -548,3 +548,11 @@ class IssueCapabilityRequest(_message.Message):
     scope: str
     consumer: str
     def __init__(self, name: _Optional[str] = ..., region: _Optional[str] = ..., scope: _Optional[str] = ..., consumer: _Optional[str] = ...) -> None: ...
+
+class ShareTaskRequest(_message.Message):
+    __slots__ = ("name", "users")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    USERS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    users: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., users: _Optional[_Iterable[str]] = ...) -> None: ...

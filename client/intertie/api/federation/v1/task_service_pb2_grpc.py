@@ -87,6 +87,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.FenceRunRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
                 _registered_method=True)
+        self.ShareTask = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/ShareTask',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ShareTaskRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
+                _registered_method=True)
         self.PlanTask = channel.unary_unary(
                 '/intertie.api.federation.v1.TaskService/PlanTask',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.PlanTaskRequest.SerializeToString,
@@ -233,6 +238,13 @@ class TaskServiceServicer(object):
         """Force-fences the latest run of a task: the caller attests that its processes are dead, so that
         the task can be rescheduled. Fails if there is evidence that the run is alive. A user attests
         nothing, so that run stays billable until its end is known. Callers: the project, administrators.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ShareTask(self, request, context):
+        """Sets the members who may enter an unfinished task and read its home. Callers: its submitter.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -391,6 +403,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
             'FenceRun': grpc.unary_unary_rpc_method_handler(
                     servicer.FenceRun,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.FenceRunRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.SerializeToString,
+            ),
+            'ShareTask': grpc.unary_unary_rpc_method_handler(
+                    servicer.ShareTask,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ShareTaskRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.SerializeToString,
             ),
             'PlanTask': grpc.unary_unary_rpc_method_handler(
@@ -734,6 +751,33 @@ class TaskService(object):
             target,
             '/intertie.api.federation.v1.TaskService/FenceRun',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.FenceRunRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ShareTask(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/ShareTask',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ShareTaskRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
             options,
             channel_credentials,

@@ -1,0 +1,58 @@
+"""The rule for access to the work of another member (docs/tasks/shared-projects.md, ADR 38)."""
+
+from collections.abc import Container
+from enum import Enum
+
+from federation.domain.members import ProjectMembers
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.members import MemberRole
+
+
+class AccessKind(Enum):
+    """What somebody wants to do with a task, a service or a secret. The value is for messages."""
+
+    READ = "read"
+    CHANGE = "change"
+    ENTER = "enter"
+    HOME = "use the home of"
+
+
+def access_error(
+    members: ProjectMembers,
+    user: str | None,
+    access: AccessKind,
+    resource: str,
+    owner: str,
+    shared_with: Container[str | None] = (),
+) -> IntertieError | None:
+    """Return PERMISSION_DENIED, or None if the access is allowed.
+
+    Args:
+        members: The roles.
+        user: The name of a member of the resource's project, or None for an administrator.
+        access: What they want to do.
+        resource: A full name, `projects/PROJECT/...`.
+        owner: The member who created the resource.
+        shared_with: The members whom the owner has let in.
+    """
+    if user == owner or access is AccessKind.READ:
+        return None
+    project = resource.split("/")[1]
+    manages = user is None or members.role(project, user) is MemberRole.MANAGER
+    has_left = members.role(project, owner) is MemberRole.REMOVED
+    if access is AccessKind.CHANGE:
+        is_allowed = manages
+        remedy = f"Ask {owner} or a project manager."
+    else:
+        is_allowed = user in shared_with or (access is AccessKind.HOME and manages and has_left)
+        remedy = f"{owner} can let a member in with: intertie task share ID NAME"
+    if is_allowed:
+        return None
+    return error(
+        Reason.PERMISSION_DENIED,
+        f"{user or 'An administrator'} may not {access.value} {resource}: it belongs to {owner}.",
+        remedy=f"{owner} has left. A project manager can end their work and download their homes."
+        if has_left
+        else remedy,
+        metadata={"resource": resource},
+    )
