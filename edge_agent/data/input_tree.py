@@ -8,7 +8,6 @@ The agent adds bytes from earlier versions and from the site cache. The transfer
 the rest and verifies each new file. It can write here, so the agent follows no links.
 """
 
-import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import suppress
@@ -30,11 +29,10 @@ _OPEN_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class InputSeal(Value, frozen=True, kw_only=True):
-    """A complete input. `fingerprint` covers the name, size and time of each of its files."""
+    """A complete input. `source` is its `RemoteSource.key`."""
 
     version: SourceVersion
     source: str
-    fingerprint: int
 
 
 class InputTree:
@@ -110,7 +108,7 @@ class InputTree:
         if (self.root / FILES).is_symlink():
             raise invalid("uri", "the download has left a symbolic link")
         make_searchable(self.root)
-        seal = InputSeal(version=version, source=source, fingerprint=self.fingerprint())
+        seal = InputSeal(version=version, source=source)
         (self.root / _SEAL).unlink(missing_ok=True)
         (self.root / _SEAL).write_bytes(msgspec.json.encode(seal))
         return version
@@ -121,19 +119,6 @@ class InputTree:
             return msgspec.json.decode((self.root / _SEAL).read_bytes(), type=InputSeal)
         except (OSError, ValueError):
             return None
-
-    def fingerprint(self) -> int:
-        """Return a number that changes when a file is written, added, renamed or removed."""
-        total = 0
-
-        def add(_parent: int, entry: os.DirEntry[str]) -> None:
-            nonlocal total
-            status = entry.stat(follow_symlinks=False)
-            text = ascii((entry.name, status.st_size, status.st_mtime_ns))
-            total += int.from_bytes(hashlib.sha256(text.encode()).digest()[:8])
-
-        for_each(str(self.root / FILES), add)
-        return total % (1 << 63)
 
     def _parents(self) -> ParentCache:
         return ParentCache(self.root, create=True, uid=self._uid)

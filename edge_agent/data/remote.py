@@ -5,10 +5,10 @@ cache, or the origin. The origin decides the version, and whether the run may re
 """
 
 import asyncio
+import errno
 import hashlib
 import json
 import re
-import secrets
 import sys
 import tempfile
 from collections.abc import Callable, Mapping
@@ -89,7 +89,6 @@ class _Request:
     source: RemoteSource
     scratch: Path
     version: SourceVersion | None = None
-    is_built: bool = False
 
 
 class RemoteInputs:
@@ -178,17 +177,10 @@ class RemoteInputs:
             resume=request.version is None or bool(request.version.id),
             family=request.source.family,
         )
-        tree = InputTree(root, self._transfers.uid)
-        seal = await asyncio.to_thread(tree.read_seal)
-        if seal and (
-            request.is_built or await asyncio.to_thread(tree.fingerprint) == seal.fingerprint
-        ):
-            return root / FILES / SINGLE_FILE if seal.version.is_file else root / FILES
-        # Other runs may be using the damaged entry, so its intact files go into a new one.
-        self._cache.unpin(request.run, root)
-        repaired = await self._get(request, secrets.token_hex(16))
-        self._cache.remove_if_unused(root)
-        return repaired
+        seal = await asyncio.to_thread(InputTree(root, None).read_seal)
+        if seal is None:
+            raise OSError(errno.EIO, "an entry of its cache cannot be read")
+        return root / FILES / SINGLE_FILE if seal.version.is_file else root / FILES
 
     async def _build(self, request: _Request, root: Path) -> None:
         command = request.run.command
@@ -217,7 +209,6 @@ class RemoteInputs:
                 await site.restore(version, request.field, request.run.progress)
             await site.keep_claim(self._download(request, version, root, site))
             sealed = await asyncio.to_thread(tree.seal, request.source.key, version)
-            request.is_built = True
         finally:
             if is_shared:
                 task = asyncio.create_task(site.publish(sealed, is_pinned=request.source.is_pinned))

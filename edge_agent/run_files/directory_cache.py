@@ -35,6 +35,7 @@ from collections.abc import (
 )
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
+from operator import attrgetter
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -82,9 +83,10 @@ class _Record(Value, frozen=True, kw_only=True):
     linked: tuple[tuple[str, int], ...] = ()
     """For a version from `update`: the keys of older versions, and the bytes shared with each."""
     is_discarded: bool = False
-    """A version with files of a deleted task. It stays only for the runs that have it."""
+    """It is damaged, or has files of a deleted task. It stays only for the runs that have it."""
     fingerprint: int | None = None
-    """For an entry that `find_sealed` returns, the `_fingerprint_of` its content."""
+    """The `_fingerprint_of` its content, unless that is not checked."""
+    is_sealed: bool = False
 
 
 @dataclass(slots=True)
@@ -178,9 +180,11 @@ class DirectoryCache:
         blob: str = "",
         owned: bool = False,
         sealed: bool = False,
+        checked: bool = True,
     ) -> Path:
         """Return a directory that stays until the run is removed. Build it if it is not cached.
 
+        A directory whose files have changed is built again.
         Concurrent calls share one build. The directory has the same path during and after it.
 
         Args:
@@ -195,7 +199,8 @@ class DirectoryCache:
             family: Names the project's entries that may have equal files; see `other_versions`.
             blob: The digest of an upload that the content comes from; see `discard`.
             owned: The content comes from the task that builds it, and is deleted with that task.
-            sealed: Record the state of its files for `find_sealed`. Nothing may link to them.
+            sealed: Nothing links to its files, so the check for damage can use their change times.
+            checked: Whether a change of the files is damage.
 
         Raises:
             IntertieError: CACHE_FULL, or the error of `build`.
@@ -204,25 +209,66 @@ class DirectoryCache:
         key = _key("" if shared else task.project, identity)
         if family:
             key = _key(task.project, [family])[:_FAMILY_CHARS] + key
-        Path(run.directories.root, LOGS, _PIN + key).touch()
+        asked = next(self._sequence)
         lock = self._locks.setdefault(key, asyncio.Lock())
         if lock.locked():
             run.progress(StagingProgress(ProgressStep.WAITING_FOR_CACHE, field))
         async with lock:
-            new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
-            entry = self._entries[key] = self._entries.pop(key, new)
+            key = await self._pin_intact(run, key, asked)
+            entry = self._use(key)
             if entry.record is None:
                 await self._build(field, entry, build, size, resume=resume)
-                owners = (str(task.id),) if owned else ()
-                content = entry.path / "content"
-                fingerprint = await asyncio.to_thread(_fingerprint_of, content) if sealed else None
+                entry.checked = next(self._sequence)
+                fingerprint = await asyncio.to_thread(_fingerprint_of, entry, is_sealed=sealed)
                 entry.record = _Record(
-                    size=entry.size, blob=blob, owners=owners, fingerprint=fingerprint
+                    size=entry.size,
+                    blob=blob,
+                    owners=(str(task.id),) if owned else (),
+                    fingerprint=fingerprint if checked else None,
+                    is_sealed=sealed,
                 )
                 _write_record(entry)
                 threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
             self._touch(entry, run.command.cache_keys.get(field, ""))
         return entry.path / "content"
+
+    def _use(self, key: str) -> _Entry:
+        """Return an entry, which may be new, and make it the most recently used."""
+        new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
+        entry = self._entries[key] = self._entries.pop(key, new)
+        return entry
+
+    async def _pin_intact(self, run: StagingContext, prefix: str, asked: int) -> str:
+        """Pin and return the key of an entry that is intact or must still be built.
+
+        Other runs may use a damaged entry, so its replacement gets a longer key. Waiters share a
+        check that began after their sequence number, `asked`.
+        """
+        for key in [key for key in self._entries if key.startswith(prefix)]:
+            entry = self._entries.get(key)
+            if entry is None or (entry.record and entry.record.is_discarded):
+                continue
+            pin = Path(run.directories.root, LOGS, _PIN + key)
+            pin.touch()
+            if entry.checked > asked or await self._is_intact(entry):
+                return key
+            pin.unlink()
+        key = prefix + secrets.token_hex(4) if prefix in self._entries else prefix
+        Path(run.directories.root, LOGS, _PIN + key).touch()
+        return key
+
+    async def _is_intact(self, entry: _Entry) -> bool:
+        """Compare an entry with its fingerprint, and mark it as discarded if it differs."""
+        if entry.record is None or entry.record.fingerprint is None:
+            return True
+        began = next(self._sequence)
+        found = await asyncio.to_thread(_fingerprint_of, entry, is_sealed=entry.record.is_sealed)
+        if found == entry.record.fingerprint:
+            entry.checked = began
+            return True
+        _log.warning("replacing a damaged cache entry", key=entry.path.stem)
+        entry.record = changed(entry.record, is_discarded=True, tags=())
+        return False
 
     def other_versions(self, content: Path) -> list[Path]:
         """Return the other directories of a family, most recently used first.
@@ -242,10 +288,6 @@ class DirectoryCache:
         entry = self._entries[content.parent.stem]
         entry.size = max(size, entry.size)
         await self._make_space(field, entry, missing)
-
-    def unpin(self, run: StagingContext, content: Path) -> None:
-        """Declare that a run does not use a directory that `get` has returned."""
-        Path(run.directories.root, LOGS, _PIN + content.parent.stem).unlink(missing_ok=True)
 
     def remove_if_unused(self, content: Path) -> None:
         """Remove a directory that another has replaced, unless a run uses it."""
@@ -270,10 +312,11 @@ class DirectoryCache:
             max_bytes = 0
         owners = self._borrowed[key] = {str(task.id)}
         try:
-            if key in self._entries and self._entries[key].record is None:  # The agent crashed.
-                await self._evict([key])
-            new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
-            entry = self._entries[key] = self._entries.pop(key, new)
+            last = self._entries.get(key)
+            # An entry has no record if the agent crashed while it was borrowed.
+            if last is not None and (last.record is None or not await self._is_intact(last)):
+                await self._evict(self._entries.keys() & {key})
+            entry = self._use(key)
             owners.update(entry.record.owners if entry.record else ())
             entry.record = None
             for marker in ("entry.json", "synced"):
@@ -293,40 +336,19 @@ class DirectoryCache:
             if key in self._entries and self._entries[key].record is None:
                 await self._evict([key])
 
-    async def find_sealed(
+    async def find(
         self, run: StagingContext, identity: Sequence[str], *, shared: bool
     ) -> tuple[Path, int] | None:
         """Return a directory and its bytes, unless it is missing or has changed. See `get`."""
         key = _key("" if shared else TaskName.parse(run.command.task).project, identity)
-        pin = Path(run.directories.root, LOGS, _PIN + key)
-        pin.touch()
         asked = next(self._sequence)
         async with self._locks.setdefault(key, asyncio.Lock()):
+            key = await self._pin_intact(run, key, asked)
             entry = self._entries.get(key)
             if entry is None or entry.record is None:
                 return None
-            content = entry.path / "content"
-            if entry.checked < asked:  # Waiters share a check that began after they asked.
-                began = next(self._sequence)
-                if await asyncio.to_thread(_fingerprint_of, content) != entry.record.fingerprint:
-                    _log.warning("replacing a damaged cache entry", key=key)
-                    self._quarantine(key, pin)
-                    return None
-                entry.checked = began
-            self._entries[key] = self._entries.pop(key)
-            self._touch(entry, "")
-            return content, entry.size
-
-    def _quarantine(self, key: str, own_pin: Path) -> None:
-        """Give an entry a key that nobody asks for. Runs that have mounted it keep its files."""
-        entry = self._entries.pop(key)
-        new_key = secrets.token_hex(20)
-        for pin in {self._runs / pin for pin in self._pins(key)} - {own_pin}:
-            with suppress(FileNotFoundError):
-                pin.with_name(_PIN + new_key).touch()
-        with suppress(FileNotFoundError):
-            entry.path = entry.path.rename(entry.path.with_stem(new_key))
-            self._entries = {new_key: entry, **self._entries}
+            self._touch(self._use(key), "")
+            return entry.path / "content", entry.size
 
     def set_parts(self, content: Path, parts: Iterable[Path]) -> None:
         """Let `summary` add the bytes of other entries to this one, while they are cached."""
@@ -355,7 +377,9 @@ class DirectoryCache:
                 return None
             key = versions[-1]
             Path(run.directories.root, LOGS, _PIN + key).touch()
-            entry = self._entries[key] = self._entries.pop(key)
+            entry = self._use(key)
+            if not await self._is_intact(entry):
+                return None
             self._touch(entry, "")
             return entry.path / "content"
 
@@ -438,9 +462,14 @@ class DirectoryCache:
             return
         await asyncio.to_thread(strip_privileges, content, field)
         await self._make_space(field, entry, 0)
+        fingerprint = await asyncio.to_thread(_fingerprint_of, entry, is_sealed=False)
         if 0 < len(owners) <= _MAX_OWNERS:
             entry.record = _Record(
-                size=entry.size, blob="", owners=tuple(sorted(owners)), linked=entry.linked
+                size=entry.size,
+                blob="",
+                owners=tuple(sorted(owners)),
+                linked=entry.linked,
+                fingerprint=fingerprint,
             )
             _write_record(entry)
             threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
@@ -490,7 +519,7 @@ class DirectoryCache:
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
         if excess <= 0:
             return []
-        pinned = self._pinned().union(self._borrowed)
+        pinned = self._pinned().union(self._borrowed, [entry.path.stem])
         victims: list[str] = []
         for key in self._entries:
             lock = self._locks.get(key)  # A traceback can keep one that is free.
@@ -527,8 +556,7 @@ class DirectoryCache:
             IntertieError: CACHE_FULL.
         """
         key = _key(task, ())
-        new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
-        entry = self._entries[key] = self._entries.pop(key, new)
+        entry = self._use(key)
         entry.size = size
         entry.record = _Record(size=size, blob="", owners=(str(TaskName.parse(task).id),))
         self._create(entry)
@@ -649,12 +677,14 @@ def _file_bytes(status: os.stat_result) -> int:
     return max(status.st_size, status.st_blocks * 512, ENTRY_BYTES)
 
 
-def _fingerprint_of(content: Path) -> int:
+def _fingerprint_of(entry: _Entry, *, is_sealed: bool) -> int:
     """Return a number that changes when a file is written, added, renamed or removed. Blocks."""
+    content = entry.path / "content"
+    time_of = attrgetter("st_ctime_ns" if is_sealed else "st_mtime_ns")
     try:
-        statuses = filter(None, walk(str(content)))
-        return hash(sum(each.st_ctime_ns + each.st_size for each in statuses))
-    except WalkError:
+        statuses = itertools.chain([content.stat()], filter(None, walk(str(content))))
+        return hash(sum(time_of(each) + each.st_size for each in statuses))
+    except (OSError, WalkError):
         return secrets.randbits(60)
 
 

@@ -152,7 +152,6 @@ class ImageStep:
         is_shared = scope != "project"
         describe = partial(self._describe, replace(source, image=image), manifest)
         identity = ("manifest", scope, str(image))
-        await self._cache.find_sealed(run, identity, shared=is_shared)
         entry = await self._cache.get(
             run, "run.image", identity, describe, shared=is_shared, sealed=True
         )
@@ -229,7 +228,7 @@ class ImageStep:
     async def _find_layers(self, pull: _Pull) -> None:
         for index in pull.missing:
             identity = pull.identities[index]
-            if layer := await self._cache.find_sealed(pull.run, identity, shared=pull.is_shared):
+            if layer := await self._cache.find(pull.run, identity, shared=pull.is_shared):
                 pull.found[index] = layer
 
     async def _pull(self, pull: _Pull, entry: Path) -> None:

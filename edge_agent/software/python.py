@@ -129,7 +129,11 @@ class PythonStep:
 
         async def get(key: list[str], base: Path | None = None) -> Path:
             fill = partial(self._builder.fill, build, base=base)
-            return await self._cache.get(build.run, "run.python", key, fill, owned=True)
+            # Without a sandbox, Python itself adds bytecode to the environment.
+            is_read_only = not self._sandbox.unavailable
+            return await self._cache.get(
+                build.run, "run.python", key, fill, owned=True, checked=is_read_only
+            )
 
         for _ in range(2):
             base = await get(identity)

@@ -9,6 +9,7 @@ import secrets
 from functools import partial
 from pathlib import Path
 
+from edge_agent.data.transfers import expand_uri
 from edge_agent.domain.events import Collect
 from edge_agent.run_files.cache_merge import apply_changes
 from edge_agent.run_files.directories import PRIVATE, Directories, has_entries
@@ -19,6 +20,7 @@ from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
 
@@ -100,6 +102,17 @@ def _identities(command: StartRun, path: str) -> list[list[str]]:
     """Return the caches that a run sees at a path, topmost first. It writes only to the first.
 
     What a run without a network writes must not reach a run that could send it elsewhere.
+    Libraries such as `datasets` identify a file by its path and time. Those can be equal in two
+    mounted prefixes, so what a run with mounts writes reaches only runs with the same mounts.
     """
-    online = ["run.caches", command.principal, path.removesuffix("/")]
-    return [[*online, NO_NETWORK], online] if command.execution.network == NO_NETWORK else [online]
+    layers = [["run.caches", command.principal, path.removesuffix("/")]]
+    if command.execution.network == NO_NETWORK:
+        layers.insert(0, [*layers[0], NO_NETWORK])
+    mounts = [
+        f"{inputs.path_of(item)}={expand_uri('data', item.uri, command.execution.env)}"
+        for item in (*command.data, *command.model_weights)
+        if item.mode == inputs.MOUNT
+    ]
+    if mounts:
+        layers.insert(0, [*layers[0], *sorted(mounts)])
+    return layers

@@ -244,16 +244,16 @@ async def test_waiters_share_a_check_and_a_later_start_notices_damage(node: Node
     run = node.run()
     content = await sealed_entry(run, node.cache)
     with mock.patch.object(directory_cache, "walk", wraps=walk) as scans:
-        starts = [node.cache.find_sealed(run, ["x"], shared=False) for _ in range(64)]
+        starts = [node.cache.find(run, ["x"], shared=False) for _ in range(64)]
         assert all(await asyncio.gather(*starts))
     assert scans.call_count == 2
     (content / "damage").touch()
-    assert await node.cache.find_sealed(run, ["x"], shared=False) is None
+    assert await node.cache.find(run, ["x"], shared=False) is None
 
 
 async def test_an_entry_may_be_removed_during_its_check(node: Node) -> None:
     run = node.run()
     content = await sealed_entry(run, node.cache)
-    check = node.cache.find_sealed(run, ["x"], shared=False)
+    check = node.cache.find(run, ["x"], shared=False)
     await asyncio.gather(check, node.cache.remove(content))
     assert not content.exists()
