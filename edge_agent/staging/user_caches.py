@@ -9,7 +9,6 @@ import secrets
 from functools import partial
 from pathlib import Path
 
-from edge_agent.data.transfers import expand_uri
 from edge_agent.domain.events import Collect
 from edge_agent.run_files.cache_merge import apply_changes
 from edge_agent.run_files.directories import PRIVATE, Directories, has_entries
@@ -23,6 +22,7 @@ from intertie.errors import IntertieError
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
+from intertie.model.variables import expand_uri
 
 _MAX_WAIT_S = 10
 """How long the end of a run waits for its caches. They are then finished in the background."""

@@ -5,37 +5,20 @@ refuses the header unless it is signed, but SeaweedFS 4.18 obeys it. For such a 
 includes the header with an empty value, so that no other value is valid.
 """
 
-import hashlib
-import hmac
 import logging
 from http import HTTPStatus
-from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+from urllib.parse import quote, urlsplit
 
 from intertie.base.system_trust import system_tls_context
+from intertie.tree.s3 import sign_again
 
 COPY_SOURCE = "x-amz-copy-source"
 _REFUSALS = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 
 
 def forbid_copy(url: str, secret_key: str) -> str:
-    """Sign a presigned PUT URL again, with an empty copy source. obstore signs only the host.
-
-    Source: https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-query-string-auth.html
-    """
-    parts, names = urlsplit(url), f"host;{COPY_SOURCE}"
-    fields = dict(parse_qsl(parts.query)) | {"X-Amz-SignedHeaders": names}
-    del fields["X-Amz-Signature"]
-    query = urlencode(sorted(fields.items()), quote_via=quote)
-    headers = f"host:{parts.netloc}\n{COPY_SOURCE}:\n"
-    request = f"PUT\n{parts.path}\n{query}\n{headers}\n{names}\nUNSIGNED-PAYLOAD"
-    scope = fields["X-Amz-Credential"].split("/")[-4:]
-    digest = hashlib.sha256(request.encode()).hexdigest()
-    text = "\n".join([fields["X-Amz-Algorithm"], fields["X-Amz-Date"], "/".join(scope), digest])
-    key = f"AWS4{secret_key}".encode()
-    for part in scope:
-        key = hmac.digest(key, part.encode(), "sha256")
-    signature = hmac.digest(key, text.encode(), "sha256").hex()
-    return parts._replace(query=f"{query}&X-Amz-Signature={signature}").geturl()
+    """Sign a presigned PUT URL again, with an empty copy source."""
+    return sign_again("PUT", url, secret_key, {COPY_SOURCE: ""})
 
 
 def required_headers(url: str) -> dict[str, str]:

@@ -7,10 +7,12 @@ Each rank has its own blobs, so it can delete them without asking the others.
 """
 
 import hashlib
+import hmac
 import re
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 from intertie.errors import Reason, error
 from intertie.model.manifest import Manifest, decode_manifest
@@ -59,6 +61,29 @@ def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
         client_options={"allow_http": True, "timeout": "24h", "read_timeout": "60s"},
         retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
     )
+
+
+def sign_again(method: str, url: str, secret_key: str, headers: Mapping[str, str]) -> str:
+    """Sign a presigned URL that was changed. obstore signs no other query or header than its own.
+
+    Source: https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-query-string-auth.html
+    """
+    parts = urlsplit(url)
+    signed = dict(sorted({"host": parts.netloc, **headers}.items()))
+    names = ";".join(signed)
+    fields = dict(parse_qsl(parts.query, keep_blank_values=True)) | {"X-Amz-SignedHeaders": names}
+    del fields["X-Amz-Signature"]
+    query = urlencode(sorted(fields.items()), quote_via=quote)
+    lines = "".join(f"{name}:{value}\n" for name, value in signed.items())
+    request = f"{method}\n{parts.path}\n{query}\n{lines}\n{names}\nUNSIGNED-PAYLOAD"
+    scope = fields["X-Amz-Credential"].split("/")[-4:]
+    digest = hashlib.sha256(request.encode()).hexdigest()
+    text = "\n".join([fields["X-Amz-Algorithm"], fields["X-Amz-Date"], "/".join(scope), digest])
+    key = f"AWS4{secret_key}".encode()
+    for part in scope:
+        key = hmac.digest(key, part.encode(), "sha256")
+    signature = hmac.digest(key, text.encode(), "sha256").hex()
+    return parts._replace(query=f"{query}&X-Amz-Signature={signature}").geturl()
 
 
 def index_uri(prefix: str, digest: str) -> str:

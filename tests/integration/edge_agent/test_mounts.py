@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import obstore
 import pytest
 
 from edge_agent.domain.events import RunKey
@@ -310,3 +311,23 @@ async def test_mount_that_hangs_or_dies(node: Node) -> None:
     await eventually(lambda: not alive(rclone), what="rclone dies with the supervisor")
     node.agent.spawn(node.wrapper)  # Its new supervisor removes the cgroup.
     node.agent.supervisor()
+
+
+@pytest.mark.parametrize("node", ["root"], indirect=True)
+async def test_mount_waits_for_an_upload_that_replaces_an_object(node: Node) -> None:
+    await node.s3.store.put_async("busy/a b", b"old")
+    data = (changed(MOUNTED[0], uri="s3://bucket/busy/"),)
+    async with obstore.open_writer_async(node.s3.store, "busy/a b") as upload:
+        await upload.write(LARGE)
+        assert "unfinished multipart upload" in str(await node.end("true", data=data))
+    assert await node.run("cat data/set/* | wc -c", data=data) == [str(len(LARGE))]
+
+
+@pytest.mark.parametrize("node", ["root"], indirect=True)
+async def test_cached_results_of_a_mount_do_not_reach_another(node: Node) -> None:
+    await node.run("touch ~/.cache/weights", CACHE)
+    for name in ("one", "two", "one"):
+        await node.s3.store.put_async(f"{name}/a", name.encode())
+        data = (changed(MOUNTED[0], uri=f"s3://bucket/{name}/"),)
+        script = "touch ~/.cache/$(cat data/set/a); ls ~/.cache"
+        assert await node.run(script, CACHE, data=data) == [name, "weights"]

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -257,3 +258,14 @@ async def test_an_entry_may_be_removed_during_its_check(node: Node) -> None:
     check = node.cache.find(run, ["x"], shared=False)
     await asyncio.gather(check, node.cache.remove(content))
     assert not content.exists()
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("wrong")])
+async def test_damaged_entry_is_replaced_once(node: Node, damage: Callable[[Path], object]) -> None:
+    first = await node.get(node.run(), "x")
+    damage(first / "x")
+    second = await node.get(node.run(), "x")
+    assert (second / "x").read_bytes() == bytes(MIB)
+    assert first.exists()  # Its run still uses it.
+    node.restart("boot-1")
+    assert (await node.get(node.run(), "x"), node.builds) == (second, 2)
