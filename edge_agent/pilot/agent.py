@@ -44,6 +44,7 @@ class PilotAgent(Application):
         self._end_ms = pilot.wall_time and started_ns // NS_PER_MS + usable_ms
         self._busy_ms = self._connected_ms = self._now_ms
         self._leaving = ""
+        self._is_signalled = False
         self._kill_ms = 0
         self._done = asyncio.Event()
         self._failure: IntertieError | None = None
@@ -70,6 +71,9 @@ class PilotAgent(Application):
 
     def on_signal(self) -> None:
         """Leave, because the owner's scheduler has sent SIGTERM."""
+        self._is_signalled = True
+        if self._leaving and self.session is not None:
+            self.session.announce(self._status())
         self._leave("the cluster's scheduler stopped it", self._pilot.grace)
 
     async def _serve(self) -> None:
@@ -110,6 +114,7 @@ class PilotAgent(Application):
         return PilotStatus(
             remaining_ms=self._end_ms and max(1, self._end_ms - self._now_ms),
             leaving=self._leaving,
+            is_planned=not self._is_signalled,
             notice_ms=max(0, self._kill_ms - self._now_ms),
         )
 

@@ -10,13 +10,17 @@ from intertie.model.agent_session import (
     AgentRead,
     AgentRunUpdate,
     AgentWelcome,
+    CancelPreparation,
     CheckpointOffer,
     CheckpointVerdict,
     FromAgent,
     FromRegionToAgent,
     Heartbeat,
     LaunchRun,
+    PreparationUpdate,
+    PrepareRun,
     PurgeCache,
+    ScheduleStop,
     StartRun,
     StopRun,
     UsageSample,
@@ -37,6 +41,7 @@ FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
         "byte_chunk": AgentByteChunk,
         "device_report": DeviceReport,
         "pilot_status": PilotStatus,
+        "preparation_update": PreparationUpdate,
     },
 )
 FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
@@ -54,6 +59,9 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
         "purge_cache": PurgeCache,
         "check_devices": CheckDevices,
         "launch_run": LaunchRun,
+        "prepare_run": PrepareRun,
+        "cancel_preparation": CancelPreparation,
+        "schedule_stop": ScheduleStop,
     },
 )
 

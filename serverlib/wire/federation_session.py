@@ -25,6 +25,8 @@ from intertie.model.federation_session import (
     OfferRelease,
     OfferRequest,
     PolicyUpdate,
+    PreparationEnded,
+    PreparationRequest,
     ReadBytes,
     RegionHello,
     ResyncDone,
@@ -34,6 +36,7 @@ from intertie.model.federation_session import (
     RunClosed,
     RunInventory,
     RunUpdate,
+    StartMove,
 )
 from intertie.model.pool import Summary
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
@@ -57,6 +60,8 @@ FROM_REGION: OneOf[FromRegion, session_pb2.RegionMessage] = OneOf(
         "grant_request": GrantRequest,
         "service_load_report": ServiceLoadReport,
         "copy_status": CopyStatus,
+        "preparation_request": PreparationRequest,
+        "preparation_ended": PreparationEnded,
     },
 )
 FROM_FEDERATION: OneOf[FromFederation, session_pb2.FederationMessage] = OneOf(
@@ -82,6 +87,7 @@ FROM_FEDERATION: OneOf[FromFederation, session_pb2.FederationMessage] = OneOf(
         "service_routes": ServiceRoutes,
         "copy_request": CopyRequest,
         "release_copy": ReleaseCopy,
+        "start_move": StartMove,
     },
 )
 

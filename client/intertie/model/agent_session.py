@@ -158,6 +158,19 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     """The manifest with all files, if `manifest` leaves out those of an unfinished save."""
     outputs_only: bool = False
     save_period_ms: int = 0
+    write_ms: int = 0
+    upload_ms: int = 0
+    """How long the rank's saves took to write, and to upload. 0 is unknown."""
+
+
+class PreparationUpdate(Value, frozen=True, kw_only=True):
+    """Progress of a PrepareRun. `cpu_used_ms` counts from its start."""
+
+    task: str
+    token: Token
+    cpu_used_ms: int = 0
+    is_done: bool = False
+    has_failed: bool = False
 
 
 class AgentByteChunk(Value, frozen=True, kw_only=True):
@@ -274,6 +287,34 @@ class StartRun(Value, frozen=True, kw_only=True):
     principal: str = ""
 
 
+class PrepareRun(Value, frozen=True, kw_only=True):
+    """Fills the node's caches for a command, for at most `limit_ms`. It never starts the command.
+
+    With `awaits_checkpoint`, a second message with the same token adds the checkpoint, if any.
+    """
+
+    command: StartRun
+    limit_ms: int
+    awaits_checkpoint: bool = False
+
+
+class CancelPreparation(Value, frozen=True, kw_only=True):
+    """Stops a PrepareRun. Finished cache entries stay."""
+
+    task: str
+    token: Token
+
+
+class ScheduleStop(Value, frozen=True, kw_only=True):
+    """Announces a StopRun, so that the node stops the run in time even without its region."""
+
+    task: str
+    token: Token
+    delay_ms: int = 0
+    notice_ms: int = 0
+    is_withdrawn: bool = False
+
+
 class LaunchRun(Value, frozen=True, kw_only=True):
     """Lets a rank start its process, because all ranks of its gang have staged."""
 
@@ -344,12 +385,16 @@ FromAgent = (
     | CheckpointOffer
     | AgentByteChunk
     | PilotStatus
+    | PreparationUpdate
 )
 FromRegionToAgent = (
     AgentWelcome
     | AgentLease
     | StartRun
     | LaunchRun
+    | PrepareRun
+    | CancelPreparation
+    | ScheduleStop
     | StopRun
     | AckRun
     | AckUsage

@@ -156,6 +156,24 @@ class GrantRequest(Value, frozen=True, kw_only=True):
     needed_ms: int
 
 
+class PreparationRequest(Value, frozen=True, kw_only=True):
+    """Asks for a preparation of a queued run, or with `for_move` of a running one's next run."""
+
+    task: str
+    epoch: Epoch
+    for_move: bool = False
+    may_stay: bool = False
+
+
+class PreparationEnded(Value, frozen=True, kw_only=True):
+    """The result of a preparation. `run_ms` is the part of its grant that it has used."""
+
+    task: str
+    epoch: Epoch
+    is_ready: bool
+    run_ms: int = 0
+
+
 class InventoryEntry(Value, frozen=True, kw_only=True):
     """One run in a RunInventory."""
 
@@ -386,6 +404,15 @@ class CancelRun(Value, frozen=True, kw_only=True):
     if_queued: bool = False
     for_task: bool = False
     max_unsaved_ms: int = 0
+    prepare_ms: int = 0
+    """With `evict`, how long the run may go on while its destination prepares."""
+
+
+class StartMove(Value, frozen=True, kw_only=True):
+    """Response to a PreparationRequest for a move: the destination is ready, or there is none."""
+
+    task: str
+    epoch: Epoch
 
 
 class RunClosed(Value, frozen=True, kw_only=True):
@@ -489,6 +516,8 @@ FromRegion = (
     | BandwidthReport
     | ResyncPage
     | GrantRequest
+    | PreparationRequest
+    | PreparationEnded
     | ServiceLoadReport
     | CopyStatus
 )
@@ -499,6 +528,7 @@ FromFederation = (
     | OfferRelease
     | Assign
     | CancelRun
+    | StartMove
     | RunClosed
     | InventoryRequest
     | ReadBytes

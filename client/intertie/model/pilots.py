@@ -74,9 +74,11 @@ class PilotStatus(Value, frozen=True, kw_only=True):
         remaining_ms: The time until it must leave, or 0 if it has no time limit.
         leaving: Why it is leaving, or empty.
         notice_ms: The time that its tasks then have to save their work.
+        is_planned: Whether it leaves at its wall time, so that no other job waits for it.
     """
 
     remaining_ms: int = 0
+    is_planned: bool = False
     leaving: str = ""
     notice_ms: int = 0
 

@@ -228,6 +228,8 @@ class Run(Value, frozen=True, kw_only=True):
     move_to: str = ""
     """The cheaper or greener region for which the federation has asked to stop the run."""
     move_reason: str = ""
+    prepared_in: tuple[str, ...] = ()
+    """The regions that were asked to prepare this run or the next one, in order."""
     max_share: int = 0
     """For a share of a device, the thousandths that count against the project's quota."""
     conditions: tuple[RunCondition, ...] = ()

@@ -16,7 +16,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class AgentMessage(_message.Message):
-    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report", "pilot_status")
+    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report", "pilot_status", "preparation_update")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     RUN_UPDATE_FIELD_NUMBER: _ClassVar[int]
@@ -25,6 +25,7 @@ class AgentMessage(_message.Message):
     BYTE_CHUNK_FIELD_NUMBER: _ClassVar[int]
     DEVICE_REPORT_FIELD_NUMBER: _ClassVar[int]
     PILOT_STATUS_FIELD_NUMBER: _ClassVar[int]
+    PREPARATION_UPDATE_FIELD_NUMBER: _ClassVar[int]
     hello: AgentHello
     heartbeat: Heartbeat
     run_update: AgentRunUpdate
@@ -33,10 +34,11 @@ class AgentMessage(_message.Message):
     byte_chunk: AgentByteChunk
     device_report: DeviceReport
     pilot_status: PilotStatus
-    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ..., pilot_status: _Optional[_Union[PilotStatus, _Mapping]] = ...) -> None: ...
+    preparation_update: PreparationUpdate
+    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ..., pilot_status: _Optional[_Union[PilotStatus, _Mapping]] = ..., preparation_update: _Optional[_Union[PreparationUpdate, _Mapping]] = ...) -> None: ...
 
 class SchedulerMessage(_message.Message):
-    __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read", "dial_back", "purge_cache", "check_devices", "launch_run")
+    __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read", "dial_back", "purge_cache", "check_devices", "launch_run", "prepare_run", "cancel_preparation", "schedule_stop")
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     START_RUN_FIELD_NUMBER: _ClassVar[int]
@@ -49,6 +51,9 @@ class SchedulerMessage(_message.Message):
     PURGE_CACHE_FIELD_NUMBER: _ClassVar[int]
     CHECK_DEVICES_FIELD_NUMBER: _ClassVar[int]
     LAUNCH_RUN_FIELD_NUMBER: _ClassVar[int]
+    PREPARE_RUN_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_PREPARATION_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_STOP_FIELD_NUMBER: _ClassVar[int]
     welcome: AgentWelcome
     lease: AgentLease
     start_run: StartRun
@@ -61,7 +66,10 @@ class SchedulerMessage(_message.Message):
     purge_cache: PurgeCache
     check_devices: CheckDevices
     launch_run: LaunchRun
-    def __init__(self, welcome: _Optional[_Union[AgentWelcome, _Mapping]] = ..., lease: _Optional[_Union[AgentLease, _Mapping]] = ..., start_run: _Optional[_Union[StartRun, _Mapping]] = ..., stop_run: _Optional[_Union[StopRun, _Mapping]] = ..., ack_run: _Optional[_Union[AckRun, _Mapping]] = ..., ack_usage: _Optional[_Union[AckUsage, _Mapping]] = ..., checkpoint_verdict: _Optional[_Union[CheckpointVerdict, _Mapping]] = ..., read: _Optional[_Union[AgentRead, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., purge_cache: _Optional[_Union[PurgeCache, _Mapping]] = ..., check_devices: _Optional[_Union[CheckDevices, _Mapping]] = ..., launch_run: _Optional[_Union[LaunchRun, _Mapping]] = ...) -> None: ...
+    prepare_run: PrepareRun
+    cancel_preparation: CancelPreparation
+    schedule_stop: ScheduleStop
+    def __init__(self, welcome: _Optional[_Union[AgentWelcome, _Mapping]] = ..., lease: _Optional[_Union[AgentLease, _Mapping]] = ..., start_run: _Optional[_Union[StartRun, _Mapping]] = ..., stop_run: _Optional[_Union[StopRun, _Mapping]] = ..., ack_run: _Optional[_Union[AckRun, _Mapping]] = ..., ack_usage: _Optional[_Union[AckUsage, _Mapping]] = ..., checkpoint_verdict: _Optional[_Union[CheckpointVerdict, _Mapping]] = ..., read: _Optional[_Union[AgentRead, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., purge_cache: _Optional[_Union[PurgeCache, _Mapping]] = ..., check_devices: _Optional[_Union[CheckDevices, _Mapping]] = ..., launch_run: _Optional[_Union[LaunchRun, _Mapping]] = ..., prepare_run: _Optional[_Union[PrepareRun, _Mapping]] = ..., cancel_preparation: _Optional[_Union[CancelPreparation, _Mapping]] = ..., schedule_stop: _Optional[_Union[ScheduleStop, _Mapping]] = ...) -> None: ...
 
 class AgentRun(_message.Message):
     __slots__ = ("task", "token", "state", "needs_start_command")
@@ -110,14 +118,16 @@ class AgentHello(_message.Message):
     def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ...) -> None: ...
 
 class PilotStatus(_message.Message):
-    __slots__ = ("remaining_ms", "leaving", "notice_ms")
+    __slots__ = ("remaining_ms", "leaving", "notice_ms", "is_planned")
     REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
     LEAVING_FIELD_NUMBER: _ClassVar[int]
     NOTICE_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_PLANNED_FIELD_NUMBER: _ClassVar[int]
     remaining_ms: int
     leaving: str
     notice_ms: int
-    def __init__(self, remaining_ms: _Optional[int] = ..., leaving: _Optional[str] = ..., notice_ms: _Optional[int] = ...) -> None: ...
+    is_planned: bool
+    def __init__(self, remaining_ms: _Optional[int] = ..., leaving: _Optional[str] = ..., notice_ms: _Optional[int] = ..., is_planned: bool = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("seq", "free_disk_bytes", "telemetry", "cached", "has_cached")
@@ -222,7 +232,7 @@ class UsageSample(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
-    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "valid_from_ms", "valid_until_ms", "state", "full_manifest", "full_size_bytes", "outputs_only", "save_period_ms")
+    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "valid_from_ms", "valid_until_ms", "state", "full_manifest", "full_size_bytes", "outputs_only", "save_period_ms", "write_ms", "upload_ms")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
@@ -238,6 +248,8 @@ class CheckpointOffer(_message.Message):
     FULL_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_ONLY_FIELD_NUMBER: _ClassVar[int]
     SAVE_PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
+    WRITE_MS_FIELD_NUMBER: _ClassVar[int]
+    UPLOAD_MS_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     step: int
@@ -253,7 +265,9 @@ class CheckpointOffer(_message.Message):
     full_size_bytes: int
     outputs_only: bool
     save_period_ms: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., valid_from_ms: _Optional[int] = ..., valid_until_ms: _Optional[int] = ..., state: _Optional[_Union[_files_pb2.SaveState, str]] = ..., full_manifest: _Optional[str] = ..., full_size_bytes: _Optional[int] = ..., outputs_only: bool = ..., save_period_ms: _Optional[int] = ...) -> None: ...
+    write_ms: int
+    upload_ms: int
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., valid_from_ms: _Optional[int] = ..., valid_until_ms: _Optional[int] = ..., state: _Optional[_Union[_files_pb2.SaveState, str]] = ..., full_manifest: _Optional[str] = ..., full_size_bytes: _Optional[int] = ..., outputs_only: bool = ..., save_period_ms: _Optional[int] = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ...) -> None: ...
 
 class DeviceError(_message.Message):
     __slots__ = ("id", "device", "code", "message", "fatal")
@@ -521,3 +535,49 @@ class PurgeCache(_message.Message):
     digests: _containers.RepeatedScalarFieldContainer[str]
     tasks: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, digests: _Optional[_Iterable[str]] = ..., tasks: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PrepareRun(_message.Message):
+    __slots__ = ("command", "limit_ms", "awaits_checkpoint")
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_MS_FIELD_NUMBER: _ClassVar[int]
+    AWAITS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    command: StartRun
+    limit_ms: int
+    awaits_checkpoint: bool
+    def __init__(self, command: _Optional[_Union[StartRun, _Mapping]] = ..., limit_ms: _Optional[int] = ..., awaits_checkpoint: bool = ...) -> None: ...
+
+class PreparationUpdate(_message.Message):
+    __slots__ = ("task", "token", "cpu_used_ms", "is_done", "has_failed")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    CPU_USED_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_DONE_FIELD_NUMBER: _ClassVar[int]
+    HAS_FAILED_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    cpu_used_ms: int
+    is_done: bool
+    has_failed: bool
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., cpu_used_ms: _Optional[int] = ..., is_done: bool = ..., has_failed: bool = ...) -> None: ...
+
+class CancelPreparation(_message.Message):
+    __slots__ = ("task", "token")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ...) -> None: ...
+
+class ScheduleStop(_message.Message):
+    __slots__ = ("task", "token", "delay_ms", "notice_ms", "is_withdrawn")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    NOTICE_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_WITHDRAWN_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    delay_ms: int
+    notice_ms: int
+    is_withdrawn: bool
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., delay_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., is_withdrawn: bool = ...) -> None: ...

@@ -24,6 +24,7 @@ class ConditionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONDITION_KIND_HOME_INCOMPLETE: _ClassVar[ConditionKind]
     CONDITION_KIND_HOME_SAVED: _ClassVar[ConditionKind]
     CONDITION_KIND_CHECKPOINT_BEHIND: _ClassVar[ConditionKind]
+    CONDITION_KIND_MOVING_SOON: _ClassVar[ConditionKind]
 
 class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -50,6 +51,7 @@ CONDITION_KIND_HOME_NOT_SAVED: ConditionKind
 CONDITION_KIND_HOME_INCOMPLETE: ConditionKind
 CONDITION_KIND_HOME_SAVED: ConditionKind
 CONDITION_KIND_CHECKPOINT_BEHIND: ConditionKind
+CONDITION_KIND_MOVING_SOON: ConditionKind
 PROGRESS_STEP_UNSPECIFIED: ProgressStep
 PROGRESS_STEP_RESOLVING: ProgressStep
 PROGRESS_STEP_WAITING_FOR_REGION: ProgressStep

@@ -18,7 +18,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RegionMessage(_message.Message):
-    __slots__ = ("hello", "lease_renew", "summary", "offer", "assign_ack", "run_update", "run_inventory", "byte_chunk", "rtt_report", "bandwidth_report", "resync_page", "grant_request", "data_deleted", "service_load_report", "copy_status")
+    __slots__ = ("hello", "lease_renew", "summary", "offer", "assign_ack", "run_update", "run_inventory", "byte_chunk", "rtt_report", "bandwidth_report", "resync_page", "grant_request", "data_deleted", "service_load_report", "copy_status", "preparation_request", "preparation_ended")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     LEASE_RENEW_FIELD_NUMBER: _ClassVar[int]
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
@@ -34,6 +34,8 @@ class RegionMessage(_message.Message):
     DATA_DELETED_FIELD_NUMBER: _ClassVar[int]
     SERVICE_LOAD_REPORT_FIELD_NUMBER: _ClassVar[int]
     COPY_STATUS_FIELD_NUMBER: _ClassVar[int]
+    PREPARATION_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    PREPARATION_ENDED_FIELD_NUMBER: _ClassVar[int]
     hello: RegionHello
     lease_renew: LeaseRenew
     summary: _pool_pb2.Summary
@@ -49,10 +51,12 @@ class RegionMessage(_message.Message):
     data_deleted: DataDeleted
     service_load_report: _service_routes_pb2.ServiceLoadReport
     copy_status: CopyStatus
-    def __init__(self, hello: _Optional[_Union[RegionHello, _Mapping]] = ..., lease_renew: _Optional[_Union[LeaseRenew, _Mapping]] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., offer: _Optional[_Union[Offer, _Mapping]] = ..., assign_ack: _Optional[_Union[AssignAck, _Mapping]] = ..., run_update: _Optional[_Union[RunUpdate, _Mapping]] = ..., run_inventory: _Optional[_Union[RunInventory, _Mapping]] = ..., byte_chunk: _Optional[_Union[ByteChunk, _Mapping]] = ..., rtt_report: _Optional[_Union[RttReport, _Mapping]] = ..., bandwidth_report: _Optional[_Union[BandwidthReport, _Mapping]] = ..., resync_page: _Optional[_Union[ResyncPage, _Mapping]] = ..., grant_request: _Optional[_Union[GrantRequest, _Mapping]] = ..., data_deleted: _Optional[_Union[DataDeleted, _Mapping]] = ..., service_load_report: _Optional[_Union[_service_routes_pb2.ServiceLoadReport, _Mapping]] = ..., copy_status: _Optional[_Union[CopyStatus, _Mapping]] = ...) -> None: ...
+    preparation_request: PreparationRequest
+    preparation_ended: PreparationEnded
+    def __init__(self, hello: _Optional[_Union[RegionHello, _Mapping]] = ..., lease_renew: _Optional[_Union[LeaseRenew, _Mapping]] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., offer: _Optional[_Union[Offer, _Mapping]] = ..., assign_ack: _Optional[_Union[AssignAck, _Mapping]] = ..., run_update: _Optional[_Union[RunUpdate, _Mapping]] = ..., run_inventory: _Optional[_Union[RunInventory, _Mapping]] = ..., byte_chunk: _Optional[_Union[ByteChunk, _Mapping]] = ..., rtt_report: _Optional[_Union[RttReport, _Mapping]] = ..., bandwidth_report: _Optional[_Union[BandwidthReport, _Mapping]] = ..., resync_page: _Optional[_Union[ResyncPage, _Mapping]] = ..., grant_request: _Optional[_Union[GrantRequest, _Mapping]] = ..., data_deleted: _Optional[_Union[DataDeleted, _Mapping]] = ..., service_load_report: _Optional[_Union[_service_routes_pb2.ServiceLoadReport, _Mapping]] = ..., copy_status: _Optional[_Union[CopyStatus, _Mapping]] = ..., preparation_request: _Optional[_Union[PreparationRequest, _Mapping]] = ..., preparation_ended: _Optional[_Union[PreparationEnded, _Mapping]] = ...) -> None: ...
 
 class FederationMessage(_message.Message):
-    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "inventory_request", "read_bytes", "policy_update", "beacons", "ban_list", "resync_request", "resync_done", "grant_renewal", "dial_back", "delete_data", "service_routes", "copy_request", "release_copy")
+    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "inventory_request", "read_bytes", "policy_update", "beacons", "ban_list", "resync_request", "resync_done", "grant_renewal", "dial_back", "delete_data", "service_routes", "copy_request", "release_copy", "start_move")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     LEASE_GRANT_FIELD_NUMBER: _ClassVar[int]
     OFFER_REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -73,6 +77,7 @@ class FederationMessage(_message.Message):
     SERVICE_ROUTES_FIELD_NUMBER: _ClassVar[int]
     COPY_REQUEST_FIELD_NUMBER: _ClassVar[int]
     RELEASE_COPY_FIELD_NUMBER: _ClassVar[int]
+    START_MOVE_FIELD_NUMBER: _ClassVar[int]
     hello: FederationHello
     lease_grant: LeaseGrant
     offer_request: OfferRequest
@@ -93,7 +98,8 @@ class FederationMessage(_message.Message):
     service_routes: _service_routes_pb2.ServiceRoutes
     copy_request: CopyRequest
     release_copy: ReleaseCopy
-    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., delete_data: _Optional[_Union[DeleteData, _Mapping]] = ..., service_routes: _Optional[_Union[_service_routes_pb2.ServiceRoutes, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., release_copy: _Optional[_Union[ReleaseCopy, _Mapping]] = ...) -> None: ...
+    start_move: StartMove
+    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., delete_data: _Optional[_Union[DeleteData, _Mapping]] = ..., service_routes: _Optional[_Union[_service_routes_pb2.ServiceRoutes, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., release_copy: _Optional[_Union[ReleaseCopy, _Mapping]] = ..., start_move: _Optional[_Union[StartMove, _Mapping]] = ...) -> None: ...
 
 class RegionHello(_message.Message):
     __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes", "gates_drains")
@@ -481,7 +487,7 @@ class Assign(_message.Message):
     def __init__(self, assignment: _Optional[_Union[Assignment, _Mapping]] = ..., grant: _Optional[bytes] = ..., grant_index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ...) -> None: ...
 
 class CancelRun(_message.Message):
-    __slots__ = ("task", "epoch", "reason", "superseded", "evict", "if_queued", "for_task", "max_unsaved_ms")
+    __slots__ = ("task", "epoch", "reason", "superseded", "evict", "if_queued", "for_task", "max_unsaved_ms", "prepare_ms")
     TASK_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
@@ -490,6 +496,7 @@ class CancelRun(_message.Message):
     IF_QUEUED_FIELD_NUMBER: _ClassVar[int]
     FOR_TASK_FIELD_NUMBER: _ClassVar[int]
     MAX_UNSAVED_MS_FIELD_NUMBER: _ClassVar[int]
+    PREPARE_MS_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     reason: str
@@ -498,7 +505,8 @@ class CancelRun(_message.Message):
     if_queued: bool
     for_task: bool
     max_unsaved_ms: int
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., reason: _Optional[str] = ..., superseded: bool = ..., evict: bool = ..., if_queued: bool = ..., for_task: bool = ..., max_unsaved_ms: _Optional[int] = ...) -> None: ...
+    prepare_ms: int
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., reason: _Optional[str] = ..., superseded: bool = ..., evict: bool = ..., if_queued: bool = ..., for_task: bool = ..., max_unsaved_ms: _Optional[int] = ..., prepare_ms: _Optional[int] = ...) -> None: ...
 
 class RunClosed(_message.Message):
     __slots__ = ("task", "token")
@@ -759,3 +767,35 @@ class CopyStatus(_message.Message):
     lacks_previous: bool
     proof: str
     def __init__(self, id: _Optional[int] = ..., copied_bytes: _Optional[int] = ..., done: bool = ..., error: _Optional[str] = ..., message: _Optional[str] = ..., lacks_previous: bool = ..., proof: _Optional[str] = ...) -> None: ...
+
+class PreparationRequest(_message.Message):
+    __slots__ = ("task", "epoch", "for_move", "may_stay")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    FOR_MOVE_FIELD_NUMBER: _ClassVar[int]
+    MAY_STAY_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    epoch: _token_pb2.Epoch
+    for_move: bool
+    may_stay: bool
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., for_move: bool = ..., may_stay: bool = ...) -> None: ...
+
+class PreparationEnded(_message.Message):
+    __slots__ = ("task", "epoch", "is_ready", "run_ms")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    IS_READY_FIELD_NUMBER: _ClassVar[int]
+    RUN_MS_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    epoch: _token_pb2.Epoch
+    is_ready: bool
+    run_ms: int
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., is_ready: bool = ..., run_ms: _Optional[int] = ...) -> None: ...
+
+class StartMove(_message.Message):
+    __slots__ = ("task", "epoch")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    epoch: _token_pb2.Epoch
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ...) -> None: ...
