@@ -65,7 +65,8 @@ from regional.domain.effects import (
     WakeProvider,
 )
 from regional.domain.events import GridChanged, SchedulerChanged
-from regional.domain.rows import RUN, SHARD
+from regional.domain.rows import SHARD
+from regional.domain.runs.store import staged_ranks
 from regional.domain.scheduler.learned_order import count_run
 from regional.metering.publisher import Publisher
 from regional.metering.replay import LogReplayer
@@ -265,9 +266,9 @@ class Application(BaseApplication):
             config, commit_loop, self.nodes, stubs, data, shared, auditing.trail, self._clock
         )
         self._access.add_to(self._server)
-        data.add_inputs_to(self._server, self._access.ranks, access)
+        data.add_inputs_to(self._server, self._access.staged_ranks, access)
         self._site_cache = make_site_cache(
-            config, commit_loop, self._access.ranks, access, self._clock, self._server
+            config, commit_loop, self._access.staged_ranks, access, self._clock, self._server
         )
         await self._site_cache.load()
         self.port = self._server.listen(config.listen)
@@ -528,7 +529,7 @@ class Application(BaseApplication):
             stubs.blobs,
             clock,
             data.peers,
-            lambda: commit_loop.runtime.view.values(RUN),
+            lambda: staged_ranks(commit_loop.runtime.view.values),
             data.payloads.has_file,
             self._network.on_transfer,
         )

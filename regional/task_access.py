@@ -16,6 +16,7 @@ from regional.config import Config
 from regional.data_plane import DataPlane
 from regional.domain.rows import DONE, LENDING, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import staged_ranks
 from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
 from regional.server.links.forwarder import LinkForwarder
@@ -47,7 +48,7 @@ class TaskAccess:
         self._commit_loop = commit_loop
         ciphertexts = CiphertextFiles(config.state_dir / "secrets")
         source = SecretSource(config.region, ciphertexts, stubs.secrets, data.peers.gateways)
-        self._secrets = SecretServicer(self.ranks, source.values, ciphertexts)
+        self._secrets = SecretServicer(self.staged_ranks, source.values, ciphertexts)
         egress = RegionEgress(commit_loop, config.jurisdiction, clock)
         tunnels = Tunnels(nodes.send_now, Reason.NODE_UNREACHABLE)
         self._routes = LinkRoutes(stubs.debug, data.peers.gateways)
@@ -90,6 +91,11 @@ class TaskAccess:
     def ranks(self, task: str, n: int) -> Iterable[RegionRun]:
         """Return the ranks of an open run."""
         return (rank for rank in self._ranks_of(task) if rank.token.epoch.n == n)
+
+    def staged_ranks(self, task: str, n: int) -> Iterable[RegionRun]:
+        """Return the ranks of an open run or of a preparation."""
+        ranks = staged_ranks(self._commit_loop.runtime.view.values)
+        return (rank for rank in ranks if rank.task == task and rank.token.epoch.n == n)
 
     def _ranks_of(self, task: str) -> Iterable[RegionRun]:
         runs = self._commit_loop.runtime.view.values(RUN)

@@ -73,6 +73,7 @@ from federation.domain.tasks.explain import Explainer
 from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.link_controller import LinkController
 from federation.domain.tasks.links import TaskLinks
+from federation.domain.tasks.preparations import TaskPreparations
 from federation.domain.tasks.purge import purge_decisions, purge_tasks, without_inputs
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
@@ -90,6 +91,7 @@ from intertie.model.copies import CopyStatus
 from intertie.model.inputs import FEDERATION
 from intertie.model.members import ProjectMember
 from intertie.model.pool import Summary
+from intertie.model.preparations import is_preparation
 from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
 from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.services import Service
@@ -189,7 +191,7 @@ class FederationCore:
         self._init_placement(timing, rng, breaker, spec_digest, price_version, shard_epochs)
         self._init_regions(timing, breaker, replica, shard_epochs.get(GLOBAL_SHARD, 0))
         self._init_services(timing.forecast_step_ms)
-        self._init_savings(timing.savings_delay_ms)
+        self._init_moves(timing.savings_delay_ms)
         self._init_requests(timing, ceiling)
         self._init_watches()
         self._load(list(loaded))
@@ -376,7 +378,11 @@ class FederationCore:
             effects, self.catalog, routes, tasks, self.arrays, self.fleet, router, cancel, step_ms
         )
 
-    def _init_savings(self, delay_ms: int) -> None:
+    def _init_moves(self, delay_ms: int) -> None:
+        self.preparations = TaskPreparations(
+            self.effects, self.tasks, self.router, self.ledger, self._assigner
+        )
+        self.router.classes.prepared_region = self.preparations.destination_of
         shortfall = self._assigner.move_shortfall
         self.savings = SavingsMoves(
             self.effects,
@@ -387,6 +393,7 @@ class FederationCore:
             self._links,
             self.projects,
             shortfall,
+            self.preparations,
         )
 
     def _init_requests(self, timing: Timing, ceiling: PriceCeiling) -> None:
@@ -453,6 +460,7 @@ class FederationCore:
         tasks.watch(self._spread.on_task_change)
         # The history affects a task's scheduling class, so update it before the task is queued.
         tasks.watch(self._history_writer.on_task_change)
+        tasks.watch(self.preparations.on_task_change)
         tasks.watch(self._moves.on_task_change)
         tasks.watch(self.checkpoints.on_task_change)
         tasks.watch(enqueuer.on_task_change)
@@ -487,6 +495,9 @@ class FederationCore:
                     self.drains.load(drain)
                 case HistoryRecord() as history:
                     self.router.history.load(history)
+                case RunTimeReservation(ended_ms=0) as granted if is_preparation(granted.epoch):
+                    self.ledger.load(granted)
+                    self.preparations.load(granted.task, granted.region, granted.epoch)
                 case RunTimeReservation() | Spent() as entry:
                     self.ledger.load(entry)
                 case AnnouncedPrices() | PublishedTariff() as tariff:
@@ -517,6 +528,7 @@ class FederationCore:
             self._planner.deadline,
             self._moves.deadline,
             self.savings.deadline,
+            self.preparations.deadline,
             self._inventory.deadline,
             self._unreachable.deadline,
             self.drains.deadline,
@@ -654,6 +666,7 @@ class FederationCore:
     def _change_policy(self, event: events.PolicyChanged) -> None:
         self.router.policy = event.policy
         self.services.on_policy_change()
+        self.preparations.review()
         self._enqueuer.on_policy_change()
         self.copies.review()
         self.queue.wake(self.effects.now.boot_ns)
@@ -696,6 +709,11 @@ class FederationCore:
         match message:
             case protocol.RunUpdate():
                 self._runs.on_update(region, message)
+            case protocol.AssignAck() if is_preparation(message.epoch):  # Only refusals have one.
+                refusal = protocol.PreparationEnded(
+                    task=message.task, epoch=message.epoch, is_ready=False
+                )
+                self.preparations.on_ended(region, refusal)
             case protocol.AssignAck():
                 self._runs.on_assign_ack(region, message)
             case protocol.Offer():
@@ -712,6 +730,10 @@ class FederationCore:
                 self._leases.renew(region, message.seq)
             case protocol.GrantRequest():
                 self._runs.on_grant_request(region, message)
+            case protocol.PreparationRequest():
+                self.preparations.on_request(region, message)
+            case protocol.PreparationEnded():
+                self.preparations.on_ended(region, message)
             case protocol.RunInventory():
                 self._inventory.on_page(region, message)
             case protocol.DataDeleted():
@@ -746,6 +768,7 @@ class FederationCore:
         self._planner.tick()
         self._moves.tick()
         self.savings.tick()
+        self.preparations.tick()
         self.offers.tick()
         self._history_writer.tick()
 
@@ -764,6 +787,7 @@ class FederationCore:
         self.copies.review()
         self.services.on_load(region, None)
         self.offers.on_session_close(region)
+        self.preparations.on_session_close(region)
         self._enqueuer.review_blocked(region)
         self._inventory.schedule()
 

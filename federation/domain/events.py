@@ -301,6 +301,7 @@ class CreateDrain(Value, frozen=True, kw_only=True):
     wait_ms: int = 0
     leave: bool = False
     discard_data: bool = False
+    immediate: bool = False
 
 
 class CancelDrain(Value, frozen=True, kw_only=True):

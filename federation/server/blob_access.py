@@ -83,6 +83,11 @@ class FederationBlobAccess:
         """Return whether a live task in the region needs the blob and residency allows it."""
         core = self._tasks.core
         needs = core.blob_usage
+        if any(
+            self._may_send(t, sha256, region)
+            for t in core.preparations.tasks_needing(region, sha256)
+        ):
+            return True
         if not needs.is_needed_at(region, sha256):
             return False
         classified = (core.tasks.live[id_] for id_ in needs.classified.get(sha256, ()))

@@ -21,6 +21,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.sealing import KEY_BYTES, seal, unseal
 from intertie.model import secrets as rules
 from intertie.model.names import TaskName
+from intertie.model.preparations import is_staging_secret
 from intertie.model.secrets import Secret, StoredSecret, secret_key, secret_names
 from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.model.states import RegionState, RunState
@@ -155,11 +156,15 @@ class Secrets(pb_grpc.SecretServiceServicer):
         name, region = TaskName.parse(request.task, "task"), caller().region or ""
         task = await self._tasks.get(name)
         run = None if task.is_final else task.run_at(region)
-        if run is None or run.n != request.run or run.state is RunState.ENDED or task.spec is None:
+        is_run = run is not None and run.n == request.run and run.state is not RunState.ENDED
+        is_preparation = 0 < request.run == self._tasks.core.preparations.number_at(task.id, region)
+        if not (is_run or is_preparation) or task.spec is None:
             raise not_found(name)
         response = pb.GetRunSecretsResponse()
         for stored in await self._of_task(task.project, task.user, task.spec):
             secret = stored.secret
+            if is_preparation and not is_staging_secret(secret.name, task.spec.run):
+                continue
             # The secret or the policy may have changed since the task was submitted.
             if secret.within and region not in self._eligible(Residency(within=secret.within)):
                 raise _outside_error(secret, f"{region} is not")

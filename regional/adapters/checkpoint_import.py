@@ -25,9 +25,10 @@ from regional.adapters.peers import Peers
 from regional.adapters.snapshot_transfer import SnapshotTransfer, TransferProgress
 from regional.adapters.snapshots import files_of
 from regional.domain.events import ImportEnded, ImportProgressed
-from regional.domain.rows import DONE, LISTED, RUN
+from regional.domain.rows import DONE, LISTED, PREPARATION, RUN
 from regional.domain.runs.checkpoints import is_local_checkpoint
 from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import staged_ranks
 from serverlib.blobs.store import BlobStore
 from serverlib.runtime.commit_loop import CommitLoop
 
@@ -107,7 +108,7 @@ class CheckpointImport:
 
     async def check_restore(self, node: str, task: str, manifest: str) -> None:
         """Raise NOT_FOUND unless a node may restore the task's snapshot that has this manifest."""
-        runs = (r for r in self._commit_loop.runtime.view.values(RUN) if isinstance(r, RegionRun))
+        runs = staged_ranks(self._commit_loop.runtime.view.values)
         run = next((r for r in runs if r.task == task and r.node == node and r.is_live), None)
         if run is None:  # The node retries, because a restored region may yet learn of the run.
             raise error(Reason.STORE_UNAVAILABLE, f"The region has no run of {task} on {node}.")
@@ -127,7 +128,7 @@ class CheckpointImport:
         try:
             await asyncio.wait([work], timeout=FIRST_REPORT_S)
             while not work.done():
-                if not self._is_queued(run):
+                if not self._is_waiting(run):
                     return
                 progress = status.progress
                 moved = progress.done_bytes - progress.skipped_bytes
@@ -151,7 +152,10 @@ class CheckpointImport:
             if not work.done():
                 await cancel_and_wait(work)
 
-    def _is_queued(self, run: RegionRun) -> bool:
+    def _is_waiting(self, run: RegionRun) -> bool:
+        preparation = self._commit_loop.runtime.view.get(PREPARATION, run.key)
+        if isinstance(preparation, RegionRun):
+            return preparation.progress is not None
         current = self._commit_loop.runtime.view.get(RUN, run.key)
         return isinstance(current, RegionRun) and current.state is RunState.QUEUED
 

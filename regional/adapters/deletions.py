@@ -17,8 +17,9 @@ from regional.adapters.retention import BlobReferences, NeededCheckpoints
 from regional.adapters.secrets import CiphertextFiles
 from regional.adapters.snapshots import Snapshots
 from regional.domain.events import PurgeRuns
-from regional.domain.rows import DONE, LISTED, RUN, SHARD
+from regional.domain.rows import DONE, LISTED, PREPARED, SHARD
 from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import staged_ranks
 from serverlib.blobs.service import SharedBlobs
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.open import scrub
@@ -111,13 +112,11 @@ class Deleter:
 
     async def _delete_tasks(self, request: DeleteData) -> bool:
         names, store = set(request.tasks), self._commit_loop.store
-        if any(
-            isinstance(r, RegionRun) and r.task in names
-            for r in self._commit_loop.runtime.view.values(RUN)
-        ):
+        if any(run.task in names for run in staged_ranks(self._commit_loop.runtime.view.values)):
             return False  # The federation stops and closes such a run at the next inventory.
         await self._copies.stop_transfers(names)
         runs = [run for name in names for run in await self._closed_runs(name)]
+        runs += [run for name in names for run in await self._closed_runs(name, PREPARED)]
         digests, used = await BlobReferences(store, self._blobs.store).of_tasks(names)
         used |= self._copies.space.reserved_blobs()
         # A copy of a payload is only a cache. The federation decides about the originals.
@@ -134,11 +133,11 @@ class Deleter:
         await asyncio.to_thread(scrub, self._store_url)
         return True
 
-    async def _closed_runs(self, task: str) -> list[RegionRun]:
+    async def _closed_runs(self, task: str, kind: str = DONE) -> list[RegionRun]:
         after = order = order_of_id(TaskName.parse(task, "tasks").id)
         runs: list[RegionRun] = []
         list_rows = self._commit_loop.store.list_rows
-        while rows := await list_rows(DONE, LISTED, after=after, before=f"{order}/", limit=_PAGE):
+        while rows := await list_rows(kind, LISTED, after=after, before=f"{order}/", limit=_PAGE):
             runs += [_decode(row.body) for row in rows]
             after = rows[-1].ord
         return [run for run in runs if run.task == task and not run.native]

@@ -9,12 +9,13 @@ from intertie.base.logs import logger
 from intertie.errors import IntertieError
 from intertie.model.inputs import digest_of, items_of, uploaded_digests
 from intertie.model.names import order_at_ms
+from intertie.model.preparations import is_preparation
 from regional.adapters.copies.rows import COPY, blobs_of_copy, decode_copy
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.snapshots import KEPT, Snapshots, files_of
 from regional.config import Config, RetentionSection
 from regional.domain.events import PurgeRuns
-from regional.domain.rows import DONE, LISTED, REQUESTS, RUN, SHARD, UNFENCED
+from regional.domain.rows import DONE, LISTED, PREPARATION, PREPARED, REQUESTS, RUN, SHARD, UNFENCED
 from regional.domain.runs.run import RegionRun
 from regional.metering.publisher import Publisher
 from regional.metering.store import LogStore
@@ -53,11 +54,15 @@ class RunRetention:
 
     async def sweep(self) -> int:
         """Purge all expired runs and return their number."""
+        await self._sweep(PREPARED)
+        return await self._sweep(DONE)
+
+    async def _sweep(self, kind: str) -> int:
         before_ms = self._clock.now().utc_ms - self._retention_ms
         after, purged = "", 0
         while True:
             rows = await self._commit_loop.store.list_rows(
-                DONE, LISTED, after=after, before=order_at_ms(before_ms), limit=BATCH_SIZE
+                kind, LISTED, after=after, before=order_at_ms(before_ms), limit=BATCH_SIZE
             )
             runs = [_decode(row.body) for row in rows]
             expired = await self._unneeded([r for r in runs if r.result.ended_ms < before_ms])
@@ -74,7 +79,7 @@ class RunRetention:
         kept = {
             (run.task, run.token.epoch.n)
             for run in runs
-            if not run.native
+            if not (run.native or is_preparation(run.token.epoch))
             and (run.checkpoint or run.passed_over or run.result.outputs or run.resources.nodes > 1)
         }
         try:
@@ -151,8 +156,8 @@ class BlobReferences:
 
     async def of_tasks(self, tasks: Container[str]) -> tuple[set[str], set[str]]:
         """Return the blobs and payloads of these tasks, and those of all other tasks."""
-        own = (run async for run in self._runs() if run.task in tasks)
-        others = (run async for run in self._runs() if run.task not in tasks)
+        own = (run async for run in self._runs(PREPARED) if run.task in tasks)
+        others = (run async for run in self._runs(PREPARED) if run.task not in tasks)
         return (
             await self._references(own, with_inputs=True)
             | await self._of_copies(tasks.__contains__),
@@ -160,8 +165,8 @@ class BlobReferences:
             | await self._of_copies(lambda task: task not in tasks),
         )
 
-    async def _runs(self) -> AsyncIterator[RegionRun]:
-        for kind in (RUN, DONE, UNFENCED):
+    async def _runs(self, *more_kinds: str) -> AsyncIterator[RegionRun]:
+        for kind in (RUN, DONE, UNFENCED, PREPARATION, *more_kinds):
             async for row in self._store.scan(SHARD, kind):
                 yield _decode(row.body)
 

@@ -30,6 +30,8 @@ from regional.domain.rows import (
     PILOT,
     POLICY,
     POOL,
+    PREPARATION,
+    PREPARED,
     QUARANTINED,
     RECLAIM,
     REMOVED,
@@ -45,10 +47,11 @@ from regional.domain.scheduler.tracker import ProjectUsage
 from regional.domain.session import Leader
 from serverlib.runtime.commit_loop import CommitLoop
 
-UNCACHED_KINDS = frozenset({DONE, PENDING, GRANT})
+UNCACHED_KINDS = frozenset({DONE, PREPARED, PENDING, GRANT})
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     RUN: decoder(RegionRun),
+    PREPARATION: decoder(RegionRun),
     UNFENCED: decoder(RegionRun),
     REMOVED: decoder(Removed),
     QUARANTINED: decoder(Quarantined),

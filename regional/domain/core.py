@@ -19,6 +19,7 @@ from intertie.model.agent_session import (
     AgentRunUpdate,
     CheckpointOffer,
     Heartbeat,
+    PreparationUpdate,
     UsageSample,
 )
 from intertie.model.copies import CopyRequest, ReleaseCopy
@@ -43,6 +44,7 @@ from intertie.model.federation_session import (
     ResyncDone,
     ResyncRequest,
     RunClosed,
+    StartMove,
 )
 from intertie.model.grid import GridData
 from intertie.model.health import DeviceReport
@@ -99,6 +101,8 @@ from regional.domain.forecasts import LoadForecasts, SeriesHistory
 from regional.domain.health.controller import HealthController
 from regional.domain.health.score import HealthRecord
 from regional.domain.health.store import Quarantined
+from regional.domain.moves.delayed_stops import DelayedStops
+from regional.domain.moves.planner import PreparationPlanner
 from regional.domain.nodes.circuit_breaker import NodeCircuitBreaker
 from regional.domain.nodes.controller import NodeController
 from regional.domain.nodes.drains import NodeDrains
@@ -115,7 +119,7 @@ from regional.domain.provisioning.controller import PilotController
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.restore.status import AwaitedNode, RestoreMarker, RestoreStatus
-from regional.domain.rows import RUN, UNFENCED
+from regional.domain.rows import PREPARATION, RUN, UNFENCED
 from regional.domain.runs.barrier import StartBarrier
 from regional.domain.runs.budgets import BudgetTimers
 from regional.domain.runs.completion import RunCompletion
@@ -205,7 +209,13 @@ class RegionCore:
         controller = self._controller = RunController(
             timing, effects, runs, pool, session, fencing, site.region, residency.zone_paths
         )
-        self.lender = Lender(timing, effects, pool, controller.stop, site.lending)
+        self._stops = DelayedStops(
+            timing.notice_ms, effects, runs, pool, self.queue, session, controller
+        )
+        self.lender = Lender(timing, effects, pool, self._stops, site.lending)
+        self._preparations = PreparationPlanner(
+            effects, runs, pool, session, self.lender, residency
+        )
         self.health = HealthController(site, effects, pool, runs.ranks, controller.stop_rank)
         self._completion = RunCompletion(
             timing,
@@ -256,7 +266,9 @@ class RegionCore:
             site, timing, effects, pool, leases, fencing, self.health, removal, controller
         )
         self._pilots = Pilots(site, effects, pool, leases, fencing, self._on_pilot_removed)
-        self._drains = NodeDrains(timing, effects, runs, pool, controller, self._pilots.remove)
+        self._drains = NodeDrains(
+            timing, effects, runs, pool, controller, self._stops, self._pilots.remove
+        )
         self._force_fence = ForceFence(timing, effects, runs, pool, completion)
 
     def _init_restore(self) -> None:
@@ -292,7 +304,17 @@ class RegionCore:
         residency = self.residency
         controller, lender = self._controller, self.lender
         self._assignments = Assignments(
-            site, effects, runs, queue, session, controller, residency, lender, self._restorer
+            site,
+            effects,
+            runs,
+            queue,
+            session,
+            controller,
+            residency,
+            lender,
+            self._restorer,
+            self._stops,
+            self._preparations,
         )
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
         running, estimator = RunningJobs(site.queue), self._estimator
@@ -321,7 +343,15 @@ class RegionCore:
             site, effects, pool, loop, estimator, lender, residency, runs.storage.refusal, outlook
         )
         self.queue_reporter = QueueReporter(
-            site.region, effects, runs, restore, controller, loop, estimator, outlook
+            site.region,
+            effects,
+            runs,
+            restore,
+            controller,
+            loop,
+            estimator,
+            outlook,
+            self._preparations.prepare_queue,
         )
         self._unschedulable = UnschedulableRuns(
             timing, effects, runs, pool, queue, controller.stop, outlook
@@ -339,6 +369,8 @@ class RegionCore:
             self.session.deadline,
             self.monitor.deadline,
             self.lender.deadline,
+            self._stops.deadline,
+            self._preparations.active.deadline,
             self._deadlines.deadline,
             self._budgets.deadline,
             self._imports.deadline,
@@ -433,6 +465,7 @@ class RegionCore:
                 self._imports.on_progress(event)
             case ImportEnded():
                 self._imports.on_ended(event)
+                self._preparations.active.on_import_ended(event)
             case PurgeRuns():
                 self.runs.purge(event)
             case _:
@@ -475,6 +508,8 @@ class RegionCore:
                 self._offers.release(message.id)
             case CancelRun():
                 self._assignments.on_cancel(message)
+            case StartMove():
+                self._stops.on_start_move(message)
             case GrantRenewal():
                 self._assignments.on_grant_renewal(message)
             case RunClosed():
@@ -521,6 +556,8 @@ class RegionCore:
                     self._drains.before_run_update(node, message)
                     self._reconciler.on_run_update(node, message)
                 self._drains.close_if_drained(node)
+            case PreparationUpdate():
+                self._preparations.active.on_update(node.id, message)
             case PilotStatus():
                 self._drains.on_status(node, message)
             case UsageSample():
@@ -556,6 +593,7 @@ class RegionCore:
             self.lender.on_node_connect()
             self._restorer.on_node_connect(node)
             self._reconciler.reconcile(node)
+            self._stops.on_node_connect(node.id)
             self._drains.on_status(node, event.hello.pilot)
             self._on_capacity_change()
         self.monitor.on_session_change(event.hello.node)
@@ -568,6 +606,8 @@ class RegionCore:
         if not self.restore.in_progress:
             self._pilots.tick()
         self.lender.tick()
+        self._stops.tick()
+        self._preparations.active.tick()
         self._deadlines.tick()
         self._imports.tick()
         for run, action in self._budgets.due(self.runs.by_key, self.now):
@@ -588,6 +628,8 @@ class RegionCore:
                 self._deadlines.watch(value)
             case RegionRun() if row.kind == UNFENCED:
                 self.pool.allocation(value.node).add_unfenced(value)
+            case RegionRun() if row.kind == PREPARATION:
+                self._preparations.active.load(value)
             case NodeRecord():
                 self.pool.load(value)
             case PilotRecord():
@@ -619,6 +661,8 @@ class RegionCore:
         self._tracker.on_run_change(run)
         self._overhead.on_run_change(run)
         self._imports.on_run_change(run)
+        self._stops.on_run_change(run)
+        self._preparations.on_run_change(run)
         self.monitor.on_run_change(run)
         self._budgets.watch(run, self._effects.now)
         if run.state is RunState.QUEUED:

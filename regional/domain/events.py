@@ -256,6 +256,7 @@ class CreateReclaim(_Request, frozen=True, kw_only=True):
     quantity: Quantity
     deadline_ms: int
     for_ms: int
+    immediate: bool = False
     reason: str
 
 

@@ -14,8 +14,8 @@ from intertie.identity.spiffe import Role
 from intertie.model.inputs import uploaded_digests
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.pilots import PilotRecord, is_pilot
-from regional.domain.rows import PILOT, RUN
-from regional.domain.runs.run import RegionRun
+from regional.domain.rows import PILOT
+from regional.domain.runs.store import staged_ranks
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.service import SharedBlobs
 from serverlib.blobs.store import BlobStore
@@ -32,10 +32,9 @@ def direct_transfers(blobs: BlobStore, commit_loop: CommitLoop) -> DirectTransfe
     """Return what gives nodes direct access to the blobs of their projects, if those are in S3."""
 
     def runs_project(caller: Identity, project: str) -> bool:
-        runs = commit_loop.runtime.view.values(RUN)
+        runs = staged_ranks(commit_loop.runtime.view.values)
         return caller.role is Role.NODE and any(
-            isinstance(run, RegionRun) and run.node == caller.name and run.project == project
-            for run in runs
+            run.node == caller.name and run.project == project for run in runs
         )
 
     return None if blobs.bucket is None else DirectTransfers(blobs, blobs.bucket, runs_project)
@@ -91,8 +90,8 @@ class PilotBlobs:
         self._granted[node].update(digests)
 
     async def _grant_files_of_runs(self, node: str) -> None:
-        runs = self._commit_loop.runtime.view.values(RUN)
-        for run in [r for r in runs if isinstance(r, RegionRun) and r.node == node and r.is_live]:
+        runs = staged_ranks(self._commit_loop.runtime.view.values)
+        for run in [r for r in runs if r.node == node and r.is_live]:
             self.grant(node, uploaded_digests(run.spec))
             snapshots = run.checkpoint.snapshots if run.checkpoint else ()
             for digest in {manifest for each in snapshots for manifest in each.manifests}:

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from intertie.base.values import Value
 from intertie.model.units import HOUR_MS
 
+CPU_METER = "cpu.held_core_ms"
 DEVICE_METER = "accelerator.held_device_ms"
 CU_METER = "cu.held_ms"
 STORAGE_METER = "storage.held_mib_ms"
@@ -17,7 +18,7 @@ ENERGY_METER = "energy.used_mj"
 LINK_METER = "net.link_bytes"
 USED_METERS = ("cpu.used_core_ms", "mem.used_mib_ms", LINK_METER)
 """What a run used of its CPU and memory, and sent over links. These are shown, and never billed."""
-TIME_METERS = (DEVICE_METER, CU_METER, "cpu.held_core_ms", "mem.held_mib_ms")
+TIME_METERS = (DEVICE_METER, CU_METER, CPU_METER, "mem.held_mib_ms")
 """The billable meters whose quantity follows from the request and the run time alone."""
 
 
@@ -42,7 +43,7 @@ class Meter(Value, frozen=True):
 
 
 _ALL = (
-    Meter("cpu.held_core_ms", "core ms", "core-hour", HOUR_MS, True, True),
+    Meter(CPU_METER, "core ms", "core-hour", HOUR_MS, True, True),
     Meter("cpu.used_core_ms", "core ms", "core-hour", HOUR_MS, False, False),
     Meter("accelerator.held_device_ms", "device ms", "device-hour", HOUR_MS, True, True),
     Meter("accelerator.used_device_ms", "device ms", "device-hour", HOUR_MS, False, False),

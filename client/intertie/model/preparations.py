@@ -4,7 +4,8 @@ A preparation has its own grant and usage records. It is identified like a run, 
 number no run reaches. That epoch fences nothing.
 """
 
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import RunSpec, TaskSpec
+from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch
 
 MAX_PREPARATION_MS = 900_000
@@ -14,7 +15,8 @@ MAX_PREPARATION_CPU = 4_000
 MAX_PREPARATIONS = 9
 """How many one run may cause, one after another."""
 _FIRST_NUMBER = 100_000_000
-_MIN_UPLOAD_BYTES = 16 << 20
+_MIN_STAGED_BYTES = 16 << 20
+_STAGING_PREFIXES = ("AWS_", "HF_", "PIP_", "UV_", "GIT", "GH_")
 
 
 def preparation_epoch(generation: int, run: int, count: int) -> Epoch:
@@ -28,8 +30,18 @@ def is_preparation(epoch: Epoch) -> bool:
     return epoch.n > _FIRST_NUMBER
 
 
-def has_slow_staging(spec: TaskSpec) -> bool:
+def has_slow_staging(spec: TaskSpec, checkpoint: CheckpointRef | None) -> bool:
     """Return whether a task, with its variant applied, needs more than a few small files."""
     if spec.run.image or spec.run.python or spec.data or spec.model_weights:
         return True
-    return sum(file.size for file in spec.run.files) >= _MIN_UPLOAD_BYTES
+    checkpoint_bytes = checkpoint.size if checkpoint else 0
+    return checkpoint_bytes + sum(file.size for file in spec.run.files) >= _MIN_STAGED_BYTES
+
+
+def is_staging_secret(name: str, run: RunSpec) -> bool:
+    """Return whether a secret may be needed to fetch an image, a package or an input."""
+    if name == run.image_pull_secret or name.startswith(_STAGING_PREFIXES):
+        return True
+    texts = [value for key, value in run.env.items() if key.startswith(_STAGING_PREFIXES)]
+    texts += run.python.requirements if run.python else ()
+    return any(name in text for text in texts)

@@ -221,7 +221,13 @@ class PoolClient(ServiceClient):
         return LENDING.from_pb(await gate.call(self, PoolServiceStub, "SetLendingPolicy", request))
 
     async def create_reclaim(
-        self, quantity: Quantity, reason: str, *, deadline_ms: int, lasts_ms: int = 0
+        self,
+        quantity: Quantity,
+        reason: str,
+        *,
+        deadline_ms: int,
+        lasts_ms: int = 0,
+        immediate: bool = False,
     ) -> Reclaim:
         """Reclaim resources from guest runs.
 
@@ -230,9 +236,13 @@ class PoolClient(ServiceClient):
             reason: Reported to the affected guests.
             deadline_ms: How long guests may keep using the resources.
             lasts_ms: Time after which the resources are lent again. 0 means until cancelled.
+            immediate: Send SIGTERM at once, without waiting for the destinations of the guests.
         """
         request = pb.CreateReclaimRequest(
-            quantity=QUANTITY.to_pb(quantity), reason=reason, request_id=self._ids.uuid7()
+            quantity=QUANTITY.to_pb(quantity),
+            reason=reason,
+            immediate=immediate,
+            request_id=self._ids.uuid7(),
         )
         request.deadline.FromMilliseconds(deadline_ms)
         if lasts_ms:

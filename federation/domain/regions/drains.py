@@ -28,6 +28,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import CancelRun
+from intertie.model.preparations import MAX_PREPARATION_MS
 from intertie.model.states import OnDisconnect, RegionState, TaskState
 from intertie.model.task import Task
 
@@ -63,6 +64,7 @@ class RegionDrain(Value, frozen=True, kw_only=True):
     deadline_ms: int = 0
     leave: bool = False
     discard_data: bool = False
+    immediate: bool = False
     reason: str = ""
     creator: str = ""
     created_ms: int = 0
@@ -130,6 +132,7 @@ class RegionDrains:
             deadline_ms=now_ms + event.wait_ms if event.wait_ms else 0,
             leave=event.leave,
             discard_data=event.discard_data,
+            immediate=event.immediate,
             reason=event.reason,
             creator=event.actor,
             created_ms=now_ms,
@@ -220,11 +223,12 @@ class RegionDrains:
                 self._set_state(drain.region, RegionState.LEFT, drain.reason, drain.creator)
             return
         now_ns, live = self._effects.now.boot_ns, self._tasks.live
+        now_ms = self._effects.now.utc_ms
         for task_id in remaining:
             is_due = now_ns >= self._next_eviction_ns.get(task_id, 0)
             if is_due and self._may_evict(drain, live[task_id]):
                 self._next_eviction_ns[task_id] = now_ns + EVICTION_RESEND_MS * NS_PER_MS
-                self._effects.send(drain.region, _eviction(live[task_id], drain))
+                self._effects.send(drain.region, _eviction(live[task_id], drain, now_ms))
         self._next_eviction_ns = {i: ns for i, ns in self._next_eviction_ns.items() if i in live}
         self._schedule()
 
@@ -275,11 +279,15 @@ def newest_first(drains: Iterable[RegionDrain]) -> list[RegionDrain]:
     return sorted(drains, key=lambda drain: (drain.created_ms, drain.id), reverse=True)
 
 
-def _eviction(task: Task, drain: RegionDrain) -> CancelRun:
+def _eviction(task: Task, drain: RegionDrain, now_ms: int) -> CancelRun:
     run = task.run_at(drain.region)
     assert run is not None, "a task at a region has a run there"
     reason = f"{drain.region} is being drained: {drain.reason}"
-    return CancelRun(task=str(task.name), epoch=run.token.epoch, reason=reason, evict=True)
+    cancel = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=reason, evict=True)
+    if drain.immediate:
+        return cancel
+    left_ms = drain.deadline_ms - now_ms if drain.deadline_ms else MAX_PREPARATION_MS
+    return changed(cancel, prepare_ms=max(0, min(left_ms, MAX_PREPARATION_MS)))
 
 
 def _already_done_error(drain: RegionDrain) -> IntertieError:

@@ -179,6 +179,12 @@ class Router:
         """Return whether a region passes all filters for a scheduling class."""
         return not self.candidate_set(scheduling_class, now).fails[self._columns.index[region]]
 
+    def may_hold(self, task: Task, region: str, now: Now) -> bool:
+        """Return whether placement and residency allow a task, with its checkpoint, in a region."""
+        fails = self.candidate_set(self.classes.of_task(task), now).fails
+        row = self._columns.index.get(region)
+        return row is not None and not fails[row] & (BIT["placement"] | BIT["residency"])
+
     def with_default_sizes(
         self, spec: TaskSpec, project: str, now: Now, region: str = ""
     ) -> TaskSpec:

@@ -2,8 +2,8 @@
 
 1. A timer reviews each task. A saving must last for `Timing.savings_delay_ms`.
 2. When the task commits its next snapshot, the other region is asked what is free.
-3. If that covers this task and all that are on their way, the run is evicted as in a drain. Its
-   region ignores the request unless the work is saved.
+3. If that covers this task and all that are on their way, the region prepares and is asked again.
+   Then the run is evicted. Its region ignores the request unless the work is saved.
 4. The task is routed as usual, and prefers the new region.
 """
 
@@ -22,15 +22,18 @@ from federation.domain.tasks import lifecycle
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.links import TaskLinks
+from federation.domain.tasks.preparations import TaskPreparations
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import CancelRun, Offer, OfferRequest
 from intertie.model.pool import ResourceRequest
+from intertie.model.preparations import has_slow_staging
 from intertie.model.spec import Kind, Objective, TaskSpec
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.units import HOUR_MS, format_millis
+from intertie.model.variants import with_variant
 
 _OFFER_PREFIX = "m"
 _STAY_DELAYS = 6
@@ -64,6 +67,7 @@ class SavingsMoves:
     links: TaskLinks
     projects: Projects
     shortfall: Callable[[Task, str, int, int], str]
+    preparations: TaskPreparations
 
     def __post_init__(self) -> None:
         self._reviews: OrderedDict[str, _Review] = OrderedDict()
@@ -248,6 +252,13 @@ class SavingsMoves:
         if offer.saturated or min(offer.units_now, offer.units, MAX_UNITS) <= taken:
             review.status = f"{saving.text}, but it cannot start there now"
             return
+        spec = with_variant(spec_of(task), saving.variant)
+        is_slow = spec.payload is not None or has_slow_staging(spec, task.checkpoint)
+        if is_slow and self.preparations.prepare_in(
+            task, saving.region, saving.variant, self._on_prepared
+        ):
+            review.status = f"{saving.text}. It moves when {saving.region} is prepared"
+            return
         self._on_the_way[task.id] = saving.region, request
         self._store_move(task, saving.region, saving.text)
         cancel = CancelRun(
@@ -259,6 +270,12 @@ class SavingsMoves:
             max_unsaved_ms=_max_unsaved_ms(task),
         )
         self.effects.send(task.region, cancel)
+
+    def _on_prepared(self, task_id: str) -> None:
+        review = self._reviews.get(task_id)
+        if review is not None and review.saving is not None:
+            self._ask(self.tasks.live[task_id], review.saving)
+            review.asked_ns = self.effects.now.boot_ns
 
     def _store_move(self, task: Task, region: str, reason: str) -> None:
         runs = (*task.runs[:-1], changed(task.runs[-1], move_to=region, move_reason=reason))

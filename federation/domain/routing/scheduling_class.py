@@ -212,6 +212,7 @@ class SchedulingClasses:
         self.link_peers: Callable[[str, TaskSpec, str], tuple[LinkPeer, ...]] = lambda *_: ()
         """Returns the peers of a task, given its project, spec and ID."""
         self.regions_near_sources: Callable[[Task], tuple[str, ...]] = lambda _: ()
+        self.prepared_region: Callable[[Task], str] = lambda _: ""
         self.spread_region: Callable[[Task], str] = lambda _: ""
         self.limited_user: Callable[[Task], str] = lambda _: ""
         self._history = history
@@ -229,8 +230,10 @@ class SchedulingClasses:
         spec = task.spec
         if task.producers:
             spec = with_input_locations(spec, task)
-        if task.run is not None and task.run.moved_to:
-            placement = changed(spec.placement, prefer=(task.run.moved_to,), spill_after=0)
+        if task.run is not None and (
+            destination := task.run.moved_to or self.prepared_region(task)
+        ):
+            placement = changed(spec.placement, prefer=(destination,), spill_after=0)
             spec = changed(spec, placement=placement)
         if not spec.placement.prefer and (prefer := self._preferred_regions(task)):
             spec = changed(spec, placement=changed(spec.placement, prefer=prefer))

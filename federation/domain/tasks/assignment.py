@@ -29,17 +29,21 @@ from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import MAX_GRANT_MS
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant
+from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant, resources_of
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
+from intertie.model.pool import ResourceRequest
+from intertie.model.preparations import MAX_PREPARATION_CPU, MAX_PREPARATION_MS, preparation_epoch
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
+from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.variants import required_variant, variant_name
 
 LOCAL_RETRIES = 2
 """How many times a region may retry a run on another of its nodes."""
+_MIN_PREPARATION_MS = 5_000
 _BUDGET_RETRY_MS = 60_000
 _ACCEPT_WITHIN_MS = 7 * 24 * 3_600_000
 """A region rejects an assignment that arrives later than this. The task is then assigned again."""
@@ -147,6 +151,47 @@ class Assigner:
         store_grant(self._effects, task.id, encoded)
         self._send(after, offer.id, encoded, grant.payer)
         return True
+
+    def prepare(self, task: Task, region: str, variant: int) -> Epoch | None:
+        """Grant and send a preparation. Return its epoch, or None if money is too short."""
+        spec, now = spec_of(task), self._effects.now
+        prices = self._router.prices.of(region, task.price_epoch)
+        whole = resource_requests(spec)[max(variant, 0)]
+        request = ResourceRequest(
+            cpu=min(whole.cpu, MAX_PREPARATION_CPU), memory=0, disk=0, nodes=whole.nodes
+        )
+        resources = resources_of(request)
+        _, terms = granted(request, spec.priority, prices, ())
+        hourly_nanos = prices.hourly_nanos(resources, terms) if spec.budget is not None else 0
+        hold = self._funds.new_hold(task.project, prices, resources, terms, request.nodes)
+        spare_ms = self._ledger.spare_ms(task, hourly_nanos, prices)
+        if hold is not None:
+            spare_ms = min(
+                spare_ms, self._funds.grantable_ms(hold, used_ms=0, needed_ms=0, min_ms=0)
+            )
+        budget_ms = min(MAX_PREPARATION_MS, spare_ms // 4)  # The runs need the rest.
+        if budget_ms < _MIN_PREPARATION_MS:
+            return None
+        last = task.runs[-1]
+        generation = self._generations.current.number
+        epoch = preparation_epoch(generation, last.n, len(last.prepared_in) + 1)
+        # It is sent like a run, but the task does not keep that run.
+        run = Run(
+            n=epoch.n, token=Token(epoch, 0), region=region, variant=variant, assigned_ms=now.utc_ms
+        )
+        sent = changed(task, epoch=epoch, region=region, runs=(*task.runs, run))
+        grant = replace(
+            self._new_grant(sent, resources, budget_ms),
+            terms=terms,
+            nodes=request.nodes,
+            not_after_ms=now.utc_ms + MAX_PREPARATION_MS,
+        )
+        self._ledger.open(sent, grant, grant.sha256, hourly_nanos, now, placements=0)
+        if hold is not None:
+            self._funds.put(changed(hold, grant=grant.sha256, granted_ms=grant.budget_ms))
+        store_grant(self._effects, task.id, grant.encode())
+        self._send(sent, "", grant.encode(), grant.payer)
+        return epoch
 
     def move_shortfall(self, task: Task, region: str, variant: int, run_ms: int) -> str:
         """Return why a running task could not pay for `run_ms` in another region, or ""."""

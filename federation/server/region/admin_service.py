@@ -119,6 +119,7 @@ class RegionAdminServicer(RegionServicer):
                 wait_ms=wait_ms,
                 leave=request.leave,
                 discard_data=request.discard_data,
+                immediate=request.immediate,
             )
 
         async def apply(states: str) -> pb.Drain:

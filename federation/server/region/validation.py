@@ -22,6 +22,8 @@ from intertie.model.federation_session import (
     FromRegion,
     GrantRequest,
     Offer,
+    PreparationEnded,
+    PreparationRequest,
     RegionHello,
     ResyncPage,
     ResyncRun,
@@ -35,6 +37,7 @@ from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION, TaskName
 from intertie.model.pool import WHOLE, Summary
 from intertie.model.position import parse_position
+from intertie.model.preparations import is_preparation
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceTraffic
 from intertie.model.states import RunState
@@ -135,6 +138,8 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:  # noqa: C90
         case AssignAck() | GrantRequest():
             kind = "assign_ack" if isinstance(message, AssignAck) else "grant_request"
             TaskName.parse(message.task, f"{kind}.task")
+        case PreparationRequest() | PreparationEnded():
+            TaskName.parse(message.task, "preparation.task")
         case RunInventory():
             for entry in message.entries:
                 TaskName.parse(entry.task, "run_inventory.entries.task")
@@ -185,6 +190,8 @@ def _check_failures(update: RunUpdate) -> None:
 def _check_update(update: RunUpdate) -> None:
     TaskName.parse(update.task, "run_update.task")
     _check_token(update.token)
+    if is_preparation(update.token.epoch):
+        raise _protocol_error("run_update.token: belongs to a preparation")
     # These are stored in the task. A value that the API cannot encode would fail every listing.
     for field in _TIME_FIELDS:
         if not 0 <= getattr(update, field) <= _MAX_TIME_MS:

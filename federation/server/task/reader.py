@@ -97,7 +97,9 @@ class TaskReader:
                 raise not_found(name)
             return task
         running = await self.get(TaskName.parse(consumer, "consumer")) if consumer else task
-        if running.is_final or caller.region not in running.regions or not _reads(running, task):
+        is_preparing = self.core.preparations.number_at(running.id, caller.region or "")
+        is_staging = is_preparing or caller.region in running.regions
+        if running.is_final or not is_staging or not _reads(running, task):
             raise not_found(name)
         return task
 

@@ -16,6 +16,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
+from intertie.model.preparations import is_preparation
 from intertie.model.requires import SANDBOX
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Token
@@ -25,6 +26,8 @@ from regional.domain.admission.lending_rules import rejection_reason
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
+from regional.domain.moves.delayed_stops import DelayedStops
+from regional.domain.moves.planner import PreparationPlanner
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.runs.checkpoints import has_saved_since
 from regional.domain.runs.controller import RunController
@@ -61,6 +64,8 @@ class Assignments:
     residency: ResidencyPolicy
     lender: Lender
     restorer: RestoreReconciler
+    stops: DelayedStops
+    preparations: PreparationPlanner
 
     def __post_init__(self) -> None:
         self._tombstones: dict[str, None] = {}
@@ -68,6 +73,9 @@ class Assignments:
     def on_assigned(self, event: Assigned) -> None:
         """Queue or reject a verified assignment."""
         assignment = event.assignment
+        if is_preparation(assignment.epoch):
+            self._prepare(event)
+            return
         if key_of(assignment.task, assignment.epoch) in self._tombstones:
             self._ack(assignment, "CANCELLED", "the run was already cancelled or closed")
             return
@@ -97,6 +105,16 @@ class Assignments:
             self.runs.save(None, rank)
         self._ack(assignment)
 
+    def _prepare(self, event: Assigned) -> None:
+        run = self._new_run(event)
+        if run.key in self._tombstones:
+            return
+        self._add_tombstone(run.key)  # A repetition would write the same usage records again.
+        if self.session.awaits_resync or self._check(event, run) is not None:
+            self.preparations.active.refuse(run)
+        else:
+            self.preparations.start(run)
+
     def on_invalid(self, event: AssignRefused) -> None:
         """Reject an assignment that failed verification, unless it was answered before."""
         if not self._answer_duplicate(event.assignment):
@@ -107,6 +125,7 @@ class Assignments:
         key = key_of(cancel.task, cancel.epoch)
         run = self.runs.get(key)
         if run is None:
+            self.preparations.active.cancel(cancel.task, cancel.epoch)
             if not self.session.awaits_resync:  # The federation cancels again after the resync.
                 self._add_tombstone(key)
                 self._ack(cancel, "CANCELLED", "the region had not accepted it")
@@ -126,7 +145,8 @@ class Assignments:
         elif cancel.evict:
             outcome = Outcome.EVICTED
             cause = Party.SUBMITTER if cancel.for_task else Party.FEDERATION
-        self.controller.stop(run, StopIntent(outcome=outcome, reason=cancel.reason, cause=cause))
+        intent = StopIntent(outcome=outcome, reason=cancel.reason, cause=cause)
+        self.stops.stop_within(run, intent, cancel.prepare_ms)
 
     def on_grant_renewal(self, renewal: GrantRenewal) -> None:
         """Raise the run-time budget of all ranks of a run."""

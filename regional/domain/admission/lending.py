@@ -30,9 +30,10 @@ from regional.domain.admission.lending_rules import (
 )
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
+from regional.domain.moves.delayed_stops import DelayedStops
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import LENDING, POOL, RECLAIM, RECLAIMS, SHARD, SINGLETON_KEY
-from regional.domain.runs.run import RegionRun, RunStopper, StopIntent
+from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Write
 
@@ -46,7 +47,7 @@ class Lender:
     timing: Timing
     effects: EffectBuffer
     pool: NodePool
-    stop_run: RunStopper
+    stops: DelayedStops
     initial_policy: Lending = _UNRESTRICTED
 
     def __post_init__(self) -> None:
@@ -167,7 +168,7 @@ class Lender:
         )
         self._add_reclaim(reclaim)
         notice_ms = min(self.policy.notice, max(0, reclaim.deadline_ms - self.timing.kill_ms))
-        stopped = self._stop_excess_guests(request.reason, notice_ms)
+        stopped = self._stop_excess_guests(request.reason, notice_ms, now=request.immediate)
         self._save_reclaim(changed(reclaim, guests=stopped, guests_left=stopped))
         self.update_reclaims()
         self.effects.reply(request, self.reclaims[reclaim.name], result=reclaim.name)
@@ -182,6 +183,7 @@ class Lender:
             self.effects.fail(request, error(Reason.NOT_FOUND, message))
             return
         self.effects.reply(request, self._end_reclaim(reclaim), result=request.name)
+        self._keep_guests_that_fit()
         self._update_timer()
 
     # --- enforcement -----------------------------------------------------------------------------
@@ -214,11 +216,17 @@ class Lender:
 
     def _reconcile(self) -> None:
         self._stop_excess_guests("the region lends less now", self.policy.notice)
+        self._keep_guests_that_fit()
         self.update_reclaims()
         self._update_timer()
         self.pool.on_capacity_change()
 
-    def _stop_excess_guests(self, reason: str, notice_ms: int) -> int:
+    def _keep_guests_that_fit(self) -> None:
+        staying = [self._as_guest(run) for run in self._guest_runs() if run.stop is None]
+        if not select_victims(staying, self.lent()):
+            self.stops.withdraw_reclaims()
+
+    def _stop_excess_guests(self, reason: str, notice_ms: int, *, now: bool = False) -> int:
         """Stop guests until the others fit in the lent quantity, and return how many."""
         placed = {run.key: run for run in self._guest_runs()}
         victims = select_victims([self._as_guest(run) for run in placed.values()], self.lent())
@@ -227,13 +235,13 @@ class Lender:
         )
         for key in victims:
             assert not placed[key].native, "native runs are never reclaimed"
-            self.stop_run(placed[key], request)
+            self.stops.stop_within(placed[key], request, 0 if now else notice_ms)
         return len(victims)
 
     def _as_guest(self, run: RegionRun) -> Guest:
         resources = changed(run.resources, max_share=run.counted_resources.max_share)
         quantity, placement = total_quantity(resources), run.placement
-        if run.stop is not None:  # It is stopping anyway, so prefer it to any other victim.
+        if run.stop or placement.delayed_stop:  # It leaves anyway, so it is the best victim.
             return Guest(run.key, run.project, quantity, unsaved_ms=0, interruptible=True)
         running_ms = self.effects.now.utc_ms - placement.started_ms if placement.started_ms else 0
         unsaved_ms = max(0, running_ms + placement.overhead_ms - placement.checkpointed_ms)

@@ -16,6 +16,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus
 from intertie.model.states import Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer, RejectNode
+from regional.domain.moves.delayed_stops import DelayedStops
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.controller import RunController
@@ -35,6 +36,7 @@ class NodeDrains:
     runs: RunStore
     pool: NodePool
     controller: RunController
+    stops: DelayedStops
     remove_pilot: Callable[[str], None]
 
     def on_status(self, node: PoolNode, status: PilotStatus | None) -> None:
@@ -49,7 +51,8 @@ class NodeDrains:
             self.pool.save_pilot(changed(pilot, leaving=status.leaving))
         for run in self.pool.runs_on(node.id):
             if pilot is not None:
-                self._preempt(run, f"its pilot is ending ({status.leaving})", status.notice_ms)
+                why = f"its pilot is ending ({status.leaving})"
+                self._preempt(run, why, status.notice_ms, may_wait=status.is_planned)
             else:
                 # The host waits for its tasks, so each gets only the time that it normally gets.
                 write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
@@ -75,7 +78,7 @@ class NodeDrains:
             if node.id in self.pool.pilots:
                 self.remove_pilot(node.id)
 
-    def _preempt(self, run: RegionRun, why: str, notice_ms: int) -> None:
+    def _preempt(self, run: RegionRun, why: str, notice_ms: int, *, may_wait: bool = False) -> None:
         """Stop a run. The federation reschedules a guest; a native run returns to the queue."""
         request = StopIntent(
             outcome=Outcome.PREEMPTED,
@@ -92,4 +95,4 @@ class NodeDrains:
                 self.runs.save(rank, refunded)
                 self.controller.stop_rank(refunded, changed(request, requeue=True))
         else:
-            self.controller.stop(run, request)
+            self.stops.stop_within(run, request, notice_ms if may_wait else 0, node_ends=True)

@@ -8,7 +8,7 @@ from regional.domain.runs.run import RegionRun
 
 FULL_PREFERENCE_BYTES = 1 << 30
 """A node with less than this of a run's data gets a proportionally smaller preference."""
-_MAX_AVOIDING_TASKS = 1_000
+_MAX_TASKS = 1_000
 
 
 class Locality:
@@ -19,6 +19,7 @@ class Locality:
         self._site: Mapping[str, int] = {}
         self._summary: Mapping[str, int] | None = None
         self._avoided: OrderedDict[str, tuple[str, ...]] = OrderedDict()
+        self._prepared: OrderedDict[str, tuple[str, ...]] = OrderedDict()
 
     def update(self, node_id: str, cached: Mapping[str, int]) -> None:
         """Replace the summary of a node."""
@@ -41,7 +42,12 @@ class Locality:
         """Return the part of a run's cacheable bytes on each node (0 to 1), and nodes to avoid."""
         if run is None:
             return {}, ()
-        return self._scores(run) if self._cached.by_key else {}, self._avoided.get(run.task, ())
+        scores = self._scores(run) if self._cached.by_key else {}
+        if prepared := self._prepared.get(run.task):  # Only they have its snapshot.
+            scores = {node: score / 2 for node, score in scores.items()} | dict.fromkeys(
+                prepared, 1.0
+            )
+        return scores, self._avoided.get(run.task, ())
 
     def _scores(self, run: RegionRun) -> Mapping[str, float]:
         held: dict[str, int] = {}
@@ -53,9 +59,16 @@ class Locality:
                 held[node_id] = held.get(node_id, 0) + size
         return {node: size / max(total, FULL_PREFERENCE_BYTES) for node, size in held.items()}
 
+    def prefer(self, task: str, nodes: tuple[str, ...]) -> None:
+        """Prefer the nodes on which a task is prepared."""
+        self._prepared.pop(task, None)
+        self._prepared[task] = nodes
+        if len(self._prepared) > _MAX_TASKS:
+            self._prepared.popitem(last=False)
+
     def avoid(self, run: RegionRun) -> None:
         """Prefer other nodes for a task that failed on a node. The latest node is kept last."""
         earlier = self._avoided.pop(run.task, ())
         self._avoided[run.task] = (*(node for node in earlier if node != run.node), run.node)
-        if len(self._avoided) > _MAX_AVOIDING_TASKS:
+        if len(self._avoided) > _MAX_TASKS:
             self._avoided.popitem(last=False)

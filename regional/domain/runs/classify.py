@@ -140,7 +140,7 @@ _EVIDENCE_CAUSES: Mapping[Evidence, Cause] = {
         Outcome.PREEMPTED,
         None,
         Party.OWNER,
-        "its node was shut down",
+        "its node was shut down or reclaimed",
         credit_percent=UNPROVEN_FAULT_PERCENT,
     ),
     Evidence.IDLE: Cause(

@@ -141,6 +141,7 @@ class RunController:
             return after
         if run.stop is None or (run.stop.allows_retry and not request.allows_retry):
             after = transition(run, RunState.STOPPING, stop=request, progress=None)
+            after = self._within_delayed_stop(after)
             after = self._with_stop_condition(after)
             self.update(run, after)
         elif 0 <= request.notice_ms < stop_command(run, self.timing.notice_ms).notice_ms:
@@ -150,6 +151,17 @@ class RunController:
             return run  # The federation repeats cancellations. A second command shortens a drain.
         self.send_stop(after)
         return after
+
+    def _within_delayed_stop(self, run: RegionRun) -> RegionRun:
+        """Shorten the notice of a stopping rank, which has used a part of it for computing."""
+        delayed = run.placement.delayed_stop
+        if delayed is None or run.stop is None:
+            return run
+        now = self.effects.now
+        left_ms = max(0, delayed.end_age_ms - lifecycle.placement_age_ms(run, now))
+        notice_ms = min(left_ms, stop_command(run, self.timing.notice_ms).notice_ms)
+        run = changed(run, stop=changed(run.stop, notice_ms=notice_ms))
+        return run.with_condition(ConditionKind.MOVING_SOON, False, now.utc_ms)
 
     def send_stop(self, run: RegionRun) -> None:
         """Send the stop command of a stopping rank."""

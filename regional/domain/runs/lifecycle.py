@@ -92,6 +92,7 @@ def requeue(run: RegionRun, cause: Cause, *, exclude: bool) -> RegionRun:
             checkpointed_ms=0,
             unkillable=False,
             exited=False,
+            delayed_stop=None,
         ),
         attempts=changed(
             _exclude_node(run) if exclude else run.attempts,

@@ -60,6 +60,15 @@ class StopIntent(Value, frozen=True, kw_only=True):
         return self.requeue or self.diagnosis is not None
 
 
+class DelayedStop(Value, frozen=True, kw_only=True):
+    """A stop that waits for the run's destination. The times are ages of the placement."""
+
+    intent: StopIntent
+    signal_age_ms: int
+    end_age_ms: int
+    node_ends: bool = False
+
+
 class RunRequest(Value, frozen=True, kw_only=True):
     """What was submitted or assigned. It never changes and is equal for all ranks."""
 
@@ -144,6 +153,7 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     """Whether the node reported that it could not kill the processes in time."""
     exited: bool = False
     """Whether the node reported that all processes are dead, and that it uploads their files."""
+    delayed_stop: DelayedStop | None = None
 
     @property
     def unsaved_ms(self) -> int:

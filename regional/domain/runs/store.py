@@ -4,19 +4,27 @@ A guest run stays open until the federation acknowledges its end. A native run i
 its last rank ends. Closed runs exist only in the database.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 from intertie.billing.metering.grant import SignedGrant
 from intertie.billing.metering.records import Body
+from intertie.model.preparations import is_preparation
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import PurgeRuns
 from regional.domain.nodes.pool import NodePool
-from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
+from regional.domain.rows import DONE, GRANT, LISTED, PREPARATION, PREPARED, RUN, SHARD
 from regional.domain.runs.run import RegionRun, key_of
 from regional.domain.runs.storage import ProjectStorage
 from serverlib.runtime.effects import Erase, Record, Reply, Write
+
+
+def staged_ranks(values: Callable[[str], Iterable[object]]) -> list[RegionRun]:
+    """Return the ranks of all open runs and preparations. `values` lists the rows of a kind."""
+    return [
+        row for kind in (RUN, PREPARATION) for row in values(kind) if isinstance(row, RegionRun)
+    ]
 
 
 @dataclass(eq=False)
@@ -135,6 +143,9 @@ class RunStore:
         """Delete closed runs and their grants."""
         for run in event.runs:
             assert run.key not in self.by_key, "an open run cannot be purged"
+            if is_preparation(run.token.epoch):
+                self.effects.emit(Erase(SHARD, PREPARED, run.key))
+                continue
             self.storage.remove(run)
             if event.only_checkpoints:
                 self.save_closed(kept := run.revised(checkpoint=None))

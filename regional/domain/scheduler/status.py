@@ -1,6 +1,6 @@
 """Report the queue: each run's position and start estimate, and the operator's overview."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 
@@ -43,6 +43,7 @@ class QueueReporter:
     loop: SchedulingLoop
     estimator: StartEstimator
     outlook: Callable[[ResourceRequest, str, Job], Outlook]
+    on_estimates: Callable[[Sequence[StartEstimate]], None]
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
@@ -64,14 +65,19 @@ class QueueReporter:
             return
         state, updates = self.loop.cluster_state(), 0
         largest = self._largest_preemptible_shares(state)
-        for estimate in self._estimates(state):
+        # Most runs start before anyone reads their status.
+        waiting = [
+            each
+            for each in self._estimates(state)
+            if abs(state.now_ms - each.job.queued_ms) >= _PERIOD_MS
+        ]
+        for estimate in waiting:
             run = self.runs.by_key[estimate.job.key]
-            if abs(state.now_ms - estimate.job.queued_ms) < _PERIOD_MS:
-                continue  # Most runs start before anyone reads their status.
             wait = self._wait(estimate, state, largest.get(estimate.job.priority, 0.0))
             if updates < _MAX_UPDATES and _differs(run.wait, wait, state.now_ms):
                 updates += 1
                 self.controller.update(run, transition(run, run.state, wait=wait))
+        self.on_estimates(waiting)
 
     def status(self) -> QueueStatus:
         """Return the head of the queue, the reservations and the shares of the projects."""

@@ -148,6 +148,7 @@ class LendingMethods:
             quantity=quantity,
             deadline_ms=deadline_ms,
             for_ms=duration_ms,
+            immediate=request.immediate,
             reason=request.reason,
         )
         return await self._reclaim_from_reply(

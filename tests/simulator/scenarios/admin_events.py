@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 from federation.domain.events import AdmitRegion, ChangeRegion, CreateDrain
 from intertie.model.states import RegionState
-from regional.domain.events import QuarantineNode
+from regional.domain.events import QuarantineNode, ReturnReclaim
 
 ACTOR, REASON = "op", "requested"
 _STATES: Mapping[str, RegionState] = {
@@ -49,3 +49,8 @@ def quarantine_event(node: str) -> Callable[[int], object]:
         request_id=f"suspect{correlation_id}",
         request_digest="quarantine",
     )
+
+
+def return_event(name: str, correlation_id: int) -> ReturnReclaim:
+    """Return the event that ends a reclaim."""
+    return ReturnReclaim(correlation_id=correlation_id, name=name, request_id="", request_digest="")

@@ -35,6 +35,7 @@ from typing import Any
 
 from federation.domain.events import CancelTask, FenceRun, RetryTask
 from intertie.base.values import changed
+from intertie.model.agent_session import CancelPreparation, PrepareRun
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
@@ -42,6 +43,7 @@ from intertie.model.spec import (
     Gang,
     IfUnavailable,
     OutputSpec,
+    Placement,
     Priority,
     Residency,
     Resources,
@@ -60,11 +62,12 @@ from tests.simulator.engine.history import (
     ClusterHealed,
     Committed,
     Entry,
+    MessageSent,
     ProcessEvent,
     ShardAccessed,
     TaskAcknowledged,
 )
-from tests.simulator.scenarios.admin_events import quarantine_event, region_event
+from tests.simulator.scenarios.admin_events import quarantine_event, region_event, return_event
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.services.workload import Behaviour
 from tests.simulator.swarm.clients import Clients
@@ -72,6 +75,7 @@ from tests.simulator.swarm.cluster import KILL_MS, Cluster
 from tests.simulator.swarm.faults import ALL_KINDS
 from tests.simulator.swarm.generate import SITES
 from tests.simulator.swarm.plan import PROJECT, ClientRequest, Fault, NodePlan, Plan, RegionPlan
+from tests.simulator.swarm.projects import LARGE_FILE
 from twin.loop import MS
 
 Options = dict[str, str]
@@ -183,6 +187,11 @@ class ScenarioRunner:
                 deadline=_ms(options.get("deadline", "0s")),
             ),
         )
+        if "prepare" in options:
+            env = {"PREPARATION": str(_ms(options["prepare"]) // 1000)}
+            spec = changed(spec, run=changed(spec.run, files=(LARGE_FILE,), env=env))
+        if "prefer" in options:
+            spec = changed(spec, placement=Placement(prefer=(options["prefer"],)))
         if "output" in options:
             spec = changed(spec, outputs=(OutputSpec(path=options["output"]),))
         if "input" in options:
@@ -246,6 +255,11 @@ class ScenarioRunner:
     def _do_reclaim(self, positional: list[str], options: Options) -> None:
         ms = _ms(options.get("within", "5s"))
         self._client_request(ClientRequest(kind="reclaim", at_ms=0, region=positional[0], ms=ms))
+
+    def _do_give_back(self, positional: list[str], _: Options) -> None:
+        (region,) = positional
+        for name in list(self._cluster.hosts[region].disk.rows["reclaim"]):
+            self._admin_request(partial(return_event, name), region)
 
     def _do_drain(self, positional: list[str], _: Options) -> None:
         self._client_request(ClientRequest(kind="drain", at_ms=0, region=positional[0]))
@@ -347,6 +361,10 @@ class ScenarioRunner:
                     if isinstance(run, RegionRun) and run.native and not run.has_started:
                         self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
                         return
+            case MessageSent(message=PrepareRun(command=command, awaits_checkpoint=False)):
+                self._output.append(f"{entry.target} prepares {self._name_of(command.task)}")
+            case MessageSent(message=CancelPreparation(task=task)):
+                self._output.append(f"{entry.target} stops preparing {self._name_of(task)}")
             case ShardAccessed(shard=0, kind="acquired"):
                 self._output.append(f"{entry.process.partition('/')[0]} acquires the shards")
             case ProcessEvent(kind="start" | "end" | "suspend" | "resume"):

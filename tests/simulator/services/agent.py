@@ -5,6 +5,7 @@ they take time and can be interrupted.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from edge_agent.domain.core import AgentCore
 from edge_agent.domain.core import NodeSettings as NodeSettings
@@ -36,7 +37,15 @@ from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from intertie.base.interfaces import Now
-from intertie.model.agent_session import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
+from intertie.model.agent_session import (
+    AgentHello,
+    AgentRun,
+    AgentWelcome,
+    CancelPreparation,
+    FromAgent,
+    Heartbeat,
+    PrepareRun,
+)
 from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
@@ -46,6 +55,7 @@ from tests.simulator.engine.history import MessageSent
 from tests.simulator.engine.host import Host
 from tests.simulator.engine.network import Endpoint, Network, Stream
 from tests.simulator.engine.recorder import Recorder
+from tests.simulator.services.preparations import SimulatedPreparations
 from tests.simulator.services.region import RegionService
 from tests.simulator.services.supervisor import Supervisor
 
@@ -206,6 +216,11 @@ class AgentService:
             assert self._stream is not None, "the welcome arrived on this stream"
             self._stream.endpoints[0].idle_timeout_ms = MAX_MISSED_HEARTBEATS * message.heartbeat_ms
             self._heartbeat(self._session_id, message.heartbeat_ms)
+            self._preparations = SimulatedPreparations(
+                self.host, partial(self._send, self._session_id)
+            )
+        elif self._session_id and isinstance(message, PrepareRun | CancelPreparation):
+            self._preparations.on_message(message)
         elif self._session_id:
             self.host.push(
                 RegionMessage(session=self._session_id, message=message)  # type: ignore[arg-type] # the region sends only those

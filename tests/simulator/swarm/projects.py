@@ -15,6 +15,7 @@ from intertie.model.spec import (
     Budget,
     CheckpointSpec,
     Estimate,
+    FileRef,
     Gang,
     Kind,
     Objective,
@@ -34,6 +35,7 @@ from intertie.model.validate import resource_requests
 from intertie.model.validate.defaults import with_defaults
 from tests.simulator.swarm.plan import DEVICE_MODELS, PROJECTS, ClientRequest, Plan
 
+LARGE_FILE = FileRef(path="large", sha256="f" * 64, size=64 * MIB)
 _MAX_PLAIN_TASKS = 10
 _PRICES = (1_800, 3_400, 3_600, 7_200)
 """Euros per core-hour. Tasks run for seconds, so a core-second costs about one euro."""
@@ -251,6 +253,31 @@ def _with_prices(rng: random.Random, plan: Plan) -> Plan:
     return replace(plan, regions=regions)
 
 
+def add_slow_staging(rng: random.Random, plan: Plan) -> Plan:
+    """Give tasks large files and a time to save, and add reclaims with a long notice."""
+
+    def vary(request: ClientRequest) -> ClientRequest:
+        if (spec := request.spec) is None:
+            return request
+        checkpoint = spec.checkpoint or CheckpointSpec(interval=2_000)
+        spec = changed(spec, run=changed(spec.run, files=(LARGE_FILE,)))
+        if spec.service is None and rng.random() < 0.7:
+            spec = changed(spec, checkpoint=changed(checkpoint, write_time=1_000))
+        return replace(request, spec=spec)
+
+    reclaims = (
+        ClientRequest(
+            kind="reclaim",
+            at_ms=rng.randint(3_000, plan.safety_ms // 2),
+            n=rng.randint(1, 2),
+            region=region.id,
+            ms=20_000,
+        )
+        for region in plan.regions[1:]
+    )
+    return replace(plan, requests=(*map(vary, plan.requests), *reclaims))
+
+
 _FEATURES: dict[str, tuple[float, Callable[[random.Random, Plan], Plan]]] = {
     "fewer tasks": (0.75, _fewer_tasks),
     "projects": (1.0, _projects),
@@ -261,5 +288,6 @@ _FEATURES: dict[str, tuple[float, Callable[[random.Random, Plan], Plan]]] = {
     "task budgets": (0.4, _task_budgets),
     "monthly budget": (0.2, _monthly_budget),
     "default policy": (0.4, _default_policy),
+    "slow staging": (0.2, add_slow_staging),
 }
 """The probability of each feature. The order matters: a workspace may have no variants."""

@@ -95,6 +95,10 @@ def drain(
             help="With --leave: do not wait for the handover. Users lose the data kept only here.",
         ),
     ] = False,
+    now: Annotated[
+        bool,
+        typer.Option("--now", help="Signal the guests at once, without preparing their moves."),
+    ] = False,
     no_wait: NoWait = False,
     rehearse: Rehearse = False,
     force: Force = None,
@@ -119,6 +123,7 @@ def drain(
                     deadline_ms=wait_ms,
                     leave=leave,
                     discard_data=discard_data,
+                    immediate=now,
                     gate=gated.gate,
                 )
             )

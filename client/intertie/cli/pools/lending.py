@@ -181,6 +181,10 @@ def reclaim(
     duration: Annotated[
         str, typer.Option("--for", help="Lend it again after this time. Default: until give-back.")
     ] = "",
+    now: Annotated[
+        bool,
+        typer.Option("--now", help="Signal the guests at once, without preparing their moves."),
+    ] = False,
     no_wait: NoWait = False,
     output: Output = Format.TABLE,
 ) -> None:
@@ -203,7 +207,7 @@ def reclaim(
     async def call() -> Reclaim:
         async with open_pool(ctx) as client:
             created = await client.create_reclaim(
-                quantity, reason, deadline_ms=deadline_ms, lasts_ms=duration_ms
+                quantity, reason, deadline_ms=deadline_ms, lasts_ms=duration_ms, immediate=now
             )
             return created if no_wait else await _wait_with_progress(client, created)
 

@@ -255,6 +255,7 @@ class AdminClient(ServiceClient):
         deadline_ms: int = 0,
         leave: bool = False,
         discard_data: bool = False,
+        immediate: bool = False,
         gate: Gate = Gate(),
     ) -> Drain:
         """Start moving guest runs out of a region, and return the drain.
@@ -265,6 +266,7 @@ class AdminClient(ServiceClient):
             deadline_ms: Time after which non-interruptible runs are moved too. 0 means never.
             leave: Remove the region from the federation once it is empty and has handed over its
                 checkpoints and results.
+            immediate: Stop interruptible runs without waiting for their destinations.
             discard_data: With `leave`, do not wait for that handover. This also applies to a drain
                 that is already waiting.
             gate: Whether to rehearse the drain first.
@@ -274,6 +276,7 @@ class AdminClient(ServiceClient):
             reason=reason,
             leave=leave,
             discard_data=discard_data,
+            immediate=immediate,
             request_id=self._ids.uuid7(),
         )
         if deadline_ms:

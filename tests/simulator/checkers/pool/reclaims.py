@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from intertie.model.agent_session import ScheduleStop
 from intertie.model.lending import Reclaim, ReclaimState
 from intertie.model.token import Token
 from tests.simulator.checkers.base import Checker
@@ -45,6 +46,7 @@ class ReclaimChecker(Checker):
         return {
             NodeJoined: self._on_node_joined,
             Committed: self._on_commit,
+            ScheduleStop: lambda _: self.occurrences.update(["delayed stop"]),
             FaultEvent: self._on_fault,
             ProcessEvent: self._on_process,
         }

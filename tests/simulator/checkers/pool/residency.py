@@ -7,13 +7,14 @@ refers to the task's data and checkpoint. Other regions must not be asked to cop
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agent_session import StartRun
+from intertie.model.agent_session import PrepareRun, StartRun
 from intertie.model.copies import CopyRequest
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.task import Task
 from intertie.rules.residency.paths import check_path_bounds
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, NodeJoined, ProcessEvent
+from tests.simulator.services.messages import VerifiedAssignment
 
 
 class ResidencyChecker(Checker):
@@ -35,6 +36,8 @@ class ResidencyChecker(Checker):
             NodeJoined: self._on_node_joined,
             Committed: self._on_commit,
             StartRun: self._on_start_command,
+            PrepareRun: self._on_preparation,
+            VerifiedAssignment: self._on_assignment,
             ProcessEvent: self._on_process,
             CopyRequest: self._on_copy_request,
         }
@@ -59,6 +62,15 @@ class ResidencyChecker(Checker):
     def _on_start_command(self, entry: MessageSent) -> None:
         assert isinstance(entry.message, StartRun), "registered for StartRun only"
         self._check(entry.at_ms, entry.message.task, entry.target)
+
+    def _on_preparation(self, entry: MessageSent) -> None:
+        assert isinstance(entry.message, PrepareRun), "registered for PrepareRun only"
+        self.occurrences["preparation"] += 1
+        self._check(entry.at_ms, entry.message.command.task, entry.target)
+
+    def _on_assignment(self, entry: MessageSent) -> None:
+        assert isinstance(entry.message, VerifiedAssignment), "registered for assignments only"
+        self._check(entry.at_ms, entry.message.assignment.task, entry.target)
 
     def _on_copy_request(self, entry: MessageSent) -> None:
         assert isinstance(entry.message, CopyRequest), "registered for CopyRequest only"

@@ -12,6 +12,7 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.federation_session import AssignAck, LeaseGrant, RunClosed, RunUpdate
+from intertie.model.preparations import is_preparation
 from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
@@ -70,10 +71,12 @@ class DurabilityChecker(Checker):
 
     # --- Messages from the federation ------------------------------------------------------------
 
-    def _check_assignment(self, _: MessageSent, message: VerifiedAssignment) -> str:
+    def _check_assignment(self, entry: MessageSent, message: VerifiedAssignment) -> str:
         assignment = message.assignment
         task = self._task(assignment.task)
         is_committed = task is not None and task.epoch >= assignment.epoch
+        if task is not None and is_preparation(assignment.epoch):
+            is_committed = any(entry.target in run.prepared_in for run in task.runs)
         return (
             ""
             if is_committed

@@ -228,7 +228,7 @@ class Drain(_message.Message):
     def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[DrainState, str]] = ..., guests: _Optional[int] = ..., guests_left: _Optional[int] = ..., guests_waited_for: _Optional[int] = ..., deadline: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., leave: bool = ..., reason: _Optional[str] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., discard_data: bool = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., handover_problem: _Optional[str] = ...) -> None: ...
 
 class CreateDrainRequest(_message.Message):
-    __slots__ = ("parent", "reason", "deadline", "leave", "request_id", "gate", "discard_data")
+    __slots__ = ("parent", "reason", "deadline", "leave", "request_id", "gate", "discard_data", "immediate")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_FIELD_NUMBER: _ClassVar[int]
@@ -236,6 +236,7 @@ class CreateDrainRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     GATE_FIELD_NUMBER: _ClassVar[int]
     DISCARD_DATA_FIELD_NUMBER: _ClassVar[int]
+    IMMEDIATE_FIELD_NUMBER: _ClassVar[int]
     parent: str
     reason: str
     deadline: _duration_pb2.Duration
@@ -243,7 +244,8 @@ class CreateDrainRequest(_message.Message):
     request_id: str
     gate: _change_service_pb2.GateOptions
     discard_data: bool
-    def __init__(self, parent: _Optional[str] = ..., reason: _Optional[str] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., leave: bool = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[_change_service_pb2.GateOptions, _Mapping]] = ..., discard_data: bool = ...) -> None: ...
+    immediate: bool
+    def __init__(self, parent: _Optional[str] = ..., reason: _Optional[str] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., leave: bool = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[_change_service_pb2.GateOptions, _Mapping]] = ..., discard_data: bool = ..., immediate: bool = ...) -> None: ...
 
 class GetDrainRequest(_message.Message):
     __slots__ = ("name",)

@@ -311,18 +311,20 @@ class SetLendingPolicyRequest(_message.Message):
     def __init__(self, policy: _Optional[_Union[_lending_pb2.Lending, _Mapping]] = ..., etag: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[_change_service_pb2.GateOptions, _Mapping]] = ...) -> None: ...
 
 class CreateReclaimRequest(_message.Message):
-    __slots__ = ("quantity", "deadline", "duration", "reason", "request_id")
+    __slots__ = ("quantity", "deadline", "duration", "reason", "request_id", "immediate")
     QUANTITY_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_FIELD_NUMBER: _ClassVar[int]
     DURATION_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    IMMEDIATE_FIELD_NUMBER: _ClassVar[int]
     quantity: _lending_pb2.Quantity
     deadline: _duration_pb2.Duration
     duration: _duration_pb2.Duration
     reason: str
     request_id: str
-    def __init__(self, quantity: _Optional[_Union[_lending_pb2.Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    immediate: bool
+    def __init__(self, quantity: _Optional[_Union[_lending_pb2.Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., immediate: bool = ...) -> None: ...
 
 class GetReclaimRequest(_message.Message):
     __slots__ = ("name",)

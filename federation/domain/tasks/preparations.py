@@ -1,0 +1,269 @@
+"""Grant preparations, and find the destinations of runs that must move (ADR 40).
+
+Only the grants and `Run.prepared_in` are stored. A preparation ends with its region's session, so a
+new leader settles those that it finds.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.routing.router import Router
+from federation.domain.tasks import lifecycle
+from federation.domain.tasks.assignment import Assigner
+from federation.domain.tasks.billing.ledger import ReservationLedger
+from federation.domain.tasks.blobs import digests_of
+from federation.domain.tasks.store import TaskStore
+from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
+from intertie.model.federation_session import (
+    CancelRun,
+    PreparationEnded,
+    PreparationRequest,
+    StartMove,
+)
+from intertie.model.names import TaskName
+from intertie.model.preparations import MAX_PREPARATION_MS, MAX_PREPARATIONS
+from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.states import RunState, TaskState
+from intertie.model.task import Task
+from intertie.model.token import Epoch
+
+_REVIEW_NS = 1_000 * NS_PER_MS
+_LIFETIME_NS = MAX_PREPARATION_MS * NS_PER_MS
+_MAX_WHILE_QUEUED = 2
+
+
+@dataclass(slots=True)
+class _Granted:
+    """A preparation whose grant is open. `cause` is the epoch of the run that asked for it."""
+
+    region: str
+    epoch: Epoch
+    cause: Epoch
+    expires_ns: int
+    digests: set[str]
+    is_cancelled: bool = False
+
+
+@dataclass(slots=True)
+class _Move:
+    """The search for a run's destination. `region` is preparing, or is ready if `is_decided`."""
+
+    epoch: Epoch
+    expires_ns: int
+    tried: set[str] = field(default_factory=set)
+    region: str = ""
+    is_decided: bool = False
+    on_decided: Callable[[str], None] | None = None
+
+
+@dataclass(eq=False)
+class TaskPreparations:
+    """A task has at most one preparation. Both tables are by task ID."""
+
+    effects: EffectBuffer
+    tasks: TaskStore
+    router: Router
+    ledger: ReservationLedger
+    assigner: Assigner
+
+    def __post_init__(self) -> None:
+        self.deadline: int | None = None
+        """When the preparations are next reviewed (boot_ns)."""
+        self._granted: dict[str, _Granted] = {}
+        self._moves: dict[str, _Move] = {}
+
+    def load(self, task_id: str, region: str, epoch: Epoch) -> None:
+        """Note the open grant of an earlier leader, which the next tick settles."""
+        self.deadline = now_ns = self.effects.now.boot_ns
+        self._granted[task_id] = _Granted(region, epoch, epoch, now_ns, set(), is_cancelled=True)
+
+    # --- queries ---------------------------------------------------------------------------------
+
+    def number_at(self, task_id: str, region: str) -> int:
+        """Return the number of the preparation for which a region may read a task's data, or 0."""
+        granted = self._granted.get(task_id)
+        if granted is None or granted.is_cancelled or granted.region != region:
+            return 0
+        return granted.epoch.n
+
+    def tasks_needing(self, region: str, sha256: str) -> Iterator[Task]:
+        """Yield the tasks with an uploaded blob that a region is preparing."""
+        for task_id, granted in self._granted.items():
+            if sha256 in granted.digests and self.number_at(task_id, region):
+                yield self.tasks.live[task_id]
+
+    def destination_of(self, task: Task) -> str:
+        """Return the region that is prepared for the run after the one that has ended, or ""."""
+        move = self._moves.get(task.id)
+        return move.region if move is not None and task.live_run is None else ""
+
+    # --- requests --------------------------------------------------------------------------------
+
+    def on_request(self, region: str, request: PreparationRequest) -> None:
+        """Prepare a queued run in its own region, or a running one's next run in a suitable one."""
+        task = self.tasks.live.get(TaskName.parse(request.task).id)
+        run = task.live_run if task is not None else None
+        if task is None or run is None or (run.region, run.token.epoch) != (region, request.epoch):
+            self.effects.send(region, StartMove(task=request.task, epoch=request.epoch))
+        elif request.for_move:
+            move = self._move_of(task)
+            if move.on_decided is not None:  # It was for a saving. Any region will do now.
+                move.on_decided = None
+                move.is_decided &= bool(move.region)
+            if not request.may_stay:
+                move.tried.add(region)
+            self._advance(task, move)
+        elif run.state is RunState.QUEUED and len(run.prepared_in) < _MAX_WHILE_QUEUED:
+            self._grant(task, region, run.variant)
+
+    def prepare_in(
+        self, task: Task, region: str, variant: int, on_decided: Callable[[str], None]
+    ) -> bool:
+        """Prepare a move to one region. Return whether to wait for `on_decided(task.id)`."""
+        move = self._move_of(task)
+        move.expires_ns = self.effects.now.boot_ns + _LIFETIME_NS
+        if region not in task.runs[-1].prepared_in and self._grant(task, region, variant):
+            move.tried.add(region)
+            move.region = region
+            move.is_decided = False
+            move.on_decided = on_decided
+        return task.id in self._granted
+
+    def _move_of(self, task: Task) -> _Move:
+        now_ns = self.effects.now.boot_ns
+        self.deadline = self.deadline or now_ns + _REVIEW_NS
+        new = _Move(task.runs[-1].token.epoch, now_ns + _LIFETIME_NS)
+        return self._moves.setdefault(task.id, new)
+
+    def _advance(self, task: Task, move: _Move) -> None:
+        """Ask the next region, or let the run stop if one is ready or none is left."""
+        if task.id in self._granted:
+            return
+        if move.on_decided is not None:
+            move.is_decided = True
+            move.on_decided(task.id)
+            return
+        for region, variant in () if move.is_decided else self._candidates(task, move.tried):
+            move.tried.add(region)
+            if self._grant(task, region, variant):
+                move.region = region
+                return
+        move.is_decided = True
+        self.effects.send(task.region, StartMove(task=str(task.name), epoch=move.epoch))
+
+    def _candidates(self, task: Task, tried: set[str]) -> Iterator[tuple[str, int]]:
+        """Yield regions that pass all routing filters, each with its best variant."""
+        router = self.router
+        now = self.effects.now
+        placement = lifecycle.spec_of(task).placement
+        scheduling_class = router.classes.of_task(changed(task, attempts=task.attempts - 1))
+        holders = {copy.region for copy in task.copies}
+        for is_preferred in (True, False):
+            sample = router.sample(scheduling_class, now, preferred=is_preferred, busy=tried)
+            for region in sorted(sample.regions, key=lambda region: region not in holders):
+                if placement.spill_after and region not in placement.prefer:
+                    continue  # The task would rather wait.
+                for variant in router.variants_to_ask(scheduling_class, region, router.facts(now))[
+                    :1
+                ]:
+                    yield region, variant
+
+    def _grant(self, task: Task, region: str, variant: int) -> bool:
+        run = task.runs[-1]
+        now = self.effects.now
+        is_active = task.state in (TaskState.ASSIGNED, TaskState.RUNNING)
+        if not is_active or task.id in self._granted or len(run.prepared_in) >= MAX_PREPARATIONS:
+            return False
+        if not self.router.may_hold(task, region, now):
+            return False
+        if (epoch := self.assigner.prepare(task, region, variant)) is None:
+            return False
+        digests = digests_of(lifecycle.spec_of(task))
+        expires_ns = now.boot_ns + _LIFETIME_NS
+        self._granted[task.id] = _Granted(region, epoch, run.token.epoch, expires_ns, digests)
+        self.deadline = self.deadline or now.boot_ns + _REVIEW_NS
+        runs = (*task.runs[:-1], changed(run, prepared_in=(*run.prepared_in, region)))
+        after = changed(task, runs=runs, version=task.version + 1)
+        self.tasks.update(task, after, "PREPARING")
+        self.tasks.record_event(after, after, "PREPARING", f"staging ahead in {region}")
+        return True
+
+    # --- ends ------------------------------------------------------------------------------------
+
+    def on_ended(self, region: str, ended: PreparationEnded) -> None:
+        """Settle a preparation that has ended or was refused."""
+        task_id = TaskName.parse(ended.task).id
+        granted = self._granted.get(task_id)
+        if granted is not None and (granted.region, granted.epoch) == (region, ended.epoch):
+            self._settle(task_id, max(0, ended.run_ms), is_ready=ended.is_ready)
+
+    def on_session_close(self, region: str) -> None:
+        """Let the next tick settle the preparations of a region."""
+        for granted in self._granted.values():
+            if granted.region == region:
+                self.deadline = granted.expires_ns = self.effects.now.boot_ns
+
+    def on_task_change(self, _before: Task | None, task: Task) -> None:
+        """Cancel the preparation of a task that ends, or is assigned elsewhere."""
+        if task.id not in self._moves and task.id not in self._granted:
+            return
+        is_over = task.is_final or task.state in (TaskState.CANCELLING, TaskState.HELD)
+        epoch = task.run.token.epoch if task.run else None
+        if (move := self._moves.get(task.id)) and (is_over or epoch != move.epoch):
+            del self._moves[task.id]
+        granted = self._granted.get(task.id)
+        if granted and (is_over or (epoch != granted.cause and task.region != granted.region)):
+            self._cancel(task, granted)
+
+    def tick(self) -> None:
+        """Settle what has expired, and review the rest."""
+        now_ns = self.effects.now.boot_ns
+        if self.deadline is None or now_ns < self.deadline:
+            return
+        for task_id, granted in list(self._granted.items()):
+            if granted.expires_ns <= now_ns:
+                self._settle(task_id, None, is_ready=False)
+        self.review()
+        self._moves = {id_: move for id_, move in self._moves.items() if move.expires_ns > now_ns}
+        self.deadline = now_ns + _REVIEW_NS if self._granted or self._moves else None
+
+    def review(self) -> None:
+        """Cancel the preparations in regions that their tasks may no longer use."""
+        for task_id, granted in self._granted.items():
+            task = self.tasks.live.get(task_id)
+            if task is not None and not self.router.may_hold(
+                task, granted.region, self.effects.now
+            ):
+                self._cancel(task, granted)
+
+    def _cancel(self, task: Task, granted: _Granted) -> None:
+        if not granted.is_cancelled:
+            granted.is_cancelled = True
+            # A region that does not answer must not keep the task's money reserved.
+            granted.expires_ns = min(granted.expires_ns, self.effects.now.boot_ns + 10 * _REVIEW_NS)
+            cancel = CancelRun(task=str(task.name), epoch=granted.epoch, reason="not needed")
+            self.effects.send(granted.region, cancel)
+
+    def _settle(self, task_id: str, run_ms: int | None, *, is_ready: bool) -> None:
+        granted = self._granted.pop(task_id)
+        if reservation := self.ledger.find(granted.region, task_id, granted.epoch):
+            self.ledger.settle(reservation, self.effects.now, run_ms=run_ms, retroactive=False)
+        task = self.tasks.live.get(task_id)
+        if task is None or granted.is_cancelled:
+            is_ready = False
+        else:
+            result = "is prepared" if is_ready else "was not prepared"
+            reason = "PREPARED" if is_ready else "NOT_PREPARED"
+            self.tasks.record_event(task, task, reason, f"{granted.region} {result}")
+        move = self._moves.get(task_id)
+        if task is None or move is None or move.region != granted.region:
+            return
+        move.is_decided = is_ready
+        if not is_ready:
+            move.region = ""
+        run = task.runs[-1]
+        is_waiting = move.on_decided or find_condition(run.conditions, ConditionKind.MOVING_SOON)
+        if is_waiting and run.state is RunState.RUNNING:
+            self._advance(task, move)

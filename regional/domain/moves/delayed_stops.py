@@ -1,0 +1,164 @@
+"""Let a guest that must leave go on computing while its destination prepares.
+
+It is stopped when the federation reports that the destination is ready or that there is none, and
+at the latest in time to save. Its nodes know that time too, so the owner's deadline does not depend
+on this process.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
+from intertie.model.agent_session import ScheduleStop
+from intertie.model.federation_session import PreparationRequest, StartMove
+from intertie.model.preparations import has_slow_staging
+from intertie.model.run_conditions import ConditionKind
+from intertie.model.states import Outcome, RunState
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.pool import NodePool
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.lifecycle import placement_age_ms
+from regional.domain.runs.run import DelayedStop, RegionRun, StopIntent, key_of
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.queue import RunQueue
+from regional.domain.session import FederationSession
+
+_REVIEW_MS = 1_000
+_NODE_LAG_MS = 500
+"""A node waits this much longer, so that the region's command, which has the reason, is first."""
+
+
+def save_time_ms(ranks: Sequence[RegionRun], notice_ms: int, *, with_upload: bool) -> int | None:
+    """Return how much of a notice a run needs to save, or None if that is unknown."""
+    spec = ranks[0].spec.checkpoint
+    offers = [rank.placement.offer for rank in ranks if rank.placement.offer is not None]
+    if spec is not None and spec.write_time:
+        needed_ms = 2 * spec.write_time
+    elif write_ms := max((offer.write_ms for offer in offers), default=0):
+        # The node sees only the writing. A program usually finishes its step first.
+        needed_ms = max(2 * write_ms, notice_ms // 4)
+    else:
+        return None
+    if not with_upload:
+        return needed_ms
+    upload_ms = max((offer.upload_ms for offer in offers), default=0)
+    return needed_ms + upload_ms if upload_ms else None
+
+
+@dataclass(eq=False)
+class DelayedStops:
+    """Delays and then sends stops. `min_notice_ms` is the region's default grace period."""
+
+    min_notice_ms: int
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    queue: RunQueue
+    session: FederationSession
+    controller: RunController
+
+    def __post_init__(self) -> None:
+        self.deadline: int | None = None
+        """When the delayed stops are next reviewed (boot_ns)."""
+        self._stops: dict[str, DelayedStop] = {}
+
+    def stop_within(
+        self, run: RegionRun, intent: StopIntent, within_ms: int, *, node_ends: bool = False
+    ) -> None:
+        """Stop a run so that it has saved within a time. With `node_ends`, also uploaded."""
+        now = self.effects.now
+        ranks = self.runs.ranks(run)
+        if earlier := self._stops.get(run.key):
+            left_ms = earlier.end_age_ms - placement_age_ms(run, now)
+            if earlier.intent.outcome is not intent.outcome or within_ms + _NODE_LAG_MS < left_ms:
+                self.controller.stop(run, intent)
+            return
+        save_ms = save_time_ms(ranks, within_ms, with_upload=node_ends)
+        delay_ms = within_ms - max(save_ms or within_ms, self.min_notice_ms) - _NODE_LAG_MS
+        is_useful = delay_ms > 0 and has_slow_staging(run.variant_spec, run.checkpoint)
+        if not is_useful or not self._may_wait(ranks):
+            self.controller.stop(run, intent)
+            return
+        for rank in ranks:
+            age_ms = placement_age_ms(rank, now)
+            stop = DelayedStop(
+                intent=intent,
+                signal_age_ms=age_ms + delay_ms,
+                end_age_ms=age_ms + within_ms,
+                node_ends=node_ends,
+            )
+            self._store(rank, stop)
+
+    def withdraw_reclaims(self) -> None:
+        """Let the reclaimed runs stay that have not been signalled yet."""
+        for key, stop in list(self._stops.items()):
+            if stop.intent.outcome is Outcome.RECLAIMED:
+                self._store(self.runs.by_key[key], None)
+
+    def on_run_change(self, run: RegionRun) -> None:
+        """Track a rank that was loaded or changed, and notice when the owner submits work."""
+        stop = run.placement.delayed_stop
+        if stop is None or not run.node or run.state is not RunState.RUNNING:
+            self._stops.pop(run.key, None)
+        elif run.key not in self._stops:
+            self._stops[run.key] = stop
+            self.deadline = self.effects.now.boot_ns
+        if run.native and self._stops:
+            self.deadline = self.effects.now.boot_ns
+
+    def on_node_connect(self, node_id: str) -> None:
+        """Send the times of the node's delayed stops again."""
+        for run in self.pool.runs_on(node_id):
+            if run.key in self._stops:
+                self._notify_node(run)
+
+    def on_start_move(self, message: StartMove) -> None:
+        """Stop a run whose destination is ready, or which has none."""
+        key = key_of(message.task, message.epoch)
+        if stop := self._stops.get(key):
+            self.controller.stop(self.runs.by_key[key], stop.intent)
+
+    def tick(self) -> None:
+        """Stop the runs that can wait no longer, and ask for the destinations of the others."""
+        now = self.effects.now
+        if self.deadline is None or now.boot_ns < self.deadline:
+            return
+        next_ms = _REVIEW_MS
+        for key in list(self._stops):
+            if (stop := self._stops.get(key)) is None:
+                continue  # It was stopped with another rank.
+            run = self.runs.by_key[key]
+            left_ms = stop.signal_age_ms - placement_age_ms(run, now)
+            if left_ms <= 0 or not self._may_wait(self.runs.ranks(run)):
+                self.controller.stop(run, stop.intent)
+            elif run.rank == 0:
+                next_ms = min(next_ms, left_ms)
+                request = PreparationRequest(
+                    task=run.task, epoch=run.token.epoch, for_move=True, may_stay=stop.node_ends
+                )
+                self.session.send(request)
+        self.deadline = now.boot_ns + next_ms * NS_PER_MS if self._stops else None
+
+    def _may_wait(self, ranks: Sequence[RegionRun]) -> bool:
+        is_owner_waiting = any(group.is_native for group in self.queue.classes)
+        if ranks[0].native or is_owner_waiting or not self.session.id:
+            return False
+        return all(r.state is RunState.RUNNING and self.pool.connected(r.node) for r in ranks)
+
+    def _store(self, run: RegionRun, stop: DelayedStop | None) -> None:
+        now_ms = self.effects.now.utc_ms
+        after = run.with_condition(ConditionKind.MOVING_SOON, stop is not None, now_ms)
+        after = after.with_placement(delayed_stop=stop).revised()
+        self.controller.update(run, after)
+        self._notify_node(after)
+
+    def _notify_node(self, run: RegionRun) -> None:
+        stop = run.placement.delayed_stop
+        message = ScheduleStop(task=run.task, token=run.token, is_withdrawn=stop is None)
+        if stop is not None:
+            age_ms = placement_age_ms(run, self.effects.now)
+            delay_ms = max(0, stop.signal_age_ms + _NODE_LAG_MS - age_ms)
+            notice_ms = max(0, stop.end_age_ms - age_ms - delay_ms)
+            message = changed(message, delay_ms=delay_ms, notice_ms=notice_ms)
+        self.pool.send(run.node, message)

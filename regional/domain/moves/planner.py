@@ -1,0 +1,203 @@
+"""Choose which runs are prepared, and on which nodes.
+
+A queued run is prepared where it is likely to start. A run that moves here is prepared only where
+it could start now. The choice reserves nothing, but the scheduler prefers these nodes.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
+from intertie.model.federation_session import PreparationRequest
+from intertie.model.preparations import MAX_PREPARATION_MS, has_slow_staging, preparation_epoch
+from intertie.model.states import RunState
+from intertie.model.token import Token
+from regional.domain.admission.lending import Lender
+from regional.domain.admission.lending_rules import rejection_reason, restrict_to_lent_models
+from regional.domain.admission.residency import ResidencyPolicy
+from regional.domain.effects import EffectBuffer
+from regional.domain.moves.preparations import NodePreparations
+from regional.domain.nodes.pool import NodePool
+from regional.domain.runs.checkpoints import is_local_checkpoint
+from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.placement import Placer
+from regional.domain.scheduler.start_estimates import StartEstimate
+from regional.domain.session import FederationSession
+
+MAX_PER_PROJECT = 4
+MAX_PER_NODE = 2
+"""Both count the queued runs that are prepared, or being prepared."""
+_QUEUE_DEPTH = 32
+_ARRIVAL_MS = 180_000
+"""How long after its preparation a moving run is expected."""
+
+
+@dataclass(slots=True)
+class _Choice:
+    """The nodes of a run. It counts against the limits until the run is placed, or `until_ns`."""
+
+    run: RegionRun
+    nodes: tuple[str, ...]
+    is_move: bool
+    until_ns: int
+
+
+@dataclass(eq=False)
+class PreparationPlanner:
+    """Requests grants for the head of the queue, and starts the preparations that have one."""
+
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    session: FederationSession
+    lender: Lender
+    residency: ResidencyPolicy
+
+    def __post_init__(self) -> None:
+        self.active = NodePreparations(
+            self.residency.site.region,
+            self.effects,
+            self.pool,
+            self.session,
+            self.residency.zone_paths,
+            self._is_allowed,
+        )
+        self._choices: dict[str, _Choice] = {}
+
+    def on_run_change(self, run: RegionRun) -> None:
+        """Free the place of a run that gets its nodes.
+
+        A cancelled run keeps it for a while. Otherwise a tenant could flush the caches for free.
+        """
+        self.active.on_run_change(run)
+        if run.state is RunState.STAGING:
+            self._choices.pop(run.task, None)
+
+    def prepare_queue(self, estimates: Sequence[StartEstimate]) -> None:
+        """Prepare the next runs of the queue, within the limits."""
+        self._expire()
+        for estimate in estimates[:_QUEUE_DEPTH]:
+            run = self.runs.by_key[estimate.job.key]
+            if run.task in self._choices or run.task in self.active:
+                continue
+            if not (run.native or self.session.id):
+                continue
+            if not has_slow_staging(run.variant_spec, run.checkpoint):
+                continue
+            if not (nodes := self._likely_nodes(run, estimate)):
+                continue
+            self._choose(run, nodes, is_move=False)
+            epoch = run.token.epoch
+            if run.native:
+                token = Token(preparation_epoch(epoch.generation, epoch.n, 1), 0)
+                self.active.start(self._with_checkpoint_of(run, changed(run, token=token)), nodes)
+            else:
+                self.session.send(PreparationRequest(task=run.task, epoch=epoch))
+
+    def start(self, head: RegionRun) -> None:
+        """Start or refuse a preparation that the federation has granted."""
+        self._expire()
+        run = self.runs.latest(head.task)
+        choice = self._choices.get(head.task)
+        nodes: tuple[str, ...] = ()
+        if run is None or not run.is_live or run.placement.delayed_stop is not None:
+            self._choices.pop(head.task, None)
+            if nodes := self._free_nodes(head):
+                self._choose(head, nodes, is_move=True)
+        elif run.state is RunState.QUEUED and choice is not None:
+            head = self._with_checkpoint_of(run, head)
+            nodes = choice.nodes
+        if nodes and head.task not in self.active and self._may_use(head, nodes):
+            self.active.start(head, nodes)
+        else:
+            self.active.refuse(head)
+
+    def _with_checkpoint_of(self, run: RegionRun, head: RegionRun) -> RegionRun:
+        """A queued run has already fetched its checkpoint, or has written a newer one here."""
+        imported = run.imported
+        if run.checkpoint is not None and is_local_checkpoint(run, self.residency.site.region):
+            imported = run.checkpoint.snapshots[0]
+        return changed(head, checkpoint=run.checkpoint, imported=imported)
+
+    def _choose(self, run: RegionRun, nodes: tuple[str, ...], *, is_move: bool) -> None:
+        lasts_ms = _ARRIVAL_MS if is_move else MAX_PREPARATION_MS
+        until_ns = self.effects.now.boot_ns + lasts_ms * NS_PER_MS
+        self._choices[run.task] = _Choice(run, nodes, is_move, until_ns)
+        self.pool.locality.prefer(run.task, nodes)
+
+    def _expire(self) -> None:
+        now_ns = self.effects.now.boot_ns
+        for task, choice in list(self._choices.items()):
+            if task in self.active or self._is_queued(task):
+                choice.until_ns = max(choice.until_ns, now_ns + _ARRIVAL_MS * NS_PER_MS)
+            elif choice.until_ns <= now_ns:
+                del self._choices[task]
+
+    def _is_queued(self, task: str) -> bool:
+        run = self.runs.latest(task)
+        return run is not None and run.state is RunState.QUEUED
+
+    def _likely_nodes(self, run: RegionRun, estimate: StartEstimate) -> tuple[str, ...]:
+        queued = [choice for choice in self._choices.values() if not choice.is_move]
+        if sum(choice.run.project == run.project for choice in queued) >= MAX_PER_PROJECT:
+            return ()
+        reserved = estimate.reservation.nodes if estimate.reservation else ()
+        if reserved and self._may_use(run, reserved):
+            return reserved
+        waiting = (choice for choice in queued if self._is_queued(choice.run.task))
+        counts = Counter(node for choice in waiting for node in choice.nodes)
+        for limit in range(1, MAX_PER_NODE + 1):
+            full = {node for node, count in counts.items() if count >= limit}
+            if nodes := self._find(self.pool.capacity(), run, full):
+                return nodes
+        return ()
+
+    def _free_nodes(self, run: RegionRun) -> tuple[str, ...]:
+        """Return where a run could start after the others that are moving here."""
+        placer = self.pool.available()
+        quota = self.lender.quota()
+        with placer.what_if():
+            for choice in (each for each in self._choices.values() if each.is_move):
+                other = choice.run
+                ranks = placer.find(other.resources, other.project, only=choice.nodes)
+                placer.allocate(other.resources, other.project, ranks)
+                quota = quota and quota.charge(other.project, other.resources)
+            is_placed_here = self.runs.latest(run.task) is not None
+            if quota and not is_placed_here and quota.units(run.project, run.resources, 1) < 1:
+                return ()
+            return self._find(placer, run, set())
+
+    def _find(self, placer: Placer, run: RegionRun, excluded: set[str]) -> tuple[str, ...]:
+        excluded = excluded.union(run.attempts.excluded)
+        excluded.update(node for node in self.pool.pilots if not self._may_use(run, [node]))
+        locality, _ = self.pool.locality.preferences(run)
+        request = (
+            run.resources
+            if run.native
+            else restrict_to_lent_models(self.lender.policy, run.resources)
+        )
+        if request is None:
+            return ()
+        ranks = placer.find(request, run.project, excluded=excluded, locality=locality)
+        nodes = tuple(rank.node for rank in ranks)
+        return nodes if self._may_use(run, nodes) else ()
+
+    def _may_use(self, run: RegionRun, nodes: Sequence[str]) -> bool:
+        return all(self.pool.connected(node) and self._is_allowed(run, node) for node in nodes)
+
+    def _is_allowed(self, run: RegionRun, node: str) -> bool:
+        pilot = self.pool.pilots.get(node)
+        if pilot is not None and not pilot.is_sandboxed and pilot.project != run.project:
+            return False
+        site = self.pool.nodes[node].hello.site or self.residency.site.jurisdiction
+        if not self.residency.check(run.spec, site, run.request.places).allowed:
+            return False
+        if run.native:
+            return True
+        if rejection_reason(self.lender.policy, run.variant_spec, run.project):
+            return False
+        quota = self.lender.quota()
+        return quota is None or quota.could_admit(run.project, run.resources)

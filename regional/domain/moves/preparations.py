@@ -1,0 +1,250 @@
+"""Run preparations on nodes, and meter their CPU time.
+
+A preparation has one `RegionRun` for each rank, so that its nodes can fetch what a run's could.
+These are not in the `RunStore` and hold no resources. A preparation ends at the first obstacle,
+such as a lost session or a restart, because losing it costs only time.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from intertie.base.interfaces import NS_PER_MS, Now
+from intertie.base.values import changed
+from intertie.billing.metering import records
+from intertie.billing.metering.intervals import split_intervals, split_quantity
+from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun
+from intertie.model.federation_session import PreparationEnded
+from intertie.model.meters import CPU_METER
+from intertie.model.preparations import MAX_PREPARATION_CPU, MAX_PREPARATION_MS
+from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.states import RunState
+from intertie.model.token import Epoch, Token
+from regional.domain.effects import EffectBuffer, ImportCheckpoint
+from regional.domain.events import ImportEnded
+from regional.domain.nodes.pool import NodePool
+from regional.domain.rows import LISTED, PREPARATION, PREPARED, SHARD
+from regional.domain.runs.checkpoints import needs_import
+from regional.domain.runs.commands import ZonePaths, start_command
+from regional.domain.runs.run import RegionRun, RunPlacement
+from regional.domain.runs.usage import record_key
+from regional.domain.session import FederationSession
+from serverlib.runtime.effects import Erase, Write
+
+_REVIEW_MS = 1_000
+_RECORD_EVERY_MS = 10_000
+
+
+@dataclass(slots=True)
+class _Rank:
+    """`recorded` is the end of its last usage record, and `billed_ms` the CPU time until then."""
+
+    run: RegionRun
+    session_id: int
+    recorded: Now
+    intervals: int = 0
+    used_ms: int = 0
+    billed_ms: int = 0
+    is_done: bool = False
+
+
+@dataclass(slots=True)
+class _Preparation:
+    """`is_adopted` once the task's run is placed on its nodes, and pays for the cores."""
+
+    head: RegionRun
+    session_id: int
+    expires_ns: int
+    is_importing: bool
+    is_adopted: bool = False
+    ranks: dict[str, _Rank] = field(default_factory=dict)
+
+    @property
+    def cpu(self) -> int:
+        return min(self.head.resources.cpu, MAX_PREPARATION_CPU)
+
+
+@dataclass(eq=False)
+class NodePreparations:
+    """The active preparations. `is_allowed` checks lending and residency for a run and a node."""
+
+    region: str
+    effects: EffectBuffer
+    pool: NodePool
+    session: FederationSession
+    zone_paths: ZonePaths
+    is_allowed: Callable[[RegionRun, str], bool]
+
+    def __post_init__(self) -> None:
+        self.deadline: int | None = None
+        """When the preparations are next reviewed (boot_ns)."""
+        self._by_task: dict[str, _Preparation] = {}
+        self._loaded: list[RegionRun] = []
+
+    def __contains__(self, task: str) -> bool:
+        """Return whether a task is being prepared."""
+        return task in self._by_task
+
+    def load(self, run: RegionRun) -> None:
+        """Load the rank of a preparation that a restart has ended."""
+        self._loaded.append(run)
+        self.deadline = self.effects.now.boot_ns
+
+    def start(self, head: RegionRun, nodes: Sequence[str]) -> None:
+        """Prepare one rank on each node. `head` is rank 0, with the preparation's epoch."""
+        assert head.task not in self._by_task, "a task has at most one preparation"
+        now = self.effects.now
+        preparation = self._by_task[head.task] = _Preparation(
+            head=head,
+            session_id=self.session.id,
+            expires_ns=now.boot_ns + (head.billing.budget_ms or MAX_PREPARATION_MS) * NS_PER_MS,
+            is_importing=needs_import([head], self.region),
+        )
+        for number, node in enumerate(nodes):
+            run = changed(
+                head,
+                rank=number,
+                token=Token(head.token.epoch, 1),
+                state=RunState.STAGING,
+                placement=RunPlacement(node=node, created_ms=now.utc_ms),
+            )
+            preparation.ranks[node] = _Rank(run, self.pool.nodes[node].session_id, now)
+        self._send(preparation)
+        if preparation.is_importing:
+            self.effects.emit(ImportCheckpoint(head))
+        self.deadline = self.deadline or now.boot_ns + _REVIEW_MS * NS_PER_MS
+
+    def refuse(self, head: RegionRun) -> None:
+        """Answer that a preparation cannot start. Its payload may be here, so keep a row."""
+        self._close(head)
+        self.session.send(PreparationEnded(task=head.task, epoch=head.token.epoch, is_ready=False))
+
+    def cancel(self, task: str, epoch: Epoch) -> None:
+        """End a preparation, if it is active."""
+        preparation = self._by_task.get(task)
+        if preparation is not None and preparation.head.token.epoch == epoch:
+            self._end(preparation)
+
+    def on_run_change(self, run: RegionRun) -> None:
+        """End the preparation of a run that has started elsewhere, or has left the queue."""
+        preparation = self._by_task.get(run.task)
+        if preparation is None or run.rank:
+            return
+        if run.state is RunState.STAGING and run.node in preparation.ranks:
+            preparation.is_adopted = True
+        elif run.state is RunState.STAGING or not (run.is_live or run.has_started):
+            self._end(preparation)
+        elif run.state is RunState.QUEUED and preparation.is_importing:
+            self._end_import(preparation)  # The run fetches a newer snapshot now.
+        elif preparation.is_adopted:
+            self._end(preparation)
+
+    def on_import_ended(self, event: ImportEnded) -> None:
+        """Let the nodes fetch the snapshot that has arrived, or go on without one."""
+        for preparation in self._by_task.values():
+            if preparation.is_importing and preparation.head.key == event.key:
+                for rank in preparation.ranks.values():
+                    rank.run = changed(rank.run, imported=event.snapshot)
+                self._end_import(preparation)
+
+    def on_update(self, node: str, update: PreparationUpdate) -> None:
+        """Meter a node's progress, and end the preparation with its last rank or first failure."""
+        preparation = self._by_task.get(update.task)
+        rank = preparation.ranks.get(node) if preparation else None
+        if preparation is None or rank is None or rank.run.token != update.token or rank.is_done:
+            return
+        if not preparation.is_adopted:
+            rank.used_ms = max(rank.used_ms, update.cpu_used_ms)
+        rank.is_done = update.is_done
+        if update.has_failed:
+            self._end(preparation)
+        elif all(each.is_done for each in preparation.ranks.values()):
+            self._end(preparation, is_ready=True)
+        elif self.effects.now.boot_ns - rank.recorded.boot_ns >= _RECORD_EVERY_MS * NS_PER_MS:
+            self._record(preparation, rank)
+
+    def tick(self) -> None:
+        """End the preparations that have expired, lost a session, or are no longer allowed."""
+        now_ns = self.effects.now.boot_ns
+        if self.deadline is None or now_ns < self.deadline:
+            return
+        while self._loaded:
+            self._close(self._loaded.pop())
+        for preparation in list(self._by_task.values()):
+            if now_ns >= preparation.expires_ns or not self._may_continue(preparation):
+                self._end(preparation)
+        self.deadline = now_ns + _REVIEW_MS * NS_PER_MS if self._by_task else None
+
+    def _may_continue(self, preparation: _Preparation) -> bool:
+        for node_id, rank in preparation.ranks.items():
+            node = self.pool.nodes.get(node_id)
+            if node is None or node.session_id != rank.session_id or not node.is_schedulable:
+                return False
+            if not self.is_allowed(rank.run, node_id):
+                return False
+        return preparation.head.native or preparation.session_id == self.session.id
+
+    def _end_import(self, preparation: _Preparation) -> None:
+        preparation.is_importing = False
+        self._send(preparation)
+
+    def _send(self, preparation: _Preparation) -> None:
+        """Store the ranks, which gives their nodes access, and send the commands."""
+        limit_ms = (preparation.expires_ns - self.effects.now.boot_ns) // NS_PER_MS
+        for rank in preparation.ranks.values():
+            run = rank.run
+            if needs_import([run], self.region):  # Its digests are not verified yet.
+                run = changed(run, checkpoint=None)
+            if preparation.is_importing:
+                run = changed(run, progress=StagingProgress(ProgressStep.FETCHING, "checkpoint"))
+            self.effects.emit(Write(SHARD, PREPARATION, run.key, run))
+            command = start_command(run, 0, self.zone_paths, [run])
+            message = PrepareRun(
+                command=changed(command, cpu=preparation.cpu),
+                limit_ms=max(1, limit_ms),
+                awaits_checkpoint=preparation.is_importing,
+            )
+            self.pool.send(run.node, message)
+
+    def _end(self, preparation: _Preparation, *, is_ready: bool = False) -> None:
+        head = preparation.head
+        del self._by_task[head.task]
+        for node, rank in preparation.ranks.items():
+            self._record(preparation, rank)
+            self._close(rank.run)
+            if not rank.is_done:
+                self.pool.send(node, CancelPreparation(task=head.task, token=rank.run.token))
+        if not head.native:
+            billed_ms = sum(rank.billed_ms for rank in preparation.ranks.values())
+            run_ms = math.ceil(1000 * billed_ms / (preparation.cpu * len(preparation.ranks)))
+            epoch = head.token.epoch
+            self.session.send(
+                PreparationEnded(task=head.task, epoch=epoch, is_ready=is_ready, run_ms=run_ms)
+            )
+
+    def _close(self, run: RegionRun) -> None:
+        """Keep a row of what was fetched, so that a deletion of the task can remove it."""
+        ended = changed(run, state=RunState.ENDED).with_result(ended_ms=self.effects.now.utc_ms)
+        self.effects.emit(Erase(SHARD, PREPARATION, run.key))
+        self.effects.emit(Write(SHARD, PREPARED, run.key, ended, LISTED, run.ord))
+
+    def _record(self, preparation: _Preparation, rank: _Rank) -> None:
+        """Bill the CPU time that was used. The cores themselves may be billed to other runs."""
+        now = self.effects.now
+        elapsed_ms = (min(now.boot_ns, preparation.expires_ns) - rank.recorded.boot_ns) // NS_PER_MS
+        quantity = min(rank.used_ms - rank.billed_ms, elapsed_ms * preparation.cpu // 1000)
+        has_grant = not rank.run.native and preparation.session_id == self.session.id
+        if quantity <= 0 or not has_grant:
+            return
+        # The boot clock gives the length, so that a step of the wall clock causes no overlap.
+        until_ms = rank.recorded.utc_ms + elapsed_ms
+        intervals = split_intervals(rank.recorded.utc_ms, until_ms)
+        key = record_key(rank.run, self.region)
+        for (start, end), part in zip(intervals, split_quantity(quantity, intervals), strict=True):
+            rank.intervals += 1
+            span = records.Span(start, end, end - start)
+            self.effects.add_usage(
+                records.usage(key, span, meter=CPU_METER, interval=rank.intervals, quantity=part)
+            )
+        rank.recorded = changed(now, utc_ms=until_ms)
+        rank.billed_ms += quantity
