@@ -85,6 +85,7 @@ nav:
           - Request TFLOPS instead of a model: tasks/compute-units.md
           - Run on several nodes: tasks/gangs.md
           - Resume from checkpoints: tasks/checkpoints.md
+          - Keep computing during a move: tasks/moves.md
           - Run sweeps and pipelines: tasks/pipelines.md
           - Link tasks across regions: tasks/links.md
           - Serve a model: tasks/services.md

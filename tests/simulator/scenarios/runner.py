@@ -343,7 +343,7 @@ class ScenarioRunner:
         del token
         return self._behaviours.get(self._name_of(task), Behaviour(duration_ms=10_000))
 
-    def _observe(self, entry: Entry) -> None:
+    def _observe(self, entry: Entry) -> None:  # noqa: C901 - one case per entry
         self._checkers.observe(entry)
         violations = self._checkers.violations
         if violations and any(each.invariant == self._stop_at for each in violations):

@@ -1,0 +1,208 @@
+"""Tasks are prepared before they get their resources, and compute until they have to move."""
+
+import hashlib
+import os
+import shutil
+import threading
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, suppress
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+
+import pytest
+
+from devcluster.plan import read_plan
+from intertie.base.values import changed
+from intertie.model.lending import Quantity
+from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.spec import DataItem, Placement
+from intertie.model.states import Outcome, RunState, TaskState
+from intertie.model.task import Task
+from intertie.sdk.pool import PoolClient
+from tests.e2e.test_copies import ABROAD, EAST, IN_GERMANY, OFTEN, WEST, cli, wait_for_event
+from tests.support.cluster import (
+    DEV_LEASES,
+    LARGE,
+    RealCluster,
+    User,
+    connect,
+    last_run,
+    make_cluster,
+    separate_regions,
+)
+from tests.support.waiting import eventually
+from tests.support.web_server import WebServer
+
+CANARY = b"the weights of a restricted model"
+TRAINING = """cd $INTERTIE_CHECKPOINT_DIR
+if [ -e step ]; then echo resumed $(cat step) $(cat $INTERTIE_WORK_DIR/data/x); exit; fi
+trap 'echo last > step; exit 143' TERM
+head -c 20000000 /dev/urandom > frozen; echo first > step; sleep 600 & wait"""
+
+
+class Origin(WebServer):
+    """Counts the requests for content, and answers only while `is_open` is set."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.is_open = threading.Event()
+        self.is_open.set()
+        self.requests_seen = 0
+        self._answer = self.respond
+        self.respond = self._wait_and_answer
+
+    def input(self, name: str) -> tuple[DataItem]:
+        self.files[f"/{name}"] = CANARY
+        uri = f"{self.url(f'/{name}')}#sha256={hashlib.sha256(CANARY).hexdigest()}"
+        return (DataItem(name="x", uri=uri),)
+
+    def _wait_and_answer(self, request: BaseHTTPRequestHandler) -> None:
+        self.requests_seen += 1
+        self.is_open.wait()
+        self._answer(request)
+
+
+@pytest.fixture(scope="module")
+def origin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Origin]:
+    server = Origin(tmp_path_factory.mktemp("web"))
+    yield server
+    server.is_open.set()
+    server.close()
+
+
+@pytest.fixture(scope="module")
+def cluster(origin: Origin) -> Iterator[RealCluster]:
+    cluster = make_cluster()
+    cluster.leases = DEV_LEASES
+    plan = cluster.layout.root / "regions.toml"
+    plan.write_text(f'federation = "east"\n{WEST}{EAST}{ABROAD}')
+    env = {"SSL_CERT_FILE": str(shutil.copy(origin.certificate, cluster.layout.root))}
+    for name in ("west", "east", "abroad"):
+        cluster.changes[name] = dict(cluster.changes["region"])
+        cluster.change(f"{name}-1", "sandbox", allow_egress=[origin.address], env=env)
+    separate_regions(cluster)
+    try:
+        cluster.up(plan=read_plan(plan))
+        yield cluster
+    finally:
+        cluster.end()
+
+
+@pytest.fixture
+async def user(cluster: RealCluster) -> AsyncIterator[User]:
+    async with connect(cluster) as user:
+
+        async def is_ready() -> bool:
+            plan = await user.client.plan_task(user.spec("true", large=True))
+            return sum(verdict.units_now > 0 for verdict in plan.verdicts) == 3
+
+        await eventually(is_ready, what="every region can run a task")
+        yield user
+
+
+def files_with(cluster: RealCluster, process: str, content: bytes) -> list[Path]:
+    found = []
+    for directory, _, names in os.walk(cluster.layout.process(process)):
+        for path in (Path(directory, name) for name in names):
+            with suppress(OSError):  # It was deleted meanwhile.
+                found += [path] if path.is_file() and content in path.read_bytes() else []
+    return found
+
+
+@asynccontextmanager
+async def reclaimed(cluster: RealCluster, *, immediate: bool = False) -> AsyncIterator[None]:
+    async with PoolClient.from_context("dev-west", config=cluster.layout.context_file) as pool:
+        reclaim = await pool.create_reclaim(
+            Quantity(cpu=LARGE.cpu), "test", deadline_ms=300_000, immediate=immediate
+        )
+        try:
+            yield
+        finally:
+            await pool.cancel_reclaim(reclaim.name)
+
+
+async def train(user: User, data: tuple[DataItem], script: str = TRAINING) -> Task:
+    task = await user.submit(
+        script,
+        data=data,
+        large=True,
+        placement=Placement(prefer=("west",)),
+        residency=IN_GERMANY,
+        checkpoint=changed(OFTEN, copies=1),
+    )
+    return await user.wait_until(task, lambda t: t.checkpoint is not None, "a snapshot")
+
+
+async def test_reclaimed_task_runs_until_its_destination_is_prepared(
+    cluster: RealCluster, user: User, origin: Origin
+) -> None:
+    task = await train(user, origin.input("moved"))
+    origin.is_open.clear()
+    before = origin.requests_seen
+    async with reclaimed(cluster):
+        await eventually(lambda: origin.requests_seen > before, what="a request from east")
+        run = last_run(await user.wait_until(task, lambda t: bool(t.runs[0].prepared_in), "east"))
+        assert (run.n, run.state, run.prepared_in) == (1, RunState.RUNNING, ("east",))
+        assert find_condition(run.conditions, ConditionKind.MOVING_SOON)
+        origin.is_open.set()
+        ended = await user.wait(task)
+    outcomes = [(run.region, run.outcome) for run in ended.runs]
+    assert outcomes == [("west", Outcome.RECLAIMED), ("east", Outcome.SUCCEEDED)]
+    assert await user.logs(task) == b"resumed last " + CANARY + b"\n"
+    await wait_for_event(cluster, task, "east is prepared")
+    assert files_with(cluster, "east-1", CANARY)
+    for process in ("abroad", "abroad-1"):
+        assert not files_with(cluster, process, CANARY)
+        assert not files_with(cluster, process, task.id.encode())
+
+
+@pytest.mark.heavy
+async def test_owner_can_ask_for_the_signal_at_once(
+    cluster: RealCluster, user: User, origin: Origin
+) -> None:
+    task = await train(user, origin.input("now"))
+    async with reclaimed(cluster, immediate=True):
+        ended = await user.wait(task)
+    assert (ended.state, ended.runs[0].prepared_in) == (TaskState.SUCCEEDED, ())
+
+
+@pytest.mark.heavy
+async def test_deletion_reaches_a_region_that_has_only_prepared(
+    cluster: RealCluster, user: User, origin: Origin
+) -> None:
+    script = "echo private saved state | tr a-z A-Z > $INTERTIE_CHECKPOINT_DIR/step; sleep 600"
+    task = await train(user, origin.input("deleted"), script)
+
+    def copies(*processes: str) -> list[Path]:
+        return [path for each in processes for path in files_with(cluster, each, b"PRIVATE SAVED")]
+
+    origin.is_open.clear()
+    async with reclaimed(cluster):
+        await eventually(lambda: bool(copies("east")), what="the snapshot in east")
+        await cli(cluster, "task", "cancel", task.id)
+        assert len((await user.wait(task)).runs) == 1
+    origin.is_open.set()
+    await cli(cluster, "task", "delete", task.id, "--yes")
+    await eventually(lambda: not copies("east", "east-1"), what="its deletion")
+
+
+@pytest.mark.heavy
+async def test_queued_task_is_prepared_and_pays_for_it(
+    cluster: RealCluster, user: User, origin: Origin
+) -> None:
+    west = Placement(only=("west",))
+    first = await user.submit("sleep 600", large=True, placement=west)
+    await user.wait_running(first)
+    queued = await user.submit(
+        "cat data/x", data=origin.input("queued"), large=True, placement=west
+    )
+    await wait_for_event(cluster, queued, "west is prepared")
+
+    async def is_billed() -> bool:
+        return queued.id in await cli(cluster, "bill", "usage", "--by", "task", "-o", "json")
+
+    await eventually(is_billed, what="a charge for the preparation", every_s=1)
+    before = origin.requests_seen
+    await cli(cluster, "task", "cancel", first.id)
+    await user.wait(queued)
+    assert (await user.logs(queued), origin.requests_seen) == (CANARY, before)
