@@ -34,7 +34,7 @@ from edge_agent.diagnosis.hangs import HangDetector
 from edge_agent.diagnosis.stacks import StackDumper
 from edge_agent.domain.bulkhead import origin_of, replacement_for
 from edge_agent.domain.core import AgentCore, NodeSettings
-from edge_agent.domain.events import Event, EventSink, ExternalEffect, RunKey
+from edge_agent.domain.events import Event, EventSink, ExternalEffect, RunKey, Stage
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.settings import AgentSettings
@@ -55,7 +55,6 @@ from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.snapshot_cache import SnapshotCache
-from edge_agent.run_files.steps import StagingStep
 from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.addresses import default_address, local_address
@@ -73,6 +72,8 @@ from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.crashes import CrashRecords
+from edge_agent.staging.overlap import StagingSteps
+from edge_agent.staging.preparer import Preparer
 from edge_agent.staging.stager import Stager
 from edge_agent.staging.user_caches import UserCaches
 from edge_agent.telemetry.collector import TelemetryCollector
@@ -156,6 +157,7 @@ class Application:
         self._remote_inputs: RemoteInputs | None = None
         self._snapshots: SnapshotCache | None = None
         self._blobs: RegionBlobs | None = None
+        self._preparer: Preparer | None = None
         self._blob_cache = BlobCache(self.directories.cache, settings.cache_bytes)
         simulation = Simulation(
             devices=settings.fake_gpus, node=settings.node, state_dir=settings.state_dir
@@ -220,6 +222,7 @@ class Application:
             self._links,
             self._renewal,
             self.session,
+            self._preparer,
             self._dispatcher,
             self._remote_inputs,
             self.supervisor,
@@ -376,8 +379,7 @@ class Application:
     def _idle_devices(self) -> list[int]:
         """Return the indexes of the devices that neither the owner nor a live run has."""
         assert self._reporter is not None, "not started"
-        live = filter(None, (self._run_named(str(run.key)) for run in self._runs() if run.is_live))
-        held = {index for _, command in live for index in command.devices}
+        held = {index for command in self._live_commands() for index in command.devices}
         return [index for index in self._reporter.free_devices() if index not in held]
 
     async def _compute(self, idle: Sequence[Device]) -> list[DeviceCheck]:
@@ -529,7 +531,7 @@ class Application:
             has_sandbox=not self.support.sandbox,
         )
         steps = self._steps(task_settings, inputs)
-        return Stager(
+        stager = Stager(
             self.directories,
             trees,
             cache,
@@ -542,24 +544,38 @@ class Application:
             self.session.is_up.is_set,
             work_directory,
         )
+        self._preparer = self.session.preparer = Preparer(
+            stager,
+            self.directories,
+            self.directory_cache,
+            secrets,
+            self._bulkhead,
+            self._live_commands,
+        )
+        return stager
 
-    def _steps(self, tasks: TaskSettings, inputs: InputStep) -> list[StagingStep]:
+    def _steps(self, tasks: TaskSettings, inputs: InputStep) -> StagingSteps:
         settings = self.settings
         sandbox = self.sandbox
         cache = self.directory_cache
         assert sandbox is not None, "not started"
         assert self._capability is not None, "not started"
         assert self._user_caches is not None, "not started"
-        return [
-            ImageStep(settings.images, sandbox, cache, tasks.devices),
-            DriverCheckStep(self._capability, with_python=False),
-            inputs,
-            PythonStep(settings.python, sandbox, cache, ":".join((*tasks.task_path, SYSTEM_PATH))),
-            DriverCheckStep(
-                self._capability, with_python=True, checks_setup=not sandbox.unavailable
-            ),
-            self._user_caches,  # Last, so that what the run needs can still evict its caches.
-        ]
+        host_path = ":".join((*tasks.task_path, SYSTEM_PATH))
+        return StagingSteps(
+            image=[
+                ImageStep(settings.images, sandbox, cache, tasks.devices),
+                DriverCheckStep(self._capability, with_python=False),
+            ],
+            inputs=[inputs],
+            environment=[
+                PythonStep(settings.python, sandbox, cache, host_path),
+                DriverCheckStep(
+                    self._capability, with_python=True, checks_setup=not sandbox.unavailable
+                ),
+            ],
+            last=self._user_caches,  # What the run needs can then still evict its caches.
+        )
 
     def _serve_debug(
         self,
@@ -683,6 +699,9 @@ class Application:
 
     def _release(self, effects: Sequence[ExternalEffect], _logged: Sequence[LogEntry]) -> None:
         assert self._dispatcher is not None, "not started"
+        for effect in effects:
+            if isinstance(effect, Stage) and self._preparer is not None:
+                self._preparer.on_staging(effect.key.task)
         self._dispatcher.dispatch(effects)
         self._proxy.on_commit()
 
@@ -725,6 +744,9 @@ class Application:
             with suppress(StoreUnavailableError):  # The next commit reports a failing disk.
                 await store.compact()
 
+        if self._preparer is not None:
+            for task in self._preparer.cancel(message.tasks):  # It has pins until it has ended.
+                task.add_done_callback(lambda _: self._purge(store, cache, message))
         cache.discard(message.digests)
         if self._snapshots is not None:
             self._snapshots.discard(message.tasks)
@@ -740,6 +762,10 @@ class Application:
     def _newest(self, task: str, n: int) -> NodeRun | None:
         runs = [run for run in self._runs() if run.key.task == task and run.n == n]
         return max(runs, key=lambda each: each.key.token, default=None)
+
+    def _live_commands(self) -> list[StartRun]:
+        live = filter(None, (self._run_named(str(run.key)) for run in self._runs() if run.is_live))
+        return [command for _, command in live]
 
     def _running_commands(self) -> list[StartRun]:
         return [command for _, command in self._running()]

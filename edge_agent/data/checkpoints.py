@@ -8,9 +8,11 @@ import asyncio
 import hashlib
 import tempfile
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 from pathlib import Path
 
 from edge_agent.data.jobs import GetObjects, Object, PutObjects
@@ -32,6 +34,7 @@ from intertie.tree.reader import RefusedError
 from intertie.tree.s3 import decode_index, encode_index, index_uri
 
 _INLINE_BYTES = 32 << 20
+_PREFETCH_OBJECTS = 64
 KEPT_SNAPSHOTS = 3
 KEPT_MS = 3_600_000
 """How long a snapshot stays after a newer one. The federation may not know the newer one yet."""
@@ -125,19 +128,46 @@ def _put_jobs(
     yield changed(job, root=last_root, objects=(*last, *inline, index), delete=delete)
 
 
+@dataclass(frozen=True, slots=True)
+class StoredSnapshot:
+    """A snapshot in S3: each rank's manifest, its objects by digest, and where `get` puts them."""
+
+    ranks: list[Manifest]
+    objects: Mapping[str, Object]
+    blobs: BlobCache
+    get: Callable[[Sequence[Object]], Awaitable[None]]
+
+    async def fetch(self, task: str, cache: SnapshotCache) -> None:
+        """Put all objects into `blobs`, downloading those that are not cached."""
+        missing = [
+            blob
+            for sha256, blob in self.objects.items()
+            if not await cache.copy(task, sha256, blob.size, self.blobs.partial_path(sha256))
+        ]
+        if missing:
+            await self.get(missing)
+
+    async def prefetch(
+        self, command: StartRun, sizes: Mapping[str, int], cache: SnapshotCache
+    ) -> None:
+        """Download some objects into `cache`, in batches so that a cancellation loses little."""
+        pending = iter(sizes.items())
+        while batch := dict(islice(pending, _PREFETCH_OBJECTS)):
+            await self.get([self.objects[sha256] for sha256 in batch])
+            await cache.prefetch(command, batch, partial(read_fetched, self.blobs))
+            for sha256 in batch:
+                await asyncio.to_thread(self.blobs.partial_path(sha256).unlink)
+
+
 @asynccontextmanager
-async def fetch_snapshot(
-    transfers: Transfers,
-    cache: SnapshotCache,
-    run: StagingContext,
-    digests: Sequence[str],
-    parent: Path,
-) -> AsyncIterator[tuple[list[Manifest], BlobCache] | None]:
-    """Put a snapshot into a temporary directory below `parent`, downloading what is not cached.
+async def open_snapshot(
+    transfers: Transfers, run: StagingContext, digests: Sequence[str], parent: Path
+) -> AsyncIterator[StoredSnapshot | None]:
+    """Read the manifests of a snapshot, and give it a temporary directory below `parent`.
 
     Yields:
-        The manifest of each rank and a cache with their blobs. None if the manifests are not in S3,
-        as when the task resumes from one that had no `checkpoint.uri`.
+        None if the manifests are not in S3, as when the task resumes from one that had no
+        `checkpoint.uri`.
 
     Raises:
         IntertieError: NOT_FOUND or DIGEST_MISMATCH for a damaged snapshot; see `Transfers.run`.
@@ -169,22 +199,18 @@ async def fetch_snapshot(
             for location, manifest in ranks
             for sha256, size in manifest.blobs.items()
         }
-        for sha256, blob in list(blobs.items()):
-            if await cache.copy(command.task, sha256, blob.size, parts / sha256):
-                del blobs[sha256]
-        if blobs:
-            await get(list(blobs.values()))
-        yield [manifest for _, manifest in ranks], BlobCache(directory, 1 << 62)
+        manifests = [manifest for _, manifest in ranks]
+        yield StoredSnapshot(manifests, blobs, BlobCache(directory, 1 << 62), get)
     finally:
         await asyncio.to_thread(remove_tree, str(directory))
 
 
 async def already_fetched(_sha256: str, _size: int, _path: Path) -> None:
-    """Do nothing, because `fetch_snapshot` has already downloaded every blob of its cache."""
+    """Do nothing, because `StoredSnapshot` has already downloaded every blob of its cache."""
 
 
 async def read_fetched(cache: BlobCache, sha256: str, _size: int) -> Sequence[bytes]:
-    """Return a chunk that `fetch_snapshot` has downloaded and verified."""
+    """Return a chunk that `StoredSnapshot` has downloaded and verified."""
     return [await asyncio.to_thread(cache.partial_path(sha256).read_bytes)]
 
 

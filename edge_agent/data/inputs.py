@@ -21,6 +21,7 @@ from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import NEEDED_BYTES, DirectoryCache, cache_full_error
 from edge_agent.run_files.files import FileStager, space_needed
+from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import BucketMount, Mount, Prepared, StagingContext
 from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.supervisor.machine.walk import for_each
@@ -86,7 +87,9 @@ class InputStep:
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """See `StagingStep.prepare`."""
-        await self._check_destinations(run)
+        only_caches = current_preparation.get() is not None
+        if not only_caches:
+            await self._check_destinations(run)
         mounts, copied_bytes = list(prepared.mounts), 0
         buckets = []
         for kind, items in (
@@ -98,6 +101,9 @@ class InputStep:
                 item = changed(item, uri=expand_uri(field, item.uri, run.command.execution.env))
                 if inputs.is_file_blob(item):
                     self._blobs.tag(inputs.digest_of(item), run.command.cache_keys.get(field, ""))
+                elif only_caches:
+                    if item.mode != inputs.MOUNT:
+                        await self._cached(run, field, item)
                 elif item.uri.startswith(inputs.VOLUME):
                     mounts += self._attach_volume(run, field, item)
                 elif item.mode == inputs.MOUNT:

@@ -25,9 +25,11 @@ from edge_agent.domain.outbox import AgentOutbox
 from edge_agent.domain.processes import ProcessReconciler
 from edge_agent.domain.run import NodeRun, Phase, Stop, new_run, transition, with_condition
 from edge_agent.domain.slots import Slots
-from edge_agent.domain.state import NodeRunStore
+from edge_agent.domain.state import NodeRunStore, Step
+from edge_agent.domain.timers import TimerKind, TimerQueue
+from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.agent_session import ScheduleStop, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome
@@ -45,6 +47,8 @@ class CommandHandler:
 
     def __init__(
         self,
+        step: Step,
+        timers: TimerQueue,
         store: NodeRunStore,
         slots: Slots,
         lease: Lease,
@@ -55,6 +59,8 @@ class CommandHandler:
         *,
         site: str,
     ) -> None:
+        self._step = step
+        self._timers = timers
         self._store = store
         self._slots = slots
         self._lease = lease
@@ -198,6 +204,32 @@ class CommandHandler:
         for run in list(self._store.runs.values()):
             if run.stop is None:
                 self._stop(run, stop)
+
+    def on_schedule_stop(self, command: ScheduleStop) -> None:
+        """Set, replace or withdraw the time at which the node preempts a run by itself."""
+        run = self._store.runs.get(RunKey(command.task, command.token))
+        if run is None or not run.is_live:
+            return
+        if command.is_withdrawn:
+            run = changed(run, term_at_ns=0, kill_at_ns=0)
+        else:
+            term_at_ns = self._step.now.boot_ns + max(0, command.delay_ms) * NS_PER_MS
+            kill_at_ns = term_at_ns + max(0, command.notice_ms) * NS_PER_MS
+            run = changed(run, term_at_ns=term_at_ns, kill_at_ns=kill_at_ns)
+            self._timers.add(term_at_ns, TimerKind.STOP, run.key)
+        self._store.put(run)
+
+    def on_stop_due(self, run: NodeRun) -> None:
+        """Carry out a scheduled stop. If the agent is late, the notice is shorter."""
+        now_ns = self._step.now.boot_ns
+        if 0 < run.term_at_ns <= now_ns:
+            stop = Stop(
+                outcome=Outcome.PREEMPTED,
+                reason="its notice period is ending",
+                notice_ms=max(0, run.kill_at_ns - now_ns) // NS_PER_MS,
+                by_node=True,
+            )
+            self._stop(run, stop)
 
     def on_stop(self, command: StopRun) -> None:
         """Stop a run. A run that is being collected is reported when the collection finishes."""

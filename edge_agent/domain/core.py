@@ -58,10 +58,13 @@ from intertie.model.agent_session import (
     AgentLease,
     AgentRead,
     AgentWelcome,
+    CancelPreparation,
     CheckpointVerdict,
     FromRegionToAgent,
     LaunchRun,
+    PrepareRun,
     PurgeCache,
+    ScheduleStop,
     StartRun,
     StopRun,
     UsageSample,
@@ -122,7 +125,7 @@ class AgentCore:
             is_pilot=node.is_pilot,
         )
         self._commands = CommandHandler(
-            store, slots, lease, outbox, lifecycle, orphans, processes, site=node.site
+            step, timers, store, slots, lease, outbox, lifecycle, orphans, processes, site=node.site
         )
         self._load(loaded)
 
@@ -134,6 +137,8 @@ class AgentCore:
                 case NodeRun() as run:
                     runs[run.key] = after_boot(run, self._step.now.boot_id)
                     self._slots.take(run.slot)
+                    if run.term_at_ns:
+                        self._timers.add(run.term_at_ns, TimerKind.STOP, run.key)
                 case StartRun() as command:
                     commands[RunKey(command.task, command.token)] = command
                 case UsageSample() as sample:
@@ -245,13 +250,23 @@ class AgentCore:
                 self._commands.on_launch(RunKey(message.task, message.token))
             case StopRun():
                 self._commands.on_stop(message)
+            case ScheduleStop():
+                self._commands.on_schedule_stop(message)
             case AckRun():
                 self._commands.on_ack(RunKey(message.task, message.token))
             case AckUsage():
                 self.outbox.on_usage_ack(message)
             case CheckpointVerdict():
                 self.checkpoints.on_verdict(message)
-            case AgentWelcome() | AgentRead() | DialBack() | PurgeCache() | CheckDevices():
+            case (
+                AgentWelcome()
+                | AgentRead()
+                | DialBack()
+                | PurgeCache()
+                | CheckDevices()
+                | PrepareRun()
+                | CancelPreparation()
+            ):
                 raise AssertionError(f"the session adapter must handle {type(message).__name__}")
             case _:
                 assert_never(message)
@@ -266,6 +281,8 @@ class AgentCore:
                     self._processes.try_start(run)
                 case TimerKind.CHECKPOINT:
                     self.checkpoints.on_timer(run)
+                case TimerKind.STOP:
+                    self._commands.on_stop_due(run)
                 case TimerKind.SAMPLE:
                     self._processes.on_sample_due(run)
                 case _:

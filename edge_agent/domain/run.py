@@ -144,6 +144,9 @@ class NodeRun(Value, frozen=True, kw_only=True):
     conditions: tuple[RunCondition, ...] = ()
     needs_launch: bool = False
     """Whether the region has yet to confirm that all ranks of the gang have staged."""
+    term_at_ns: int = 0
+    kill_at_ns: int = 0
+    """When a scheduled stop sends SIGTERM and SIGKILL, on the boot clock. 0 if there is none."""
 
     @property
     def awaits_launch(self) -> bool:

@@ -12,6 +12,7 @@ class TimerKind(StrEnum):
     SAMPLE = "sample"
     CHECKPOINT = "checkpoint"
     LAUNCH = "launch"
+    STOP = "stop"
 
 
 class TimerQueue:

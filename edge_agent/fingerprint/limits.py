@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-from edge_agent.fingerprint.sysfs import text
+from edge_agent.fingerprint.sysfs import kib_fields, text
 
 # Version 1 writes "no limit" as the largest multiple of the page size; no machine has 1 EiB.
 V1_UNLIMITED_BYTES = 1 << 60
@@ -100,6 +100,26 @@ def memory_limit_bytes(root: Path) -> int | None:
     if group is None:
         return None
     return _lowest_limit(group, _memory_v1 if group.version == 1 else _memory_v2)
+
+
+def available_memory_bytes(root: Path = Path("/")) -> int:
+    """Return how much more memory fits into the host and this process's cgroups without swap."""
+    available = kib_fields(text(root / "proc/meminfo"))["MemAvailable"] * 1024
+    group = group_of(root, "memory")
+    if group is None:
+        return available
+
+    def unused(directory: Path) -> int | None:
+        limit = _memory_v1(directory) if group.version == 1 else _memory_v2(directory)
+        if limit is None:
+            return None
+        stat = dict(line.split() for line in text(directory / "memory.stat").splitlines())
+        prefix = "total_" if group.version == 1 else ""
+        names = ("active_anon", "inactive_anon", "unevictable")
+        return limit - sum(int(stat.get(prefix + name, 0)) for name in names)
+
+    lowest = _lowest_limit(group, unused)
+    return available if lowest is None else min(available, lowest)
 
 
 def _memory_v1(directory: Path) -> int | None:

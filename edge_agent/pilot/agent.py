@@ -88,7 +88,8 @@ class PilotAgent(Application):
             now_ms, cause = self._now_ms, self.session.last_error
             if self.session.is_up.is_set():
                 self._connected_ms = now_ms
-            if self._count_runs() or not self.session.is_up.is_set():
+            is_preparing = self._preparer is not None and bool(self._preparer.active)
+            if self._count_runs() or is_preparing or not self.session.is_up.is_set():
                 self._busy_ms = now_ms
             if now_ms - self._connected_ms > self._pilot.disconnect_timeout:
                 message = f"The pilot lost its region: {cause.message if cause else 'no answer.'}"

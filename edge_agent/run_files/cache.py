@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from edge_agent.run_files.preparation import PREPARED_SHARE, current_preparation
+
 CACHED_MODE = 0o444
 
 Fetch = Callable[[Path], Awaitable[None]]
@@ -32,6 +34,8 @@ class BlobCache:
         """Size and modification time of each blob when its digest was last verified."""
         self._locks: dict[str, asyncio.Lock] = {}
         self._tags: dict[str, str] = {}
+        self._prepared: dict[str, int] = {}
+        """The sizes of the blobs that only preparations have used, oldest first."""
         self.bytes = 0
 
     def load(self) -> None:
@@ -98,7 +102,11 @@ class BlobCache:
                 self._verified[sha256] = await asyncio.to_thread(self._commit, part, sha256)
                 self._sizes[sha256] = size
                 self.bytes += size
+                if current_preparation.get():
+                    self._prepared[sha256] = size
                 self._trim()
+            elif not current_preparation.get():
+                self._prepared.pop(sha256, None)
             self._sizes.move_to_end(sha256)
         if self._locks.get(sha256) is lock and not lock.locked():
             del self._locks[sha256]
@@ -140,6 +148,7 @@ class BlobCache:
         self.bytes -= self._sizes.pop(sha256)
         self._verified.pop(sha256, None)
         self._tags.pop(sha256, None)
+        self._prepared.pop(sha256, None)
         with suppress(FileNotFoundError):
             self.path(sha256).unlink()
 
@@ -157,8 +166,14 @@ class BlobCache:
         self._trim_abandoned()
         if self.bytes <= self._max_bytes:
             return
+        # What preparations have beyond their share displaces no other blob.
+        excess = sum(self._prepared.values()) - self._max_bytes * PREPARED_SHARE
+        for sha256, size in list(self._prepared.items()):
+            if excess > 0 and self.bytes > self._max_bytes and self._pins[sha256] <= 0:
+                excess -= size
+                self._drop(sha256)
         for sha256 in list(self._sizes):
-            if self.bytes <= self._max_bytes:
+            if self.bytes <= self._max_bytes + max(0, excess):
                 return
             if self._pins[sha256] <= 0:
                 self._drop(sha256)

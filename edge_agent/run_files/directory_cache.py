@@ -33,7 +33,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
@@ -43,6 +43,7 @@ import msgspec
 
 from edge_agent.run_files.cache_merge import link_tree
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, Directories, has_entries
+from edge_agent.run_files.preparation import PREPARED_SHARE, Preparation, current_preparation
 from edge_agent.run_files.privileges import strip_privileges
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
@@ -99,6 +100,8 @@ class _Entry:
     """As in the record. It is needed earlier, to make space."""
     checked: int = 0
     """The sequence number at which the last successful check of its fingerprint began."""
+    is_prepared: bool = False
+    """Whether only preparations have used it."""
 
 
 class DirectoryCache:
@@ -123,6 +126,8 @@ class DirectoryCache:
         self._sequence = itertools.count(1)
         self._borrowed: dict[str, set[str]] = {}
         """The IDs of the tasks that have used each borrowed entry. Empty if one is deleted."""
+        self.preparations: dict[str, Preparation] = {}
+        """The active preparations, by the name of the directory that has their pins."""
 
     def load(self) -> None:
         """Index the entries on disk, and remove those that a crash may have damaged. Blocks."""
@@ -159,7 +164,8 @@ class DirectoryCache:
 
     def available_bytes(self, content: Path) -> int:
         """Return how large the directory that is being built may become."""
-        return max(0, self.max_bytes - self._total_bytes(self._pinned() - {_key_of(content)}))
+        pinned = self._pinned(() if current_preparation.get() else self.preparations)
+        return max(0, self.max_bytes - self._total_bytes(pinned - {_key_of(content)}))
 
     def _total_bytes(self, keys: Iterable[str]) -> int:
         """Return the size of some entries. Files that their versions share count once."""
@@ -213,7 +219,7 @@ class DirectoryCache:
         lock = self._locks.setdefault(key, asyncio.Lock())
         if lock.locked():
             run.progress(StagingProgress(ProgressStep.WAITING_FOR_CACHE, field))
-        async with lock:
+        async with self._acquire(key, lock):
             key = await self._pin_intact(run, key, asked)
             entry = self._use(key)
             if entry.record is None:
@@ -232,10 +238,25 @@ class DirectoryCache:
             self._touch(entry, run.command.cache_keys.get(field, ""))
         return entry.path / "content"
 
+    @asynccontextmanager
+    async def _acquire(self, key: str, lock: asyncio.Lock) -> AsyncIterator[None]:
+        """Hold an entry's lock. The preparations that a real run waits for get its priority."""
+        with ExitStack() as waiting:
+            if own := current_preparation.get():
+                own.keys.add(key)
+            elif lock.locked():
+                for preparation in self.preparations.values():
+                    if key in preparation.keys:
+                        waiting.enter_context(preparation.promoted())
+            async with lock:
+                waiting.close()
+                yield
+
     def _use(self, key: str) -> _Entry:
         """Return an entry, which may be new, and make it the most recently used."""
-        new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
+        new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}", is_prepared=True)
         entry = self._entries[key] = self._entries.pop(key, new)
+        entry.is_prepared &= current_preparation.get() is not None
         return entry
 
     async def _pin_intact(self, run: StagingContext, prefix: str, asked: int) -> str:
@@ -512,14 +533,36 @@ class DirectoryCache:
 
     async def _make_space(self, field: str, entry: _Entry, missing: int) -> None:
         """Evict entries until the cache is within its limit and the disk has `missing` bytes."""
-        await self._evict(self._victims(field, entry, missing))
+        while True:
+            try:
+                victims = self._victims(field, entry, missing)
+                break
+            except IntertieError:
+                if current_preparation.get() or not self.preparations:
+                    raise
+            newest = list(self.preparations.values())[-1]
+            newest.cancelled.set()
+            await newest.ended.wait()
+        await self._evict(victims)
+
+    def _protected(self) -> Iterator[str]:
+        """Yield the keys of the newest entries of real runs, which no preparation may evict."""
+        left_bytes = self.capacity_bytes * (1 - PREPARED_SHARE)
+        for key, entry in reversed(self._entries.items()):
+            if left_bytes > 0 and not entry.is_prepared:
+                left_bytes -= entry.size
+                yield key
 
     def _victims(self, field: str, entry: _Entry, missing: int) -> list[str]:
+        if preparation := current_preparation.get():
+            missing += preparation.reserved_bytes()
         used = self._total_bytes(self._entries)
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
         if excess <= 0:
             return []
         pinned = self._pinned().union(self._borrowed, [entry.path.stem])
+        if preparation:
+            pinned.update(self._protected())
         victims: list[str] = []
         for key in self._entries:
             lock = self._locks.get(key)  # A traceback can keep one that is free.
@@ -569,8 +612,9 @@ class DirectoryCache:
             self._remove_later([key])
         return entry.path / "content"
 
-    def _pinned(self) -> set[str]:
-        return {pin.name.removeprefix(_PIN) for pin in self._pins("*")}
+    def _pinned(self, except_by: Container[str] = ()) -> set[str]:
+        pins = (pin for pin in self._pins("*") if pin.parts[0] not in except_by)
+        return {pin.name.removeprefix(_PIN) for pin in pins}
 
     def _pins(self, key: str) -> list[Path]:
         """Return the pin files that mark an entry as in use, relative to the directory of runs.

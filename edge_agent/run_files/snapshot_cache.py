@@ -6,17 +6,26 @@ and whatever is missing or damaged comes from the region. So the entry needs no 
 
 import asyncio
 import hashlib
-from collections.abc import Container, Sequence
-from contextlib import suppress
+import os
+from collections.abc import Container, Mapping, Sequence
+from contextlib import aclosing, suppress
+from itertools import starmap
 from pathlib import Path
 
 from edge_agent.run_files.blobs import RegionBlobs, UploadSource
+from edge_agent.run_files.chunks import ReadChunk
 from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.sources import Bytes
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
+from intertie.base.background import in_order
 from intertie.base.logs import logger
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.tree.reader import RefusedError
+
+_PREFETCH_WINDOW = 4
+_MAX_PREFETCHED_BYTES = 64 << 20
+"""Blobs pass through memory. The chunks and bundles that agents make are smaller."""
 
 _log = logger(__name__)
 
@@ -76,6 +85,28 @@ class SnapshotCache:
                 await asyncio.to_thread(_write, directory, blob)
         except (IntertieError, OSError) as exc:
             _log.info("snapshot not cached", task=command.task, why=str(exc))
+
+    async def missing(self, task: str, sizes: Mapping[str, int]) -> dict[str, int]:
+        """Return the part of `sizes`, which is by digest, that is not cached."""
+        directory, _ = self._directories.task_directory(task)
+        cached = set(await asyncio.to_thread(os.listdir, directory)) if directory else set()
+        return {sha256: size for sha256, size in sizes.items() if sha256 not in cached}
+
+    async def prefetch(self, command: StartRun, sizes: Mapping[str, int], read: ReadChunk) -> None:
+        """Cache blobs. Raises CACHE_FULL if one does not fit, or the error of `read`."""
+
+        async def fetch(sha256: str, size: int) -> Bytes:
+            if size > _MAX_PREFETCHED_BYTES:
+                raise error(Reason.TOO_LARGE, "checkpoint: a blob is too large to prefetch.")
+            pieces = await read(sha256, size)
+            return await asyncio.to_thread(lambda: Bytes(b"".join(pieces), sha256))
+
+        async with aclosing(in_order(starmap(fetch, sizes.items()), _PREFETCH_WINDOW)) as blobs:
+            async for blob in blobs:
+                await self.add(command, [blob])
+                directory, _ = self._directories.task_directory(command.task)
+                if _missing(directory, [blob]):
+                    raise error(Reason.CACHE_FULL, "checkpoint: the node's cache is full.")
 
     def replace(
         self, command: StartRun, digests: Container[str], blobs: Sequence[UploadSource]

@@ -6,7 +6,7 @@ rejects it because the digest does not match.
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from edge_agent.supervisor.logs import LogReader
 from intertie.model.chunks import ChunkLists, chunk_ranges
@@ -18,13 +18,14 @@ _STEP_BYTES = 256 << 10
 
 @dataclass(frozen=True, slots=True)
 class Bytes:
-    """Bytes in memory."""
+    """Bytes in memory. Pass `sha256` only if it has been verified."""
 
     data: bytes
-    sha256: str = field(init=False)
+    sha256: str = ""
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "sha256", hashlib.sha256(self.data).hexdigest())
+        if not self.sha256:
+            object.__setattr__(self, "sha256", hashlib.sha256(self.data).hexdigest())
 
     @property
     def size(self) -> int:

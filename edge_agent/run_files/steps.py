@@ -5,7 +5,8 @@ describes what it made in a `Prepared` value. The stager stores that value in th
 so the task driver can read it even after a restart of the agent.
 """
 
-from collections.abc import Callable, Mapping
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from dataclasses import field as dataclass_field
 from pathlib import Path
@@ -98,6 +99,8 @@ class StagingContext:
     all texts that it does not know from the federation."""
     pin_image: Callable[[str], None] = lambda _: None
     """Reports the digest of the run's image, which all other ranks and attempts then use."""
+    inputs_staged: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)
+    """Waits until the inputs are in the work directory. Other steps write there only then."""
     secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)
     """The values of `run.secrets` by name. Keep them in memory: never put one in `Prepared`, a
     file or a command line. The stager masks them in the messages of errors that a step raises."""
@@ -112,7 +115,7 @@ class DriverMismatchError(Exception):
 
 
 class StagingStep(Protocol):
-    """One kind of preparation. The steps run in order, after the run's own files are in place."""
+    """One part of staging. The steps start after the run's own files are in place."""
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """Return `prepared` with this step's additions. It may be cancelled or repeated.

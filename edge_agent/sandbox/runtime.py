@@ -14,7 +14,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,6 +22,7 @@ import edge_agent
 import intertie
 import serverlib
 from edge_agent.domain.settings import SandboxSettings
+from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import Mount
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox import host, image, oci
@@ -449,8 +450,11 @@ class Sandbox:
             "cgroup": self._cgroup,
             "name": name,
         }
-        with os.fdopen(memory_file(json.dumps(request)), "rb") as file:
-            result = await _run_monitor(file.fileno(), stdin, on_line)
+        preparation = current_preparation.get()
+        with preparation.helper() if preparation else nullcontext() as control_fd:
+            request["control"] = control_fd
+            with os.fdopen(memory_file(json.dumps(request)), "rb") as file:
+                result = await _run_monitor(file.fileno(), control_fd, stdin, on_line)
         if result.code < 0:  # The monitor was killed before it could clean up.
             await asyncio.to_thread(remove_helper_groups, CgroupFs(), self._cgroup, name)
         limits.check(result.code)
@@ -527,7 +531,7 @@ def _etc_files(user: SandboxUser, rootfs: Layers | None, *, has_range: bool) -> 
 
 
 async def _run_monitor(
-    request_fd: int, stdin: bytes, on_line: Callable[[str], None] | None
+    request_fd: int, control_fd: int | None, stdin: bytes, on_line: Callable[[str], None] | None
 ) -> HelperResult:
     """Run the monitor of a helper (`container/limited_helper.py`), which kills it on SIGTERM."""
     with os.fdopen(memory_file(), "wb") as file:
@@ -537,7 +541,7 @@ async def _run_monitor(
             stdin=file,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            pass_fds=[request_fd],
+            pass_fds=[request_fd] if control_fd is None else [request_fd, control_fd],
             env={},
             start_new_session=True,
         )

@@ -19,6 +19,7 @@ from edge_agent.software.build_plan import BuildPlan, plan_build
 from intertie.base.values import Value
 from intertie.errors import IntertieError, invalid
 from intertie.model.spec import PythonSpec
+from intertie.tree.paths import local_name
 
 _MAX_INPUT_BYTES = 32 << 20
 _MAX_PLAN_BYTES = 64 << 10
@@ -61,7 +62,7 @@ class PlanResult(Value, frozen=True, kw_only=True):
 
 def _plan(request: PlanRequest) -> PlanResult:
     work, python = Path(request.work), request.python
-    files = _list_files(work, {work / path for path in request.excluded})
+    files = _list_files(work, {work / local_name(path) for path in request.excluded})
     if python.file and python.file not in files:
         raise invalid("run.python.file", f"{python.file} is not in the work directory")
     inputs = plan_build(python, files, partial(_read, work), request.variables)

@@ -16,6 +16,7 @@ from edge_agent.domain.run import needs_pip
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
@@ -106,11 +107,12 @@ class PythonStep:
             async with asyncio.timeout(limit_ms / 1000):
                 build, identity = await self._describe(run, python, prepared.image)
                 base, layer = await self._find_or_build(build, identity)
-                report = BuildReport.read(layer)
-                if report.has_generated:
-                    await self._copy_generated(run, layer)
         except TimeoutError:
             raise invalid("run.python", problem) from None
+        report = BuildReport.read(layer)
+        if report.has_generated and not current_preparation.get():
+            await run.inputs_staged()
+            await self._copy_generated(run, layer)
         is_on_host = bool(self._sandbox.unavailable)
         venv = f"{base}/venv" if is_on_host else VENV
         mounts = [*prepared.mounts, Mount(source=str(base), target=ROOT)]

@@ -8,10 +8,11 @@ import asyncio
 import errno
 import shutil
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from edge_agent.data.checkpoints import already_fetched, fetch_snapshot, read_fetched
+from edge_agent.data.checkpoints import already_fetched, open_snapshot, read_fetched
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import (
     EventSink,
@@ -39,9 +40,10 @@ from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import moved, prefix_of, without_outputs
 from edge_agent.run_files.sources import task_files
-from edge_agent.run_files.steps import DriverMismatchError, Prepared, StagingContext, StagingStep
+from edge_agent.run_files.steps import DriverMismatchError, Prepared, StagingContext
 from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.staging.home_restore import HomeRestorer
+from edge_agent.staging.overlap import Overlap, StagingSteps
 from edge_agent.staging.snapshot_restore import Restored, SnapshotWriter
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.supervisor.masking import mask_text
@@ -90,7 +92,7 @@ class Stager:
         snapshots: SnapshotCache,
         secrets: RunSecrets,
         transfers: Transfers,
-        steps: Sequence[StagingStep],
+        steps: StagingSteps,
         limit_ms: int,
         is_attached: Callable[[], bool],
         find_work: FindWork,
@@ -135,16 +137,52 @@ class Stager:
                 )
             return StagingFailed(key=request.key, message=f"error on the node: {exc.strerror}")
 
+    async def fill_caches(self, run: StagingContext) -> None:
+        """Cache the files, image, inputs and environment of a preparation. Raises as a step."""
+        await self._write_files(run, read_only=True)
+        await Overlap(replace(run, secrets=await self._secrets.get(run.command))).run(self._steps)
+
+    async def prefetch_snapshot(self, run: StagingContext) -> None:
+        """Cache the snapshot that a run would restore. Raises IntertieError or OSError."""
+        start = run.command
+        snapshots = start.checkpoint.restorable(start.nodes) if start.checkpoint else ()
+        snapshot = next(iter(snapshots), None)
+        if snapshot is None:
+            return
+        digests = _manifests_to_restore(snapshot, start)
+
+        async def missing(ranks: Sequence[Manifest]) -> dict[str, int]:
+            sizes = await asyncio.to_thread(_blobs_to_restore, snapshot, ranks, start)
+            return await self._snapshots.missing(start.task, sizes)
+
+        if start.checkpoint_uri and start.workspace is None:
+            async with open_snapshot(self._transfers, run, digests, self._directories.trees) as s3:
+                if s3 is not None:
+                    await s3.prefetch(start, await missing(s3.ranks), self._snapshots)
+                    return
+        ranks = await self._read_manifests(digests, start.task)
+        await self._snapshots.prefetch(start, await missing(ranks), self._blobs.read_chunk)
+
+    async def _read_manifests(self, digests: Sequence[str], task: str) -> list[Manifest]:
+        ranks = []
+        for digest in digests:
+            manifest = await self._blobs.get(digest, MAX_BYTES, task)
+            ranks.append(await asyncio.to_thread(decode_manifest, manifest))
+        return ranks
+
+    async def _write_files(self, run: StagingContext, *, read_only: bool = False) -> None:
+        work = Path(run.directories.work)
+        with FileStager(self._cache, self._blobs.download, "run.files", run.progress) as files:
+            entries = await files.expand(run.command.execution.files)
+            await files.write(work, entries, run.uid, run.command.disk, read_only=read_only)
+
     async def _stage(
         self, request: Stage, progress: ProgressSink, post: EventSink
     ) -> Staged | StagingFailed:
         directories = self._trees.create(request.key, request.slot)
         uid = self._directories.uid(request.slot)
         start = request.command
-        with FileStager(self._cache, self._blobs.download, "run.files", progress) as files:
-            entries = await files.expand(start.execution.files)
-            await files.write(Path(directories.work), entries, uid, start.disk)
-        prepared, secrets = Prepared(), dict[str, str]()
+        secrets: dict[str, str] = {}
         context = StagingContext(
             command=start,
             directories=directories,
@@ -153,10 +191,13 @@ class Stager:
             secrets=secrets,
             pin_image=lambda digest: post(ImageResolved(key=request.key, digest=digest)),
         )
+        await self._write_files(context)
+        # A restore must come last, because it can replace files of the work directory.
+        prefetch = partial(self.prefetch_snapshot, replace(context, progress=lambda _: None))
         try:
             secrets.update(await self._secrets.get(start, progress))
-            for step in self._steps:
-                prepared = await step.prepare(context, prepared)
+            prepared = await Overlap(context).run(self._steps, prefetch)
+            prepared = await self._steps.last.prepare(context, prepared)
         except DriverMismatchError as exc:
             message = mask_text(str(exc), secrets.values())
             return StagingFailed(
@@ -214,20 +255,15 @@ class Stager:
             await HomeRestorer(run, self._blobs, self._snapshots).restore(snapshot)
             return Restored(step=snapshot.step)
         if run.command.checkpoint_uri:
-            parent = self._directories.trees
-            async with fetch_snapshot(
-                self._transfers, self._snapshots, run, digests, parent
-            ) as found:
-                if found is not None:
-                    stager = FileStager(found[1], already_fetched, "checkpoint", run.progress)
-                    for rank in found[0]:
-                        stager.use_chunks(rank.chunks, partial(read_fetched, found[1]))
-                    return await self._write_snapshot(run, snapshot, found[0], stager)
+            async with open_snapshot(self._transfers, run, digests, self._directories.trees) as s3:
+                if s3 is not None:
+                    await s3.fetch(run.command.task, self._snapshots)
+                    stager = FileStager(s3.blobs, already_fetched, "checkpoint", run.progress)
+                    for rank in s3.ranks:
+                        stager.use_chunks(rank.chunks, partial(read_fetched, s3.blobs))
+                    return await self._write_snapshot(run, snapshot, s3.ranks, stager)
         run.progress(StagingProgress(ProgressStep.WAITING_FOR_REGION, "checkpoint"))
-        ranks = []
-        for digest in digests:
-            manifest = await self._blobs.get(digest, MAX_BYTES, run.command.task)
-            ranks.append(await asyncio.to_thread(decode_manifest, manifest))
+        ranks = await self._read_manifests(digests, run.command.task)
         download = partial(self._snapshots.download, run.command.task)
         stager = FileStager(self._cache, download, "checkpoint", run.progress)
         for rank in ranks:
@@ -312,6 +348,19 @@ def _manifests_to_restore(snapshot: Snapshot, start: StartRun) -> list[str]:
     own = _own_manifests(snapshot, start)
     others = snapshot.manifests[:1] if start.restores_own else snapshot.manifests
     return [*own, *(digest for digest in dict.fromkeys(others) if digest not in own)]
+
+
+def _blobs_to_restore(
+    snapshot: Snapshot, ranks: Sequence[Manifest], start: StartRun
+) -> dict[str, int]:
+    """Return the sizes of the blobs that a rank needs, by digest. Blocks."""
+    own = len(_own_manifests(snapshot, start))
+    trees = [list(rank.files) for rank in ranks]
+    trees[own:] = _shared_files(trees[own:], start)
+    sizes: dict[str, int] = {}
+    for rank, files in zip(ranks, trees, strict=True):
+        sizes |= changed(rank, files=tuple(files)).blobs
+    return sizes
 
 
 def _merge_own(trees: list[list[FileRef]], start: StartRun) -> list[FileRef]:

@@ -5,6 +5,7 @@ Heartbeats bypass the core's commit loop, so that a slow disk cannot cost the no
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any
 
 import grpc.aio
@@ -13,6 +14,7 @@ from edge_agent.adapters.health import DeviceHealth
 from edge_agent.adapters.region.logs import LogReads
 from edge_agent.domain.events import EventSink, HeartbeatSent, RegionDown, RegionMessage, RegionUp
 from edge_agent.domain.lease import LeaseMargin
+from edge_agent.staging.preparer import Preparer
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
@@ -26,8 +28,10 @@ from intertie.model.agent_session import (
     AgentHello,
     AgentRead,
     AgentWelcome,
+    CancelPreparation,
     FromAgent,
     Heartbeat,
+    PrepareRun,
     PurgeCache,
 )
 from intertie.model.debug import DialBack
@@ -106,6 +110,7 @@ class SessionToRegion:
         """Receives why a session ended. If it returns true, the caller reports that and exits."""
         self._announcement: FromAgent | None = None
         self.telemetry: Callable[[], NodeTelemetry | None] = lambda: None
+        self.preparer: Preparer | None = None
         self.health: DeviceHealth | None = None
         self._task: asyncio.Task[None] | None = None
         self.is_up = asyncio.Event()
@@ -257,6 +262,8 @@ class SessionToRegion:
         finally:
             self.is_up.clear()
             self._outbox = None
+            if self.preparer is not None:
+                self.preparer.cancel()
             await cancel_and_wait(*parts)
             self._post(RegionDown(session=self._number))
             if self._reads is not None:
@@ -278,6 +285,8 @@ class SessionToRegion:
                     self._dial_backs.dial(message)
             elif isinstance(message, CheckDevices) and self.health is not None:
                 self.health.check(message)
+            elif isinstance(message, PrepareRun | CancelPreparation) and self.preparer is not None:
+                self.preparer.handle(message, partial(self.send, self._number))
             elif isinstance(message, PurgeCache):
                 self.on_purge(message)
             elif isinstance(message, AgentWelcome):

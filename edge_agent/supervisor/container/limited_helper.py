@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice, repeat
 from typing import Final, NoReturn
 
+from edge_agent.supervisor.container.idle_helper import HelperControl, IdleHelper
 from edge_agent.supervisor.machine import containment, linux, members, memory, procfs, quota
 from edge_agent.supervisor.machine.cgroup import PIDS, CgroupFs, RunCgroup
 from edge_agent.supervisor.machine.recovery import ANY_RUN, kill_orphans, kill_remaining
@@ -55,6 +56,7 @@ def run_limited(
     cgroup: str,
     name: str,
     has_container: bool,
+    control_fd: int | None,
 ) -> int:
     """Run a helper to its end. Call this in a process that has no other children.
 
@@ -67,6 +69,7 @@ def run_limited(
         cgroup: The supervisor's `cgroup` argument.
         name: The name of the helper's cgroup.
         has_container: Whether the command has a user namespace of its own.
+        control_fd: The `HelperControl`, if the helper works for a preparation.
 
     Returns:
         The command's exit code, 128 plus its signal, or a status of this module. The command cannot
@@ -82,14 +85,20 @@ def run_limited(
     linux.become_subreaper()
     backend = containment.helper_backend(CgroupFs(), cgroup)
     group = None
+    idle = None
     try:
         group = backend.create(name, limits) if backend else None
         processes = None if backend and PIDS in backend.controllers else limits.pids
         join = _joiner(group, processes, is_counted_alone=has_container and KERNEL >= (5, 14))
+        if control_fd is not None:
+            idle = IdleHelper(HelperControl(control_fd), group, limits.cpu_millis or 0)
         if (launcher := os.fork()) == 0:
-            _launch(start, join)
-        return _watch(launcher, group, limits)
+            _launch(start, join, idle)
+        return _watch(launcher, group, limits, idle)
     finally:
+        if idle:
+            idle.set_weight(is_idle=False)  # A process needs CPU time to die.
+            idle.report()
         kill_remaining([group] if group else [], kill_orphans, linux.boot_ns, _KILL_MS)
         containment.remove_helper_groups(CgroupFs(), cgroup, name)
 
@@ -118,12 +127,14 @@ def lower_limit(which: int, limit: int) -> None:
     resource.setrlimit(which, (bound, bound))
 
 
-def _launch(start: Callable[[Join], int], join: Join) -> NoReturn:
+def _launch(start: Callable[[Join], int], join: Join, idle: IdleHelper | None) -> NoReturn:
     code = NOT_STARTED
     try:
         linux.die_with_parent(signal.SIGKILL)
         linux.unblock_signals()
         os.setsid()  # A signal to the command's process group must not reach the monitor.
+        if idle:
+            idle.enter()
         code = _exit_code(os.waitpid(start(join), 0)[1])
         if code in (OUT_OF_DISK, INTERRUPTED, OUT_OF_MEMORY, NOT_STARTED):
             code = 1
@@ -138,7 +149,7 @@ def _launch(start: Callable[[Join], int], join: Join) -> NoReturn:
         os._exit(code)
 
 
-def _watch(launcher: int, group: RunCgroup | None, limits: Limits) -> int:
+def _watch(launcher: int, group: RunCgroup | None, limits: Limits, idle: IdleHelper | None) -> int:
     memory_bytes = limits.memory_bytes or sys.maxsize
     # Page tables count against the limit too, and they grow with it.
     thrashing_bytes = memory_bytes - max(_MIN_CACHE_BYTES, memory_bytes // 100)
@@ -156,6 +167,8 @@ def _watch(launcher: int, group: RunCgroup | None, limits: Limits) -> int:
             return OUT_OF_MEMORY if usage.own_ooms or is_near_limit else INTERRUPTED
         if code is not None:
             return code
+        if idle and not idle.poll():
+            return INTERRUPTED
         if limits.disk_bytes and next(deleted_bytes) > limits.disk_bytes:
             return OUT_OF_DISK
         if group is None or group.anonymous_bytes() <= thrashing_bytes:

@@ -72,6 +72,7 @@ def _run(request_fd: int) -> int:
             cgroup=request["cgroup"],
             name=request["name"],
             has_container=request["container"] is not None,
+            control_fd=request["control"],
         )
 
 

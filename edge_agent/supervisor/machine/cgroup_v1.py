@@ -206,7 +206,8 @@ class BackendV1:
             controller: mount.own_directory
             for mount in mounts
             for controller in mount.controllers
-            if controller in ("pids", "memory", "cpu") and os.access(mount.own_directory, os.W_OK)
+            if controller in ("pids", "memory", "cpu", "cpuacct")
+            and os.access(mount.own_directory, os.W_OK)
         }
         return cls(fs, bases) if any(name in bases for name in _ANCHORS) else None
 

@@ -41,6 +41,9 @@ _SYS_OPEN_TREE: Final = 428
 _SYS_MOVE_MOUNT: Final = 429
 _SYS_MOUNT_SETATTR: Final = 442
 _SYS_QUOTACTL_FD: Final = 443
+_SYS_IOPRIO_SET: Final = {"x86_64": 251, "aarch64": 30, "riscv64": 30, "ppc64le": 273}
+_IOPRIO_WHO_PROCESS: Final = 1
+_IOPRIO_IDLE: Final = 3 << 13
 _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
 _AT_STATX_DONT_SYNC: Final = 0x4000
@@ -91,6 +94,12 @@ def set_not_dumpable() -> None:
 def set_no_new_privs() -> None:
     """Prevent this process and its children from gaining privileges, for example by setuid."""
     _prctl(_PR_SET_NO_NEW_PRIVS, 1)
+
+
+def set_io_priority(thread: int, *, is_idle: bool) -> None:
+    """Give a thread the idle or the default I/O class, if the kernel allows it. 0 is this one."""
+    if number := _SYS_IOPRIO_SET.get(os.uname().machine):
+        _LIBC.syscall(number, _IOPRIO_WHO_PROCESS, thread, _IOPRIO_IDLE if is_idle else 0)
 
 
 def unshare(flags: int) -> None:

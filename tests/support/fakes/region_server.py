@@ -42,6 +42,7 @@ from intertie.model.agent_session import (
     FromAgent,
     FromRegionToAgent,
     Heartbeat,
+    PreparationUpdate,
     StartRun,
     StopRun,
     UsageSample,
@@ -342,6 +343,8 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
                 self._offered(session, message)
             case AgentByteChunk():
                 self._reads.resolve(message)
+            case PreparationUpdate():
+                pass
             case _:
                 raise AssertionError(f"unexpected {type(message).__name__}")
 

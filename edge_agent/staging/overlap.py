@@ -1,0 +1,86 @@
+"""Run the staging steps of a run at the same time, as far as its cores and memory allow.
+
+Progress and errors are those of the first unfinished step, as if the steps ran one after another.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
+
+from edge_agent.run_files.steps import Prepared, StagingContext, StagingStep
+from edge_agent.sandbox.limits import MIN_CPU_MILLIS, MIN_TRANSFER_BYTES
+from intertie.base.background import cancel_and_wait
+from intertie.base.values import changed
+from intertie.model.run_conditions import StagingProgress
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StagingSteps:
+    """The steps of a node. `environment` needs `image`, and `last` needs all the others."""
+
+    image: Sequence[StagingStep]
+    inputs: Sequence[StagingStep]
+    environment: Sequence[StagingStep]
+    last: StagingStep
+
+
+class Overlap:
+    """The steps of one run. Each active one needs a core and the memory of a transfer."""
+
+    def __init__(self, run: StagingContext) -> None:
+        self._run = run
+        count = min(run.command.cpu // MIN_CPU_MILLIS, run.command.memory // MIN_TRANSFER_BYTES)
+        self._slots = asyncio.Semaphore(max(1, count))
+        self._tasks: list[asyncio.Task[Prepared]] = []
+        self._progress: dict[int, StagingProgress] = {}
+        self._shown = 0
+
+    async def run(
+        self, steps: StagingSteps, optional: Callable[[], Awaitable[object]] | None = None
+    ) -> Prepared:
+        """Run all but `steps.last`, and meanwhile `optional` if a slot is free. Raise as a step."""
+        image = self._start(steps.image, self._run)
+        inputs = self._start(steps.inputs, self._run)
+        run = replace(self._run, inputs_staged=lambda: asyncio.shield(inputs))
+        environment = self._start(steps.environment, run, after=image)
+
+        async def use_free_slot() -> None:
+            await asyncio.shield(image)  # The environment gets its slot first.
+            async with self._slots:
+                if optional is not None and not all(task.done() for task in self._tasks):
+                    await optional()
+
+        extra = asyncio.create_task(use_free_slot())
+        try:
+            for index, task in enumerate(self._tasks):
+                self._shown = index
+                if index in self._progress and not task.done():
+                    self._run.progress(self._progress[index])
+                await task
+        finally:
+            await cancel_and_wait(*self._tasks, extra)
+        mounts = inputs.result().mounts + environment.result().mounts
+        return changed(environment.result(), mounts=mounts, buckets=inputs.result().buckets)
+
+    def _start(
+        self,
+        steps: Sequence[StagingStep],
+        run: StagingContext,
+        after: asyncio.Task[Prepared] | None = None,
+    ) -> asyncio.Task[Prepared]:
+        index = len(self._tasks)
+
+        def report(progress: StagingProgress) -> None:
+            self._progress[index] = progress
+            if index == self._shown:
+                run.progress(progress)
+
+        async def work() -> Prepared:
+            prepared = Prepared() if after is None else await asyncio.shield(after)
+            async with self._slots:
+                for step in steps:
+                    prepared = await step.prepare(replace(run, progress=report), prepared)
+            return prepared
+
+        self._tasks.append(asyncio.create_task(work()))
+        return self._tasks[index]

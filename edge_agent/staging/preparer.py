@@ -1,0 +1,194 @@
+"""Fill the node's caches for runs that may come (ADR 40).
+
+The region reserves nothing for a preparation, so it gets only what the node's runs do not use.
+Nothing is journaled. After a crash, its directory is removed like that of any unknown run.
+"""
+
+import asyncio
+import shutil
+from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from edge_agent.domain.events import RunKey
+from edge_agent.fingerprint.limits import available_memory_bytes
+from edge_agent.run_files.directories import LOGS, PRIVATE, Directories
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.preparation import Preparation, current_preparation
+from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.steps import StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.workers import ProjectWorkers, current_workers
+from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES
+from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.staging.stager import Stager
+from intertie.base.background import cancel_and_wait, wait_first
+from intertie.base.logs import logger
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun, StartRun
+from intertie.model.names import project_of
+
+MAX_ACTIVE = 4
+MIN_FREE_MEMORY_BYTES = 512 << 20
+MIN_FREE_DISK_BYTES = 1 << 30
+_CHECK_S = 0.25
+_REPORT_S = 2.0
+
+_log = logger(__name__)
+
+SendUpdate = Callable[[PreparationUpdate], None]
+
+
+@dataclass(slots=True)
+class _Job:
+    request: PrepareRun
+    preparation: Preparation
+    send: SendUpdate
+    final_command: asyncio.Future[StartRun] = field(default_factory=asyncio.Future)
+    has_real_run: asyncio.Event = field(default_factory=asyncio.Event)
+    is_ready: bool = False
+
+    def update(self) -> PreparationUpdate:
+        command = self.request.command
+        cpu_ms = self.preparation.cpu_used_ms
+        return PreparationUpdate(task=command.task, token=command.token, cpu_used_ms=cpu_ms)
+
+
+class Preparer:
+    """The preparations of one node. `live_runs` returns the commands of its real runs."""
+
+    def __init__(
+        self,
+        stager: Stager,
+        directories: Directories,
+        cache: DirectoryCache,
+        secrets: RunSecrets,
+        bulkhead: Bulkhead,
+        live_runs: Callable[[], Sequence[StartRun]],
+    ) -> None:
+        self._stager = stager
+        self._directories = directories
+        self._cache = cache
+        self._secrets = secrets
+        self._bulkhead = bulkhead
+        self._live_runs = live_runs
+        self._jobs: dict[RunKey, _Job] = {}
+        self.active: dict[RunKey, asyncio.Task[None]] = {}
+
+    def handle(self, message: PrepareRun | CancelPreparation, send: SendUpdate) -> None:
+        """Apply a message of the region. `send` answers in the same session."""
+        if isinstance(message, CancelPreparation):
+            if job := self._jobs.get(RunKey(message.task, message.token)):
+                job.preparation.cancelled.set()
+            return
+        key = RunKey(message.command.task, message.command.token)
+        job = self._jobs.get(key)
+        if job is None:
+            job = _Job(message, Preparation(self._reserved_bytes), send)
+            if len(self._jobs) >= MAX_ACTIVE:
+                send(changed(job.update(), is_done=True, has_failed=True))
+                return
+            self._jobs[key] = job
+            self.active[key] = asyncio.create_task(self._run(key, job))
+        if not message.awaits_checkpoint and not job.final_command.done():
+            job.final_command.set_result(message.command)
+
+    def on_staging(self, task: str) -> None:
+        """Stop fetching a task's snapshot, because its real run now restores the newest one."""
+        for key, job in self._jobs.items():
+            if key.task == task:
+                job.has_real_run.set()
+
+    def cancel(self, tasks: Container[str] | None = None) -> list[asyncio.Task[None]]:
+        """Start to end the preparations of these tasks, or all, and return them."""
+        keys = [key for key in self._jobs if tasks is None or key.task in tasks]
+        for key in keys:
+            self._jobs[key].preparation.cancelled.set()
+        return [self.active[key] for key in keys]
+
+    async def stop(self) -> None:
+        """End all preparations."""
+        await asyncio.gather(*self.cancel())
+
+    def _reserved_bytes(self) -> int:
+        return MIN_FREE_DISK_BYTES + sum(command.disk for command in self._live_runs())
+
+    async def _run(self, key: RunKey, job: _Job) -> None:
+        current_preparation.set(job.preparation)
+        try:
+            # The project's real runs keep their threads and transfer slots.
+            current_workers.set(ProjectWorkers(project_of(key.task)))
+            await self._prepare(key, job)
+        except (IntertieError, OSError) as exc:
+            # The message could quote a secret. The real run reports it, if it fails too.
+            why = exc.reason.value if isinstance(exc, IntertieError) else exc.strerror
+            _log.info("preparation failed", task=key.task, why=why)
+        except Exception as exc:  # noqa: BLE001 - one task's input must not stop the agent
+            self._bulkhead.report(str(key), "staging", exc)
+        finally:
+            del self._jobs[key]
+            del self.active[key]
+            self._secrets.discard(key)
+            job.preparation.ended.set()
+            job.send(changed(job.update(), is_done=True, has_failed=not job.is_ready))
+
+    async def _prepare(self, key: RunKey, job: _Job) -> None:
+        if self._is_node_short(MIN_TRANSFER_BYTES):
+            return
+        command = job.request.command
+        memory = min(command.memory, available_memory_bytes() - MIN_FREE_MEMORY_BYTES)
+        run = StagingContext(
+            command=changed(command, memory=memory, devices=()),
+            directories=self._directories.for_run(key),
+            uid=None,
+            progress=lambda _: None,
+        )
+        root = Path(run.directories.root)
+        root.mkdir(PRIVATE)
+        self._cache.preparations[root.name] = job.preparation
+        try:
+            (root / LOGS).mkdir()
+            Path(run.directories.work).mkdir()
+            await wait_first(
+                self._fill(job, run), self._watch(job), job.preparation.cancelled.wait()
+            )
+        finally:
+            await asyncio.to_thread(remove_tree, str(root))
+            del self._cache.preparations[root.name]
+
+    async def _fill(self, job: _Job, run: StagingContext) -> None:
+        async def fetch_snapshot() -> None:
+            command = changed(run.command, checkpoint=(await job.final_command).checkpoint)
+            await self._stager.prefetch_snapshot(replace(run, command=command))
+
+        snapshot = asyncio.create_task(wait_first(fetch_snapshot(), job.has_real_run.wait()))
+        try:
+            await self._stager.fill_caches(run)
+            await snapshot
+        finally:
+            await cancel_and_wait(snapshot)
+        job.is_ready = True
+
+    async def _watch(self, job: _Job) -> None:
+        """Report the CPU time until the preparation must end."""
+        clock = asyncio.get_running_loop().time
+        reported_s = clock()
+        limit_s = job.request.limit_ms / 1000
+        deadline_s = clock() + limit_s
+        max_cpu_ms = job.request.command.cpu * limit_s
+        while not self._is_node_short():
+            if clock() >= deadline_s or job.preparation.cpu_used_ms > max_cpu_ms:
+                raise error(Reason.DEADLINE_EXCEEDED, "The preparation has used up its time.")
+            if clock() - reported_s >= _REPORT_S:
+                reported_s = clock()
+                job.send(job.update())
+            await asyncio.sleep(_CHECK_S)
+
+    def _is_node_short(self, needed_memory_bytes: int = 0) -> bool:
+        memory = available_memory_bytes() - MIN_FREE_MEMORY_BYTES - needed_memory_bytes
+        disk = shutil.disk_usage(self._directories.trees).free - self._reserved_bytes()
+        is_short = min(memory, disk) < 0
+        if is_short:
+            _log.info("no resources for a preparation", spare_memory=memory, spare_disk=disk)
+        return is_short

@@ -1,0 +1,198 @@
+"""A real agent prepares runs with what its other runs leave unused."""
+
+import hashlib
+import random
+import subprocess
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edge_agent.staging.preparer import MAX_ACTIVE
+from intertie.base.values import changed
+from intertie.model.agent_session import (
+    CancelPreparation,
+    PreparationUpdate,
+    PrepareRun,
+    PurgeCache,
+    StartRun,
+)
+from intertie.model.preparations import preparation_epoch
+from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec
+from intertie.model.token import Token
+from tests.support.edge_agent_harness import Agent, Site, use_store
+from tests.support.python_builds import tiny_project
+from tests.support.waiting import eventually
+
+BUILD = """
+import os, signal, subprocess, time
+signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # No parent gets the child's CPU time.
+subprocess.run([os.sys.executable, "-c", "import time\\nwhile time.process_time() < 2: pass"])
+open("waiting", "w").write(open("/proc/self/oom_score_adj").read())
+while not os.path.exists("go"): time.sleep(0.05)
+"""
+
+
+def prepare(site: Site, run: StartRun, limit_ms: int = 300_000, **options: bool) -> StartRun:
+    epoch = preparation_epoch(1, run.run, 1)
+    command = changed(run, run=epoch.n, token=Token(epoch, 0), cpu=1_000)
+    site.region.send("n1", PrepareRun(command=command, limit_ms=limit_ms, **options))
+    return command
+
+
+async def result(site: Site, run: StartRun) -> PreparationUpdate:
+    def done() -> list[PreparationUpdate]:
+        updates = (each for each in site.region.received if isinstance(each, PreparationUpdate))
+        return [each for each in updates if each.task == run.task and each.is_done]
+
+    return (await eventually(done))[0]
+
+
+async def upload(site: Site, files: Mapping[str, str]) -> tuple[FileRef, ...]:
+    refs = []
+    for path, text in files.items():
+        data = text.encode()
+        await site.region.blobs.put(data)
+        refs.append(FileRef(path=path, sha256=hashlib.sha256(data).hexdigest(), size=len(data)))
+    return tuple(refs)
+
+
+async def with_input(site: Site, seed: int, size: int, **changes: Any) -> StartRun:
+    files = await upload(site, {"f": random.Random(seed).randbytes(size // 2).hex()})
+    item = DataItem(name="d", uri=f"sha256:{files[0].sha256}/", size=size, files=files)
+    return site.command("wc", "-c", "data/d/f", data=(item,), **changes)
+
+
+@pytest.mark.parametrize(
+    "workspace", [None, pytest.param(WorkspaceSpec(), marks=pytest.mark.heavy)]
+)
+async def test_prepared_run_downloads_nothing(
+    site: Site, agent: Agent, tmp_path: Path, workspace: WorkspaceSpec | None
+) -> None:
+    traffic = await use_store(site, str(tmp_path / "store"), tmp_path)
+    saved = "$HOME/s" if workspace else "$INTERTIE_CHECKPOINT_DIR/s"
+    options: dict[str, Any] = {
+        "shell": True,
+        "checkpoint_interval_ms": 60_000,
+        "workspace": workspace,
+    }
+    first = site.command(f"head -c 17000000 /dev/urandom > {saved}; cksum < {saved}", **options)
+    site.region.send("n1", first)
+    expected = await site.output(first)
+    data = (await with_input(site, 0, 100_000)).data
+    files = await upload(site, {"code": "x" * 100_000})
+    run = site.command(f"cksum < {saved}", data=data, files=files, **options)
+    prepare(site, run, awaits_checkpoint=True)
+    run = changed(run, checkpoint=site.region.record(first).checkpoint)
+    prepare(site, run)
+    assert not (await result(site, run)).has_failed
+    await eventually(lambda: not any(agent.live.directories.runs.iterdir()))
+
+    traffic.clear()
+    site.region.send("n1", run)
+    assert await site.output(run) == expected
+    assert traffic["out"] < 10_000
+
+
+async def test_preparations_are_limited_and_end(site: Site, agent: Agent) -> None:
+    waiting = [
+        prepare(site, site.command("true"), awaits_checkpoint=True) for _ in range(MAX_ACTIVE)
+    ]
+    assert (await result(site, prepare(site, site.command("true")))).has_failed
+    site.region.send("n1", CancelPreparation(task=waiting[0].task, token=waiting[0].token))
+    site.region.send("n1", PurgeCache(tasks=(waiting[1].task,)))
+    for each in waiting[:2]:
+        assert (await result(site, each)).has_failed
+    late = prepare(site, site.command("true"), limit_ms=1, awaits_checkpoint=True)
+    assert (await result(site, late)).has_failed
+
+    runs = agent.live.directories.runs
+    assert len(list(runs.iterdir())) == MAX_ACTIVE - 2
+    await site.region.down()
+    await eventually(lambda: not any(runs.iterdir()))
+    await site.region.up()
+    await site.region.attached("n1")
+
+    assert not (await result(site, prepare(site, site.command("true")))).has_failed
+    large = site.command("sleep", "600", disk=1 << 46)
+    site.region.send("n1", large)
+    await site.host_pid(large)
+    assert (await result(site, prepare(site, site.command("true")))).has_failed
+
+
+@pytest.mark.heavy
+async def test_preparations_neither_flush_nor_block_the_cache(site: Site, tmp_path: Path) -> None:
+    agent = site.agent(directory_cache=10_000_000, cache=0)
+    await agent.up()
+    traffic = await use_store(site, str(tmp_path / "store"), tmp_path)
+
+    async def download_of(seed: int, size: int) -> int:
+        run = await with_input(site, seed, size)
+        traffic.clear()
+        site.region.send("n1", run)
+        assert (await site.region.ended(run)).exit_code == 0
+        await eventually(lambda: not agent.directory(run).exists())
+        return traffic["out"]
+
+    assert await download_of(0, 5_000_000)
+    for seed in (1, 2, 3):
+        run = prepare(site, await with_input(site, seed, 3_000_000))
+        assert not (await result(site, run)).has_failed
+    assert not await download_of(0, 5_000_000)
+
+    pinning = prepare(site, await with_input(site, 3, 3_000_000), awaits_checkpoint=True)
+    await eventually(lambda: any(agent.directory(pinning).glob("logs/pin-*")))
+    assert await download_of(4, 9_000_000)
+    assert (await result(site, pinning)).has_failed
+
+
+def priorities_in(directory: Path) -> set[tuple[bool, bool]]:
+    """Return whether the processes in a directory have idle CPU and I/O priority."""
+    found = set()
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if (process / "cwd").samefile(directory):
+                lines = (process / "cgroup").read_text().split()
+                paths = (Path("/sys/fs/cgroup/" + "".join(line.split(":")[1:])) for line in lines)
+                is_idle = any(int(f.read_text()) for path in paths for f in path.glob("cpu.idle"))
+                found.add(
+                    (is_idle, b"idle" in subprocess.check_output(["ionice", "-p", process.name]))
+                )
+    return found
+
+
+@pytest.mark.heavy
+async def test_build_is_idle_and_metered_until_its_run_waits_for_it(
+    site: Site, agent: Agent
+) -> None:
+    if agent.live.support.sandbox or agent.live.support.cgroup == "none":
+        pytest.skip("needs a sandbox and cgroups")
+    project = tiny_project("")
+    project["backend.py"] += BUILD
+    run = site.command("app", files=await upload(site, project), cpu=2_000, memory=2 << 30)
+    run = changed(run, execution=changed(run.execution, python=PythonSpec(requirements=("-e .",))))
+    prepare(site, run)
+    trees = agent.live.directories.trees
+    (marker,) = await eventually(lambda: list(trees.glob("*/source/waiting")), 120)
+    assert priorities_in(marker.parent) == {(True, True)}
+
+    site.region.send("n1", run)
+    await eventually(lambda: priorities_in(marker.parent) == {(False, False)})
+    assert marker.read_text() == "1000\n"
+    marker.with_name("go").touch()  # A second build would wait forever.
+    assert await site.output(run) == b"first first\n"
+    update = await result(site, run)
+    assert not update.has_failed
+    assert update.cpu_used_ms > 2_000
+
+
+@pytest.mark.heavy
+async def test_environment_is_built_while_an_input_is_downloaded(site: Site, agent: Agent) -> None:
+    files = await upload(site, tiny_project(""))
+    run = await with_input(site, 0, 100, files=files, cpu=2_000, memory=2 << 30)
+    site.block_blob(run.data[0].files[0].sha256)
+    execution = changed(run.execution, python=PythonSpec(requirements=("-e .",)))
+    site.region.send("n1", changed(run, execution=execution))
+    await eventually(lambda: any(agent.live.directories.trees.glob("*/report.json")))
