@@ -89,7 +89,8 @@ def cluster(origin: Origin) -> Iterator[RealCluster]:
 
 
 @pytest.fixture
-async def user(cluster: RealCluster) -> AsyncIterator[User]:
+async def user(cluster: RealCluster, origin: Origin) -> AsyncIterator[User]:
+    origin.is_open.set()
     async with connect(cluster) as user:
 
         async def is_ready() -> bool:
@@ -111,7 +112,7 @@ def files_with(cluster: RealCluster, process: str, content: bytes) -> list[Path]
 
 @asynccontextmanager
 async def reclaimed(cluster: RealCluster, *, immediate: bool = False) -> AsyncIterator[None]:
-    async with PoolClient.from_context("dev-west", config=cluster.layout.context_file) as pool:
+    async with PoolClient.from_context("west-operator", config=cluster.layout.context_file) as pool:
         reclaim = await pool.create_reclaim(
             Quantity(cpu=LARGE.cpu), "test", deadline_ms=300_000, immediate=immediate
         )

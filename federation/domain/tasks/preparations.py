@@ -205,11 +205,13 @@ class TaskPreparations:
             if granted.region == region:
                 self.deadline = granted.expires_ns = self.effects.now.boot_ns
 
-    def on_task_change(self, _before: Task | None, task: Task) -> None:
-        """Cancel the preparation of a task that ends, or is assigned elsewhere."""
+    def on_task_change(self, before: Task | None, task: Task) -> None:
+        """Cancel the preparation of a task that ends, may stay, or is assigned elsewhere."""
         if task.id not in self._moves and task.id not in self._granted:
             return
         is_over = task.is_final or task.state in (TaskState.CANCELLING, TaskState.HELD)
+        if before is not None and _is_moving_soon(before) and not _is_moving_soon(task):
+            is_over |= task.runs[-1].state is RunState.RUNNING  # The reclaim was withdrawn.
         epoch = task.run.token.epoch if task.run else None
         if (move := self._moves.get(task.id)) and (is_over or epoch != move.epoch):
             del self._moves[task.id]
@@ -263,7 +265,9 @@ class TaskPreparations:
         move.is_decided = is_ready
         if not is_ready:
             move.region = ""
-        run = task.runs[-1]
-        is_waiting = move.on_decided or find_condition(run.conditions, ConditionKind.MOVING_SOON)
-        if is_waiting and run.state is RunState.RUNNING:
+        if task.runs[-1].state is RunState.RUNNING and (move.on_decided or _is_moving_soon(task)):
             self._advance(task, move)
+
+
+def _is_moving_soon(task: Task) -> bool:
+    return find_condition(task.runs[-1].conditions, ConditionKind.MOVING_SOON) is not None
