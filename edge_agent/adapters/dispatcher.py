@@ -21,6 +21,7 @@ from edge_agent.domain.events import (
     MeasureUsage,
     PurgeRun,
     RunKey,
+    ScheduleProcessStop,
     SnapshotBlocked,
     SnapshotTaken,
     Stage,
@@ -99,7 +100,7 @@ class EffectDispatcher:
         for effect in effects:
             self._dispatch(effect)
 
-    def _dispatch(self, effect: ExternalEffect) -> None:
+    def _dispatch(self, effect: ExternalEffect) -> None:  # noqa: C901 - one case per effect
         match effect:
             case ToRegion():
                 self._session.send(effect.session, effect.message)
@@ -109,6 +110,8 @@ class EffectDispatcher:
             case StopProcess():
                 self._driver.stop(effect)
                 self._remote.limit(effect.key, effect.notice_ms + FINISH_MS)
+            case ScheduleProcessStop():
+                self._driver.schedule_stop(effect)
             case LimitUploads():
                 self._remote.limit(effect.key, FINISH_MS)
             case ExtendDeadline():

@@ -217,6 +217,12 @@ class CheckpointScheduler:
         assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is not new"
         written_ms = run.ran_ms(saved.written_ns)
         offer = checkpoint_offer(run.key, saved, written_ms, final=not run.is_live)
+        if run.offer is not None:
+            offer = changed(
+                offer,
+                write_ms=max(offer.write_ms, run.offer.write_ms),
+                upload_ms=max(offer.upload_ms, run.offer.upload_ms),
+            )
         from_ns = 0 if saved.logs_only and run.is_live else saved.valid_from_ns
         until_ns = saved.valid_until_ns if run.is_live else 0
         from_ms, until_ms = self._region_clock.period(from_ns, until_ns, self._step.now)

@@ -218,11 +218,12 @@ class CommandHandler:
             run = changed(run, term_at_ns=term_at_ns, kill_at_ns=kill_at_ns)
             self._timers.add(term_at_ns, TimerKind.STOP, run.key)
         self._store.put(run)
+        self._lifecycle.schedule_stop(run)
 
     def on_stop_due(self, run: NodeRun) -> None:
         """Carry out a scheduled stop. If the agent is late, the notice is shorter."""
         now_ns = self._step.now.boot_ns
-        if 0 < run.term_at_ns <= now_ns:
+        if run.term_at_ns and run.term_at_ns <= now_ns:
             stop = Stop(
                 outcome=Outcome.PREEMPTED,
                 reason="its notice period is ending",

@@ -243,6 +243,8 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     """The manifest with all files, if `manifest` leaves out those of an unfinished save."""
     outputs_only: bool = False
     save_period_ms: int = 0
+    write_ms: int = 0
+    upload_ms: int = 0
 
 
 class SnapshotWanted(Value, frozen=True):
@@ -389,6 +391,15 @@ class StopProcess(Value, frozen=True, kw_only=True):
     notice_ms: int
 
 
+class ScheduleProcessStop(Value, frozen=True):
+    """Preempt a run at these boot-clock times, even if the agent has died. 0 withdraws that."""
+
+    key: RunKey
+    n: int
+    term_at_ns: int
+    kill_at_ns: int
+
+
 class ExtendDeadline(Value, frozen=True):
     """Set the deadline of all live runs that have one, or only of `runs` (task and number)."""
 
@@ -451,6 +462,7 @@ ExternalEffect = (
     | StartProcess
     | StopProcess
     | ExtendDeadline
+    | ScheduleProcessStop
     | MeasureUsage
     | TakeSnapshot
     | Collect
@@ -477,4 +489,6 @@ def checkpoint_offer(
         full_size=saved.full_size,
         outputs_only=saved.outputs_only,
         save_period_ms=saved.save_period_ms,
+        write_ms=saved.write_ms,
+        upload_ms=saved.upload_ms,
     )

@@ -16,6 +16,7 @@ from edge_agent.domain.events import (
     ProgressChanged,
     PurgeRun,
     RunKey,
+    ScheduleProcessStop,
     Stage,
     StopProcess,
     UsageMeasured,
@@ -89,6 +90,8 @@ class RunLifecycle:
         self.update(run)
         if run.phase is Phase.RUNNING:
             self._checkpoints.on_running(run)
+        if run.term_at_ns is not None:  # The process is new, or the supervisor has reconnected.
+            self.schedule_stop(run)
 
     def on_progress_changed(self, event: ProgressChanged) -> None:
         """Report that a running run has stalled, or that it makes progress again."""
@@ -107,6 +110,10 @@ class RunLifecycle:
         self._step.emit(
             StopProcess(key=run.key, n=run.n, reason=stop.reason, notice_ms=stop.notice_ms)
         )
+
+    def schedule_stop(self, run: NodeRun) -> None:
+        """Give the task driver the run's scheduled stop, or its withdrawal."""
+        self._step.emit(ScheduleProcessStop(run.key, run.n, run.term_at_ns or 0, run.kill_at_ns))
 
     def limit_uploads(self, run: NodeRun) -> None:
         """Make a run that is being collected give up its resources in time."""

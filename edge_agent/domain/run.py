@@ -144,9 +144,9 @@ class NodeRun(Value, frozen=True, kw_only=True):
     conditions: tuple[RunCondition, ...] = ()
     needs_launch: bool = False
     """Whether the region has yet to confirm that all ranks of the gang have staged."""
-    term_at_ns: int = 0
+    term_at_ns: int | None = None
     kill_at_ns: int = 0
-    """When a scheduled stop sends SIGTERM and SIGKILL, on the boot clock. 0 if there is none."""
+    """When a scheduled stop sends SIGTERM and SIGKILL, on the boot clock. 0 if withdrawn."""
 
     @property
     def awaits_launch(self) -> bool:

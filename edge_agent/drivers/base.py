@@ -9,6 +9,7 @@ from edge_agent.domain.events import (
     MeasureUsage,
     PurgeRun,
     RunKey,
+    ScheduleProcessStop,
     StartProcess,
     StopProcess,
 )
@@ -42,6 +43,9 @@ class TaskDriver(Protocol):
         without a gap until now. It returns False after the block, and if the freeze has failed:
         there is no freezer, or the run is stopping, blocked in I/O, or frozen by another block.
         """
+
+    def schedule_stop(self, request: ScheduleProcessStop) -> None:
+        """Set or withdraw a later preemption. It is enforced even if the agent dies."""
 
     def extend_deadline(self, request: ExtendDeadline) -> None:
         """Extend the deadline of all `move` runs. It is enforced even if the agent dies."""

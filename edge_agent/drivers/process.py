@@ -11,6 +11,7 @@ from edge_agent.domain.events import (
     MeasureUsage,
     PurgeRun,
     RunKey,
+    ScheduleProcessStop,
     StartProcess,
     StartRejected,
     StopProcess,
@@ -130,6 +131,10 @@ class ProcessDriver(TaskDriver):
         with suppress(IntertieError):  # The supervisor thaws when it loses the connection.
             await self._supervisor.call(protocol.THAW, fields)
 
+    def schedule_stop(self, request: ScheduleProcessStop) -> None:
+        """Send the times to the supervisor, which enforces them."""
+        self._supervisor.submit(partial(self._schedule_stop, request))
+
     def extend_deadline(self, request: ExtendDeadline) -> None:
         """Send the new deadline to the supervisor, which enforces it."""
         self._supervisor.submit(partial(self._extend_deadline, request))
@@ -169,6 +174,12 @@ class ProcessDriver(TaskDriver):
                 _log.warning("stop rejected", run=str(request.key), reason=error.reason)
         else:
             self._supervisor.post_update(RunView.from_body(body))
+
+    async def _schedule_stop(self, request: ScheduleProcessStop, client: SupervisorClient) -> None:
+        run = translate.run_fields(request.key, request.n)
+        await client.request(
+            "schedule", **run, term_boot_ns=request.term_at_ns, kill_boot_ns=request.kill_at_ns
+        )
 
     async def _stats(self, request: MeasureUsage, client: SupervisorClient) -> None:
         body = await client.request("usage", **translate.run_fields(request.key, request.n))

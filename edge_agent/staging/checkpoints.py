@@ -22,6 +22,7 @@ from edge_agent.domain.events import (
     TakeSnapshot,
 )
 from edge_agent.domain.file_history import ObservedFile
+from edge_agent.domain.save_timer import SaveTimer
 from edge_agent.domain.snapshot import (
     MAX_PAUSE_MS,
     RunEnding,
@@ -182,6 +183,7 @@ class Snapshotter:
         self._stored_ms = 0.0
         self._last_save = LastSave(command.disk)
         self._behind = UnsavedReporter(request.key, post)
+        self._save_timer = SaveTimer(clock.now().utc_ms)
         self._is_requested = False
         self._frozen_s = 0.0
         self._cuts: asyncio.Queue[tuple[SnapshotCut, list[ObservedFile]]] = asyncio.Queue(1)
@@ -260,6 +262,7 @@ class Snapshotter:
         outputs = self._outputs.recent_scan() if self._has_snapshots(saves) else _NO_FILES
         started_s = time.thread_time()
         cut = self._cut(saves, outputs)
+        self._save_timer.on_scan(cut.primary, cut.marks)
         unsaved = [file for file in cut.files() if file.changed_ms and file not in self._safe]
         rest_s = (time.thread_time() - started_s) * _REST_FACTOR
         return cut, unsaved, max(rest_s, self._saves.rest_s)
@@ -436,6 +439,7 @@ class Snapshotter:
             files = [file for file in files if file.path not in cut.marks.unfinished]
         if not (files or in_gang):
             return None
+        started_ns = self._clock.now().boot_ns
         entries = await self._hash(cut, files)
         marks = cut.marks
         usable = tuple(entry for entry in entries if entry.path not in marks.unfinished)
@@ -465,6 +469,8 @@ class Snapshotter:
             state=marks.state,
             outputs_only=not (cut.saves.files or self._command.has_checkpoint_section),
             save_period_ms=marks.period_ms,
+            write_ms=self._save_timer.longest_ms,
+            upload_ms=1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS,
         )
         if len(usable) < len(entries):
             full = await asyncio.to_thread(uploader.pack, cut.tree, entries, marks.live)

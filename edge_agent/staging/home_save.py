@@ -100,6 +100,7 @@ class HomeSaver:
                 manifest=digest,
                 size=reader.size,
                 written_ns=started_ns,
+                upload_ms=1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS,
                 logs_only=digest == request.offered,  # The previous snapshot then stays.
             )
             problem = abbreviated(reader.problems)

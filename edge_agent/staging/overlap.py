@@ -31,6 +31,7 @@ class Overlap:
         self._run = run
         count = min(run.command.cpu // MIN_CPU_MILLIS, run.command.memory // MIN_TRANSFER_BYTES)
         self._slots = asyncio.Semaphore(max(1, count))
+        self._has_several_slots = count > 1
         self._tasks: list[asyncio.Task[Prepared]] = []
         self._progress: dict[int, StagingProgress] = {}
         self._shown = 0
@@ -45,12 +46,12 @@ class Overlap:
         environment = self._start(steps.environment, run, after=image)
 
         async def use_free_slot() -> None:
-            await asyncio.shield(image)  # The environment gets its slot first.
             async with self._slots:
                 if optional is not None and not all(task.done() for task in self._tasks):
                     await optional()
 
-        extra = asyncio.create_task(use_free_slot())
+        # The optional work must not take the only slot. Its errors are ignored.
+        extra = asyncio.create_task(use_free_slot()) if self._has_several_slots else None
         try:
             for index, task in enumerate(self._tasks):
                 self._shown = index

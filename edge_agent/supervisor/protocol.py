@@ -32,6 +32,7 @@ OPS: Final = (
     "start",
     "extend",
     "stop",
+    "schedule",
     "list",
     "status",
     "purge",

@@ -7,6 +7,7 @@ from edge_agent.supervisor.domain.events import (
     Purge,
     StartRequested,
     StopRequested,
+    StopScheduled,
 )
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolError
 from edge_agent.supervisor.spec import (
@@ -34,10 +35,13 @@ def parse_start(body: Body, tag: int, mark: str) -> tuple[StartRequested, StartS
     return StartRequested(AdmittedSpec.of(spec, mark), tag), spec
 
 
-def parse_change(op: str, body: Body, tag: int) -> Extend | StopRequested | Purge:
-    """Parse a stop, purge or extend request."""
+def parse_change(op: str, body: Body, tag: int) -> Extend | StopRequested | StopScheduled | Purge:
+    """Parse a stop, schedule, purge or extend request."""
     if op == "stop":
         return StopRequested(read_stop(body), tag)
+    if op == "schedule":
+        term_at = read_int(body, "term_boot_ns")
+        return StopScheduled(read_key(body), term_at, read_int(body, "kill_boot_ns"), tag)
     if op == "purge":
         return Purge(read_key(body), tag)
     assert op == "extend", op

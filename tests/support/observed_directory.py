@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import BinaryIO, cast
 from unittest.mock import patch
 
+from edge_agent.domain.save_timer import SaveTimer
 from edge_agent.domain.snapshot import DirectoryState, RunEnding, SnapshotMarks, SnapshotPolicy
 from edge_agent.run_files import observer
 from edge_agent.run_files.snapshot_tree import SnapshotReader
@@ -32,6 +33,7 @@ class ObservedDirectory:
         self._now_ms = 1_000_000
         self._open: dict[str, BinaryIO] = {}
         self._policy = SnapshotPolicy(settle_ms=2_000)
+        self.timer = SaveTimer(self._now_ms)
         tree = SnapshotReader(root)
         clock = SimpleNamespace(now=lambda: SimpleNamespace(utc_ms=self._now_ms, boot_ns=0))
         self._observer = observer.Observer(lambda _: tree.scan(), tree, (), (), cast(Clock, clock))
@@ -73,4 +75,6 @@ class ObservedDirectory:
 
     def _scan(self) -> DirectoryState:
         with patch.object(observer, "os", _OS):
-            return self._observer.scan()
+            state = self._observer.scan()
+        self.timer.on_scan(state, self._policy.while_running(state))
+        return state

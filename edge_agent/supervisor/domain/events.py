@@ -50,6 +50,15 @@ class StartRequested(NamedTuple):
     tag: int
 
 
+class StopScheduled(NamedTuple):
+    """Preempt a run at these boot-clock times. A `term_at` of 0 withdraws that."""
+
+    key: PlacementKey
+    term_at: int
+    kill_at: int
+    tag: int
+
+
 class Extend(NamedTuple):
     """Request to extend the deadline of the named runs, or of all runs that have one."""
 
@@ -188,6 +197,7 @@ class TimerDue(NamedTuple):
 Event = (
     StartRequested
     | Extend
+    | StopScheduled
     | StopRequested
     | Purge
     | Shutdown

@@ -56,6 +56,8 @@ class SupervisedRun(NamedTuple):
     lease_expired: bool = False
     """The run is being stopped for its deadline, which can no longer be extended."""
     timeout_at: int | None = None
+    scheduled_term_at: int | None = None
+    scheduled_kill_at: int = 0
     pid: int | None = None
     pid_ticks: int = 0
     started_at: int | None = None
@@ -131,7 +133,7 @@ class SupervisedRun(NamedTuple):
         """Return the time of the run's next timer, if it has one."""
         if self.state == ENDED:
             return None
-        instants = [self.next_deadline]
+        instants = [self.next_deadline, self.scheduled_term_at]
         if self.state == STOPPING:
             instants += [self.term_at, self.kill_at, self.poll_at, self.sweep_at]
             if not self.unkillable:

@@ -41,6 +41,7 @@ from edge_agent.supervisor.domain.events import (
     SpawnFailed,
     StartRequested,
     StopRequested,
+    StopScheduled,
     Sweep,
     Swept,
     Terminate,
@@ -103,6 +104,7 @@ class RunTable:
             StartRequested: self._on_start,
             Extend: self._on_extend,
             StopRequested: self._on_stop,
+            StopScheduled: self._on_stop_scheduled,
             Purge: self._on_purge,
             Shutdown: self._on_shutdown,
             Preempted: self._on_preempted,
@@ -252,6 +254,12 @@ class RunTable:
                 self._stop_run(run, BY_STOP, request.reason, now, request.notice_ms, grace_ms)
         self._emit(SendReply(event.tag, self.runs[stoppable[-1]].view(self.boot_id).to_body()))
 
+    def _on_stop_scheduled(self, event: StopScheduled, _now: int) -> None:
+        if (run := self.runs.get(event.key)) is not None:
+            term_at = event.term_at or None
+            self._put(run._replace(scheduled_term_at=term_at, scheduled_kill_at=event.kill_at))
+        self._emit(SendReply(event.tag, {}))
+
     def _on_purge(self, event: Purge, _now: int) -> None:
         run = self.runs.get(event.key)
         if run is None:
@@ -381,6 +389,11 @@ class RunTable:
                 continue
             if run.overdue(now):
                 self._expire_lease(run, now)
+            elif run.scheduled_term_at is not None and run.scheduled_term_at <= now:
+                run = run._replace(scheduled_term_at=None)
+                self._put(run)
+                left_ms = max(run.scheduled_kill_at - now, 0) // MS
+                self._stop_run(run, BY_PREEMPTION, "its notice period is ending", now, 0, left_ms)
             elif run.state == STOPPING:
                 self._tick_stopping(run, now)
             elif run.timeout_at is not None and run.timeout_at <= now:

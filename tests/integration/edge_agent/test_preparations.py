@@ -17,13 +17,17 @@ from intertie.model.agent_session import (
     PreparationUpdate,
     PrepareRun,
     PurgeCache,
+    ScheduleStop,
     StartRun,
 )
+from intertie.model.evidence import Evidence
 from intertie.model.preparations import preparation_epoch
 from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec
 from intertie.model.token import Token
 from tests.support.edge_agent_harness import Agent, Site, use_store
+from tests.support.processes import alive
 from tests.support.python_builds import tiny_project
+from tests.support.s3_server import S3Server
 from tests.support.waiting import eventually
 
 BUILD = """
@@ -96,6 +100,30 @@ async def test_prepared_run_downloads_nothing(
     assert traffic["out"] < 10_000
 
 
+@pytest.mark.heavy
+async def test_snapshot_is_prepared_from_the_users_bucket(site: Site, tmp_path: Path) -> None:
+    with S3Server(tmp_path / "s3") as s3:
+        await site.agent(sandbox__network="host").up()
+        await site.region.attached("n1")
+        saved = "$INTERTIE_CHECKPOINT_DIR/s"
+        first = site.command(
+            f"test -f {saved} || head -c 17000000 /dev/urandom > {saved}; cksum < {saved}",
+            shell=True,
+            env=s3.env,
+            checkpoint_uri=s3.uri("saves"),
+            checkpoint_interval_ms=60_000,
+        )
+        site.region.send("n1", first)
+        expected = await site.output(first)
+        run = changed(first, task=site.task(), checkpoint=site.region.record(first).checkpoint)
+        assert not (await result(site, prepare(site, run))).has_failed
+        chunks = s3.keys("saves/" + first.task.rpartition("/")[2])
+        assert chunks
+        s3.store.delete(chunks)
+        site.region.send("n1", run)
+        assert await site.output(run) == expected
+
+
 async def test_preparations_are_limited_and_end(site: Site, agent: Agent) -> None:
     waiting = [
         prepare(site, site.command("true"), awaits_checkpoint=True) for _ in range(MAX_ACTIVE)
@@ -146,6 +174,26 @@ async def test_preparations_neither_flush_nor_block_the_cache(site: Site, tmp_pa
     await eventually(lambda: any(agent.directory(pinning).glob("logs/pin-*")))
     assert await download_of(4, 9_000_000)
     assert (await result(site, pinning)).has_failed
+
+
+@pytest.mark.heavy
+async def test_run_saves_until_a_scheduled_stop_that_needs_no_agent(
+    site: Site, agent: Agent
+) -> None:
+    code = "trap '' TERM; echo 1 > $INTERTIE_CHECKPOINT_DIR/s; sleep 600"
+    run = site.command(code, shell=True, checkpoint_interval_ms=60_000, checkpoint_settle_ms=500)
+    site.region.send("n1", run)
+    site.region.send(
+        "n1", ScheduleStop(task=run.task, token=run.token, delay_ms=10_000, notice_ms=100)
+    )
+    pid = await site.host_pid(run)
+    await site.region.committed(run, 1)
+    offer = site.region.record(run).offers[0]
+    assert min(offer.write_ms, offer.upload_ms) > 0
+    await agent.down()
+    await eventually(lambda: not alive(pid))
+    await agent.up()
+    assert Evidence.PREEMPTED in (await site.region.ended(run)).evidence
 
 
 def priorities_in(directory: Path) -> set[tuple[bool, bool]]:

@@ -24,6 +24,7 @@ from edge_agent.domain.events import (
     RegionMessage,
     RegionUp,
     RunKey,
+    ScheduleProcessStop,
     SnapshotTaken,
     Stage,
     Staged,
@@ -247,7 +248,13 @@ class AgentService:
         match effect:
             case ToRegion(session=session, message=message):
                 self._send(session, message)
-            case StartProcess() | StopProcess() | MeasureUsage() | ExtendDeadline():
+            case (
+                StartProcess()
+                | StopProcess()
+                | MeasureUsage()
+                | ExtendDeadline()
+                | ScheduleProcessStop()
+            ):
                 self.supervisor.request(effect)
             case Stage(key=key):
                 self._start_operation(

@@ -14,6 +14,7 @@ from edge_agent.domain.events import (
     ProcessUpdated,
     PurgeRun,
     RunKey,
+    ScheduleProcessStop,
     StartProcess,
     StopProcess,
     StopTargetMissing,
@@ -44,6 +45,7 @@ from edge_agent.supervisor.domain.events import (
     Spawned,
     StartRequested,
     StopRequested,
+    StopScheduled,
     Sweep,
     Swept,
     Terminate,
@@ -69,7 +71,9 @@ GRACE_MS = 10_000
 DISK_LIMIT_BYTES = MEMORY_BYTES = 1 << 20
 """The disk limit and the peak memory of every run."""
 
-Request = StartProcess | StopProcess | ExtendDeadline | MeasureUsage | PurgeRun
+Request = (
+    StartProcess | StopProcess | ScheduleProcessStop | ExtendDeadline | MeasureUsage | PurgeRun
+)
 
 
 class Supervisor:
@@ -152,6 +156,9 @@ class Supervisor:
                 self._handle(
                     StopRequested(read_stop(translate.stop_fields(request)), tag=0), request
                 )
+            case ScheduleProcessStop():
+                key = _table_key(request.key, request.n)
+                self._handle(StopScheduled(key, request.term_at_ns, request.kill_at_ns, tag=0))
             case ExtendDeadline():
                 names = (translate.run_name(*run) for run in request.runs or ())
                 runs = frozenset(names) or None

@@ -35,6 +35,23 @@ def test_a_position_is_not_restored_without_its_rewritten_table(
     assert directory.kill().state is SaveState.INCOMPLETE
 
 
+@pytest.mark.parametrize("name", ["model", "model-{}", "step-{}/model", "temporary"])
+def test_the_longest_save_is_measured(directory: ObservedDirectory, name: str) -> None:
+    for step, seconds in enumerate((3, 8, 5)):
+        directory.write("log", ROWS, close=False)
+        directory.wait(60)
+        assert bool(directory.timer.longest_ms) == bool(step)
+        directory.write(name.format(step), weights(step), close=False)
+        directory.wait(seconds)
+        directory.write(name.format(step), weights(step))
+        if name == "temporary":
+            (directory.root / name).rename(directory.root / "model")
+        directory.wait(60)
+        directory.store()
+    directory.write("log", ROWS)
+    assert 8_000 <= directory.timer.longest_ms < 8_100
+
+
 def test_a_temporary_file_replaces_no_save(directory: ObservedDirectory) -> None:
     for step in range(3):
         directory.write("new", weights(step))

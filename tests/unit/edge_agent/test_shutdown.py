@@ -5,6 +5,7 @@ import pytest
 from edge_agent.domain.events import PreemptRuns, StopProcess
 from edge_agent.domain.shutdown import REGION_TIMEOUT_MS, DrainProgress, DrainStep, next_step
 from intertie.base.values import changed
+from intertie.model.agent_session import ScheduleStop
 from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
 from tests.support.edge_agent import CoreHarness
@@ -42,6 +43,27 @@ def test_run_is_signalled_once_and_is_preempted_unless_it_finished_first(
     assert [each.notice_ms for each in effects if isinstance(each, StopProcess)] == [5_000]
     agent.report_exit(process, evidence={Evidence.STOPPED: "1"} if was_stopped else {})
     assert (Evidence.PREEMPTED in agent.end(command).evidence) == was_stopped
+
+
+def test_scheduled_stop_can_be_changed_and_outlasts_a_restart(agent: CoreHarness) -> None:
+    def notices_after(seconds: float) -> list[int]:
+        return [each.notice_ms for each in agent.tick(seconds) if isinstance(each, StopProcess)]
+
+    command = agent.start()
+    process = agent.report_running(command)
+    stop = ScheduleStop(task=command.task, token=command.token, delay_ms=5_000, notice_ms=9_000)
+    agent.receive(stop)
+    agent.receive(changed(stop, is_withdrawn=True))
+    assert not notices_after(6)
+    agent.receive(stop)
+    agent.receive(changed(stop, delay_ms=10_000))
+    assert not notices_after(6)
+    agent.restart()
+    agent.connect_supervisor(process)
+    assert notices_after(6) == [7_000]
+    agent.attach()
+    agent.report_exit(process, evidence={Evidence.STOPPED: "1"})
+    assert Evidence.PREEMPTED in agent.end(command).evidence
 
 
 def test_staging_run_is_reported_as_preempted_after_the_reboot(agent: CoreHarness) -> None:
