@@ -163,7 +163,7 @@ class Secrets(pb_grpc.SecretServiceServicer):
         response = pb.GetRunSecretsResponse()
         for stored in await self._of_task(task.project, task.user, task.spec):
             secret = stored.secret
-            if is_preparation and not is_staging_secret(secret.name, task.spec.run):
+            if is_preparation and not is_staging_secret(secret.name, task.spec):
                 continue
             # The secret or the policy may have changed since the task was submitted.
             if secret.within and region not in self._eligible(Residency(within=secret.within)):

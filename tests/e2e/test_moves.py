@@ -36,8 +36,8 @@ from tests.support.web_server import WebServer
 CANARY = b"the weights of a restricted model"
 TRAINING = """cd $INTERTIE_CHECKPOINT_DIR
 if [ -e step ]; then echo resumed $(cat step) $(cat $INTERTIE_WORK_DIR/data/x); exit; fi
-trap 'echo last > step; exit 143' TERM
-head -c 20000000 /dev/urandom > frozen; echo first > step; sleep 600 & wait"""
+trap 'echo last | tee step >> weights; exit 143' TERM
+head -c 20000000 /dev/urandom > weights; echo first > step; sleep 600 & wait"""
 
 
 class Origin(WebServer):
@@ -184,6 +184,7 @@ async def test_deletion_reaches_a_region_that_has_only_prepared(
         assert len((await user.wait(task)).runs) == 1
     origin.is_open.set()
     await cli(cluster, "task", "delete", task.id, "--yes")
+    user.tasks.clear()
     await eventually(lambda: not copies("east", "east-1"), what="its deletion")
 
 

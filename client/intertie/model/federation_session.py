@@ -406,6 +406,7 @@ class CancelRun(Value, frozen=True, kw_only=True):
     max_unsaved_ms: int = 0
     prepare_ms: int = 0
     """With `evict`, how long the run may go on while its destination prepares."""
+    is_withdrawn: bool = False
 
 
 class StartMove(Value, frozen=True, kw_only=True):

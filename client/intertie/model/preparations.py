@@ -4,9 +4,10 @@ A preparation has its own grant and usage records. It is identified like a run, 
 number no run reaches. That epoch fences nothing.
 """
 
-from intertie.model.spec import RunSpec, TaskSpec
+from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch
+from intertie.model.variants import with_variant
 
 MAX_PREPARATION_MS = 900_000
 """A preparation and its grant expire after this time."""
@@ -16,7 +17,8 @@ MAX_PREPARATIONS = 9
 """How many one run may cause, one after another."""
 _FIRST_NUMBER = 100_000_000
 _MIN_STAGED_BYTES = 16 << 20
-_STAGING_PREFIXES = ("AWS_", "HF_", "PIP_", "UV_", "GIT", "GH_")
+_STAGING_PREFIXES = ("AWS_", "HF_", "PIP_", "UV_")
+_GIT_PREFIXES = ("GIT", "GH_")
 
 
 def preparation_epoch(generation: int, run: int, count: int) -> Epoch:
@@ -38,10 +40,16 @@ def has_slow_staging(spec: TaskSpec, checkpoint: CheckpointRef | None) -> bool:
     return checkpoint_bytes + sum(file.size for file in spec.run.files) >= _MIN_STAGED_BYTES
 
 
-def is_staging_secret(name: str, run: RunSpec) -> bool:
+def is_staging_secret(name: str, spec: TaskSpec) -> bool:
     """Return whether a secret may be needed to fetch an image, a package or an input."""
-    if name == run.image_pull_secret or name.startswith(_STAGING_PREFIXES):
+    if name == spec.run.image_pull_secret or name.startswith(_STAGING_PREFIXES):
         return True
-    texts = [value for key, value in run.env.items() if key.startswith(_STAGING_PREFIXES)]
-    texts += run.python.requirements if run.python else ()
-    return any(name in text for text in texts)
+    for index in range(max(1, len(spec.run.variants))):
+        run = with_variant(spec, index).run
+        if name.startswith(_GIT_PREFIXES) and (run.python or spec.payload):
+            return True
+        texts = [value for key, value in run.env.items() if key.startswith(_STAGING_PREFIXES)]
+        texts += run.python.requirements if run.python else ()
+        if any(f"${{{name}}}" in text for text in texts):
+            return True
+    return False

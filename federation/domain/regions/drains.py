@@ -22,7 +22,7 @@ from federation.domain.regions.registry import (
     restricting_admin,
     restriction_error,
 )
-from federation.domain.tasks.lifecycle import LIVE_STATE, spec_of
+from federation.domain.tasks.lifecycle import LIVE_STATE, is_moving_soon, spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
@@ -169,6 +169,14 @@ class RegionDrains:
         if was_draining and after.state is not RegionState.DRAINING:
             for drain in self._running(after.id):
                 self._finish(drain, RegionDrainState.CANCELLED)
+                self._withdraw_evictions(drain)
+
+    def _withdraw_evictions(self, drain: RegionDrain) -> None:
+        for task_id in self._tasks.ids_at(drain.region):
+            task = self._tasks.live[task_id]
+            if is_moving_soon(task):
+                eviction = _eviction(task, drain, self._effects.now.utc_ms)
+                self._effects.send(drain.region, changed(eviction, is_withdrawn=True))
 
     def count_blocking_runs(self, drain: RegionDrain) -> int:
         """Return how many runs of a running drain may not be evicted yet."""

@@ -153,7 +153,7 @@ class Assigner:
         return True
 
     def prepare(self, task: Task, region: str, variant: int) -> Epoch | None:
-        """Grant and send a preparation. Return its epoch, or None if money is too short."""
+        """Grant and send a preparation. Return its epoch, or None if the budget is too low."""
         spec, now = spec_of(task), self._effects.now
         prices = self._router.prices.of(region, task.price_epoch)
         whole = resource_requests(spec)[max(variant, 0)]

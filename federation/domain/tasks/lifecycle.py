@@ -11,6 +11,7 @@ from intertie.model.disconnect import disconnect_policy
 from intertie.model.failure import Attestation, Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import MAX_EXCLUDED
+from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.spec import TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
@@ -70,6 +71,14 @@ def is_fetching_checkpoint(task: Task) -> bool:
     wait = task.run.wait if task.run is not None else None
     is_fetching = wait is not None and wait.reason is WaitReason.CHECKPOINT
     return is_fetching and task.state is TaskState.ASSIGNED and task.duplicate_run is None
+
+
+def is_moving_soon(task: Task) -> bool:
+    """Return whether the task's run must stop, and goes on while its destination prepares."""
+    run = task.run
+    if run is None or run.state is not RunState.RUNNING:
+        return False
+    return find_condition(run.conditions, ConditionKind.MOVING_SOON) is not None
 
 
 def follows_move(task: Task) -> bool:

@@ -13,6 +13,7 @@ from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import Assigner
 from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.blobs import digests_of
+from federation.domain.tasks.lifecycle import is_moving_soon
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
@@ -24,7 +25,6 @@ from intertie.model.federation_session import (
 )
 from intertie.model.names import TaskName
 from intertie.model.preparations import MAX_PREPARATION_MS, MAX_PREPARATIONS
-from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
@@ -107,7 +107,7 @@ class TaskPreparations:
         run = task.live_run if task is not None else None
         if task is None or run is None or (run.region, run.token.epoch) != (region, request.epoch):
             self.effects.send(region, StartMove(task=request.task, epoch=request.epoch))
-        elif request.for_move:
+        elif request.for_move and is_moving_soon(task):
             move = self._move_of(task)
             if move.on_decided is not None:  # It was for a saving. Any region will do now.
                 move.on_decided = None
@@ -210,7 +210,7 @@ class TaskPreparations:
         if task.id not in self._moves and task.id not in self._granted:
             return
         is_over = task.is_final or task.state in (TaskState.CANCELLING, TaskState.HELD)
-        if before is not None and _is_moving_soon(before) and not _is_moving_soon(task):
+        if before is not None and is_moving_soon(before) and not is_moving_soon(task):
             is_over |= task.runs[-1].state is RunState.RUNNING  # The reclaim was withdrawn.
         epoch = task.run.token.epoch if task.run else None
         if (move := self._moves.get(task.id)) and (is_over or epoch != move.epoch):
@@ -265,9 +265,5 @@ class TaskPreparations:
         move.is_decided = is_ready
         if not is_ready:
             move.region = ""
-        if task.runs[-1].state is RunState.RUNNING and (move.on_decided or _is_moving_soon(task)):
+        if move.on_decided or is_moving_soon(task):
             self._advance(task, move)
-
-
-def _is_moving_soon(task: Task) -> bool:
-    return find_condition(task.runs[-1].conditions, ConditionKind.MOVING_SOON) is not None

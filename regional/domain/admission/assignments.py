@@ -133,6 +133,9 @@ class Assignments:
         if not self.runs.has_live_rank(run):
             self.session.report(run)
             return
+        if cancel.is_withdrawn:
+            self.stops.withdraw_eviction(run)
+            return
         ranks = self.runs.ranks(run)
         if cancel.max_unsaved_ms:
             if not has_saved_since(ranks, self.effects.now.utc_ms - cancel.max_unsaved_ms):

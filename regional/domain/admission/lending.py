@@ -168,7 +168,7 @@ class Lender:
         )
         self._add_reclaim(reclaim)
         notice_ms = min(self.policy.notice, max(0, reclaim.deadline_ms - self.timing.kill_ms))
-        stopped = self._stop_excess_guests(request.reason, notice_ms, now=request.immediate)
+        stopped = self._stop_excess_guests(request.reason, notice_ms, immediate=request.immediate)
         self._save_reclaim(changed(reclaim, guests=stopped, guests_left=stopped))
         self.update_reclaims()
         self.effects.reply(request, self.reclaims[reclaim.name], result=reclaim.name)
@@ -226,7 +226,7 @@ class Lender:
         if not select_victims(staying, self.lent()):
             self.stops.withdraw_reclaims()
 
-    def _stop_excess_guests(self, reason: str, notice_ms: int, *, now: bool = False) -> int:
+    def _stop_excess_guests(self, reason: str, notice_ms: int, *, immediate: bool = False) -> int:
         """Stop guests until the others fit in the lent quantity, and return how many."""
         placed = {run.key: run for run in self._guest_runs()}
         victims = select_victims([self._as_guest(run) for run in placed.values()], self.lent())
@@ -235,7 +235,7 @@ class Lender:
         )
         for key in victims:
             assert not placed[key].native, "native runs are never reclaimed"
-            self.stops.stop_within(placed[key], request, 0 if now else notice_ms)
+            self.stops.stop_within(placed[key], request, 0 if immediate else notice_ms)
         return len(victims)
 
     def _as_guest(self, run: RegionRun) -> Guest:

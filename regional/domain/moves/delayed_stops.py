@@ -70,16 +70,17 @@ class DelayedStops:
         now = self.effects.now
         ranks = self.runs.ranks(run)
         if earlier := self._stops.get(run.key):
-            left_ms = earlier.end_age_ms - placement_age_ms(run, now)
-            if earlier.intent.outcome is not intent.outcome or within_ms + _NODE_LAG_MS < left_ms:
-                self.controller.stop(run, intent)
+            self._stop_again(run, earlier, intent, within_ms)
             return
         save_ms = save_time_ms(ranks, within_ms, with_upload=node_ends)
-        delay_ms = within_ms - max(save_ms or within_ms, self.min_notice_ms) - _NODE_LAG_MS
+        lead_ms = max(save_ms or within_ms, self.min_notice_ms)
+        delay_ms = within_ms - lead_ms - _NODE_LAG_MS
         is_useful = delay_ms > 0 and has_slow_staging(run.variant_spec, run.checkpoint)
         if not is_useful or not self._may_wait(ranks):
             self.controller.stop(run, intent)
             return
+        if intent.notice_ms < 0:
+            intent = changed(intent, notice_ms=lead_ms)
         for rank in ranks:
             age_ms = placement_age_ms(rank, now)
             stop = DelayedStop(
@@ -89,6 +90,23 @@ class DelayedStops:
                 node_ends=node_ends,
             )
             self._store(rank, stop)
+
+    def _stop_again(
+        self, run: RegionRun, earlier: DelayedStop, intent: StopIntent, within_ms: int
+    ) -> None:
+        """Signal a run now, unless its delayed stop also serves the new request."""
+        if intent.outcome is Outcome.EVICTED:  # A drain is repeated, and has no notice of its own.
+            intent = earlier.intent
+        left_ms = earlier.end_age_ms - placement_age_ms(run, self.effects.now)
+        if intent.outcome is not earlier.intent.outcome or within_ms + _NODE_LAG_MS < left_ms:
+            self.controller.stop(run, intent)
+
+    def withdraw_eviction(self, run: RegionRun) -> None:
+        """Let a run stay whose drain was cancelled, unless it has been signalled."""
+        for rank in self.runs.ranks(run):
+            stop = self._stops.get(rank.key)
+            if stop is not None and stop.intent.outcome is Outcome.EVICTED:
+                self._store(rank, None)
 
     def withdraw_reclaims(self) -> None:
         """Let the reclaimed runs stay that have not been signalled yet."""
@@ -108,9 +126,10 @@ class DelayedStops:
             self.deadline = self.effects.now.boot_ns
 
     def on_node_connect(self, node_id: str) -> None:
-        """Send the times of the node's delayed stops again."""
+        """Repeat the node's delayed stops, and the withdrawals that it may have missed."""
         for run in self.pool.runs_on(node_id):
-            if run.key in self._stops:
+            is_slow = run.key in self._stops or has_slow_staging(run.variant_spec, run.checkpoint)
+            if is_slow and run.state is RunState.RUNNING:
                 self._notify_node(run)
 
     def on_start_move(self, message: StartMove) -> None:

@@ -4,6 +4,7 @@ A queued run is prepared where it is likely to start. A run that moves here is p
 it could start now. The choice reserves nothing, but the scheduler prefers these nodes.
 """
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -31,6 +32,7 @@ MAX_PER_PROJECT = 4
 MAX_PER_NODE = 2
 """Both count the queued runs that are prepared, or being prepared."""
 _QUEUE_DEPTH = 32
+_RETRY_MS = 20_000
 _ARRIVAL_MS = 180_000
 """How long after its preparation a moving run is expected."""
 
@@ -43,6 +45,7 @@ class _Choice:
     nodes: tuple[str, ...]
     is_move: bool
     until_ns: int
+    retry_ns: float = math.inf
 
 
 @dataclass(eq=False)
@@ -64,6 +67,7 @@ class PreparationPlanner:
             self.session,
             self.residency.zone_paths,
             self._is_allowed,
+            self._on_failed,
         )
         self._choices: dict[str, _Choice] = {}
 
@@ -81,6 +85,9 @@ class PreparationPlanner:
         self._expire()
         for estimate in estimates[:_QUEUE_DEPTH]:
             run = self.runs.by_key[estimate.job.key]
+            choice = self._choices.get(run.task)
+            if choice is not None and choice.retry_ns <= self.effects.now.boot_ns:
+                del self._choices[run.task]
             if run.task in self._choices or run.task in self.active:
                 continue
             if not (run.native or self.session.id):
@@ -114,6 +121,14 @@ class PreparationPlanner:
             self.active.start(head, nodes)
         else:
             self.active.refuse(head)
+
+    def _on_failed(self, task: str) -> None:
+        """Expect no move, or ask again later. The federation limits the number of tries."""
+        choice = self._choices.get(task)
+        if choice is not None and choice.is_move:
+            del self._choices[task]
+        elif choice is not None and not choice.run.native:
+            choice.retry_ns = self.effects.now.boot_ns + _RETRY_MS * NS_PER_MS
 
     def _with_checkpoint_of(self, run: RegionRun, head: RegionRun) -> RegionRun:
         """A queued run has already fetched its checkpoint, or has written a newer one here."""

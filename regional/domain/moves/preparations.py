@@ -74,6 +74,8 @@ class NodePreparations:
     session: FederationSession
     zone_paths: ZonePaths
     is_allowed: Callable[[RegionRun, str], bool]
+    on_failed: Callable[[str], None]
+    """Gets the task of a preparation that was refused, or has ended early."""
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
@@ -117,6 +119,7 @@ class NodePreparations:
     def refuse(self, head: RegionRun) -> None:
         """Answer that a preparation cannot start. Its payload may be here, so keep a row."""
         self._close(head)
+        self.on_failed(head.task)
         self.session.send(PreparationEnded(task=head.task, epoch=head.token.epoch, is_ready=False))
 
     def cancel(self, task: str, epoch: Epoch) -> None:
@@ -209,6 +212,8 @@ class NodePreparations:
     def _end(self, preparation: _Preparation, *, is_ready: bool = False) -> None:
         head = preparation.head
         del self._by_task[head.task]
+        if not is_ready:
+            self.on_failed(head.task)
         for node, rank in preparation.ranks.items():
             self._record(preparation, rank)
             self._close(rank.run)

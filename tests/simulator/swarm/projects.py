@@ -261,8 +261,11 @@ def add_slow_staging(rng: random.Random, plan: Plan) -> Plan:
             return request
         checkpoint = spec.checkpoint or CheckpointSpec(interval=2_000)
         spec = changed(spec, run=changed(spec.run, files=(LARGE_FILE,)))
+        spec = changed(spec, resources=changed(spec.resources, disk=1_024 * MIB))
         if spec.service is None and rng.random() < 0.7:
-            spec = changed(spec, checkpoint=changed(checkpoint, write_time=1_000))
+            spec = changed(
+                spec, checkpoint=changed(checkpoint, write_time=checkpoint.interval // 2)
+            )
         return replace(request, spec=spec)
 
     reclaims = (

@@ -11,6 +11,7 @@ from typing import Any
 
 from intertie.base.values import changed
 from intertie.model.states import RunState
+from intertie.model.units import HOUR_MS
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRun
 from tests.simulator.checkers.base import Checker
@@ -69,6 +70,8 @@ def _overtakes(run: RegionRun, other: RegionRun) -> bool:
     if run.placement.backfill_for:  # `other` may not have been allowed to use a reservation.
         return False
     if other.is_move and not run.is_move:  # `other` may be waiting for a lease.
+        return False
+    if other.long_lease_ms(HOUR_MS) > run.long_lease_ms(HOUR_MS):  # Or for one with time to save.
         return False
     if not other.native and other.token.epoch.generation < run.token.epoch.generation:
         return False  # `other` may be waiting until a restored federation has resynced.
