@@ -39,7 +39,7 @@ class Overlap:
     async def run(
         self, steps: StagingSteps, optional: Callable[[], Awaitable[object]] | None = None
     ) -> Prepared:
-        """Run all but `steps.last`, and meanwhile `optional` if a slot is free. Raise as a step."""
+        """Run all but `steps.last`, and meanwhile `optional` if a slot is free."""
         image = self._start(steps.image, self._run)
         inputs = self._start(steps.inputs, self._run)
         run = replace(self._run, inputs_staged=lambda: asyncio.shield(inputs))

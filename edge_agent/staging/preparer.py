@@ -7,6 +7,7 @@ Nothing is journaled. After a crash, its directory is removed like that of any u
 import asyncio
 import shutil
 from collections.abc import Callable, Container, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -25,7 +26,7 @@ from edge_agent.staging.stager import Stager
 from intertie.base.background import cancel_and_wait, wait_first
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun, StartRun
 from intertie.model.names import project_of
 
@@ -164,8 +165,11 @@ class Preparer:
 
         snapshot = asyncio.create_task(wait_first(fetch_snapshot(), job.has_real_run.wait()))
         try:
-            await self._stager.fill_caches(run)
-            await snapshot
+            # Another node would not do better, for example if a step needs another secret.
+            with suppress(CallerError):
+                await self._stager.fill_caches(run)
+            with suppress(IntertieError):
+                await snapshot
         finally:
             await cancel_and_wait(snapshot)
         job.is_ready = True

@@ -138,7 +138,7 @@ class Stager:
             return StagingFailed(key=request.key, message=f"error on the node: {exc.strerror}")
 
     async def fill_caches(self, run: StagingContext) -> None:
-        """Cache the files, image, inputs and environment of a preparation. Raises as a step."""
+        """Cache the files, image, inputs and environment of a preparation. See `StagingStep`."""
         await self._write_files(run, read_only=True)
         await Overlap(replace(run, secrets=await self._secrets.get(run.command))).run(self._steps)
 

@@ -171,7 +171,8 @@ async def test_owner_can_ask_for_the_signal_at_once(
 async def test_deletion_reaches_a_region_that_has_only_prepared(
     cluster: RealCluster, user: User, origin: Origin
 ) -> None:
-    script = "echo private saved state | tr a-z A-Z > $INTERTIE_CHECKPOINT_DIR/step; sleep 600"
+    script = """cd $INTERTIE_CHECKPOINT_DIR; head -c 2000000 /dev/zero > weights
+    echo private saved state | tr a-z A-Z > step; sleep 600"""
     task = await train(user, origin.input("deleted"), script)
 
     def copies(*processes: str) -> list[Path]:
@@ -184,7 +185,7 @@ async def test_deletion_reaches_a_region_that_has_only_prepared(
         assert len((await user.wait(task)).runs) == 1
     origin.is_open.set()
     await cli(cluster, "task", "delete", task.id, "--yes")
-    user.tasks.clear()
+    user.names.clear()
     await eventually(lambda: not copies("east", "east-1"), what="its deletion")
 
 
