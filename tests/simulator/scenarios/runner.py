@@ -75,7 +75,7 @@ from tests.simulator.swarm.cluster import KILL_MS, Cluster
 from tests.simulator.swarm.faults import ALL_KINDS
 from tests.simulator.swarm.generate import SITES
 from tests.simulator.swarm.plan import PROJECT, ClientRequest, Fault, NodePlan, Plan, RegionPlan
-from tests.simulator.swarm.projects import LARGE_FILE
+from tests.simulator.swarm.projects import WEIGHTS
 from twin.loop import MS
 
 Options = dict[str, str]
@@ -189,7 +189,7 @@ class ScenarioRunner:
         )
         if "prepare" in options:
             env = {"PREPARATION": str(_ms(options["prepare"]) // 1000)}
-            spec = changed(spec, run=changed(spec.run, files=(LARGE_FILE,), env=env))
+            spec = changed(spec, run=changed(spec.run, env=env), model_weights=(WEIGHTS,))
         if "prefer" in options:
             spec = changed(spec, placement=Placement(prefer=(options["prefer"],)))
         if "output" in options:

@@ -14,8 +14,8 @@ from intertie.model.spec import (
     Accelerators,
     Budget,
     CheckpointSpec,
+    DataItem,
     Estimate,
-    FileRef,
     Gang,
     Kind,
     Objective,
@@ -35,7 +35,7 @@ from intertie.model.validate import resource_requests
 from intertie.model.validate.defaults import with_defaults
 from tests.simulator.swarm.plan import DEVICE_MODELS, PROJECTS, ClientRequest, Plan
 
-LARGE_FILE = FileRef(path="large", sha256="f" * 64, size=64 * MIB)
+WEIGHTS = DataItem(name="weights", uri="s3://bucket/weights")
 _MAX_PLAIN_TASKS = 10
 _PRICES = (1_800, 3_400, 3_600, 7_200)
 """Euros per core-hour. Tasks run for seconds, so a core-second costs about one euro."""
@@ -254,14 +254,13 @@ def _with_prices(rng: random.Random, plan: Plan) -> Plan:
 
 
 def add_slow_staging(rng: random.Random, plan: Plan) -> Plan:
-    """Give tasks large files and a time to save, and add reclaims with a long notice."""
+    """Give tasks weights and a time to save, and add reclaims with a long notice."""
 
     def vary(request: ClientRequest) -> ClientRequest:
         if (spec := request.spec) is None:
             return request
         checkpoint = spec.checkpoint or CheckpointSpec(interval=2_000)
-        spec = changed(spec, run=changed(spec.run, files=(LARGE_FILE,)))
-        spec = changed(spec, resources=changed(spec.resources, disk=1_024 * MIB))
+        spec = changed(spec, model_weights=(WEIGHTS,))
         if spec.service is None and rng.random() < 0.7:
             spec = changed(
                 spec, checkpoint=changed(checkpoint, write_time=checkpoint.interval // 2)
