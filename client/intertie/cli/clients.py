@@ -73,6 +73,11 @@ def region_of(ctx: typer.Context) -> str:
     return region.id if region is not None else ""
 
 
+def trust_domain_of_context(ctx: typer.Context) -> str:
+    """Return the federation's trust domain in the selected context."""
+    return select_context(_context(ctx)).trust_domain
+
+
 def open_admin(ctx: typer.Context) -> "AdminClient":
     """Return an administration client for the selected context."""
     from intertie.sdk.membership.admin import AdminClient

@@ -9,7 +9,7 @@ import typer
 
 from intertie.base.values import changed
 from intertie.cli import printing
-from intertie.cli.clients import call_api, open_client
+from intertie.cli.clients import call_api, open_client, trust_domain_of_context
 from intertie.cli.errors import print_error
 from intertie.cli.options import Format, Output, Project, WaitTimeout
 from intertie.cli.pools.forecast import forecast_text
@@ -136,12 +136,12 @@ def deploy(
     service, key = call_api(open_client(ctx, project), call)
     if output.is_structured:
         printing.print_structured(
-            _json_with_bundles(service) | ({"key": key} if key else {}), output
+            _json_with_bundles(ctx, service) | ({"key": key} if key else {}), output
         )
     elif output is Format.NAME:
         print_lines([name, key] if key else [name])
     else:
-        _print_service(service, key)
+        _print_service(ctx, service, key)
 
 
 async def _wait(client: Client, name: str, task_id: str, timeout_s: float | None) -> Service:
@@ -186,7 +186,7 @@ def _replica_row(replica: Replica) -> list[str]:
     return [replica.task, str(replica.revision), replica.region, replica.state, details]
 
 
-def _print_service(service: Service, key: str = "") -> None:
+def _print_service(ctx: typer.Context, service: Service, key: str = "") -> None:
     revisions = [
         [str(r.number), r.state, "{}-{}".format(*r.replicas.bounds), r.message]
         for r in service.revisions
@@ -219,25 +219,25 @@ def _print_service(service: Service, key: str = "") -> None:
         print_lines(["The API key is shown only once:", f"  export INTERTIE_API_KEY={key}"])
     for site in service.regions:
         if service.models:
-            _print_openai_settings(service, site)
+            _print_openai_settings(service, site, _ca_bundle(ctx, site))
         else:
-            _print_usage(service, site)
+            _print_usage(service, site, _ca_bundle(ctx, site))
     if service.regions and service.protocol is ServiceProtocol.HTTP:
         print_lines(["To use it in a browser:", f"  intertie service open {service.name}"])
 
 
-def _print_openai_settings(service: Service, site: ServiceRegion) -> None:
+def _print_openai_settings(service: Service, site: ServiceRegion, bundle: str) -> None:
     url = site.url.removesuffix(f"{service.name}/") + MODEL_ENDPOINT
     line = f"  export OPENAI_BASE_URL={shlex.quote(url)} OPENAI_API_KEY=$INTERTIE_API_KEY"
-    if bundle := _ca_bundle(site):
+    if bundle:
         line += f" SSL_CERT_FILE={shlex.quote(bundle)}"
     print_lines([f"To call {', '.join(sorted(service.models))} in {site.region}:", line])
 
 
-def _print_usage(service: Service, site: ServiceRegion) -> None:
+def _print_usage(service: Service, site: ServiceRegion, bundle: str) -> None:
     is_grpc = service.protocol is ServiceProtocol.GRPC
     words = ["grpcurl" if is_grpc else "curl"]
-    if bundle := _ca_bundle(site):
+    if bundle:
         words += ["-cacert" if is_grpc else "--cacert", shlex.quote(bundle)]
     if not site.public:
         words.append('-H "Authorization: Bearer $INTERTIE_API_KEY"')
@@ -248,22 +248,25 @@ def _print_usage(service: Service, site: ServiceRegion) -> None:
     print_lines([f"To call it in {site.region}:", f"  {' '.join(words)}"])
 
 
-def _ca_bundle(site: ServiceRegion) -> str:
+def _ca_bundle(ctx: typer.Context, site: ServiceRegion) -> str:
     """Write a trust store for a region, and return its path, or "" if callers need none."""
     if site.public_certificate:
         return ""
     directory = config_path().absolute().parent / "ca"
     try:
-        return str(write_ca_bundle(directory, site.trust_pem))
+        return str(write_ca_bundle(directory, site, trust_domain_of_context(ctx)))
+    except IntertieError as exc:
+        print_notice(f"notice: no CA bundle for {site.region}; tell its operator: {exc}")
+        return ""
     except OSError as exc:
         print_notice(f"notice: cannot write to {directory} ({exc.strerror}); -o json shows the CA")
         return ""
 
 
-def _json_with_bundles(service: Service) -> dict[str, Any]:
+def _json_with_bundles(ctx: typer.Context, service: Service) -> dict[str, Any]:
     document = json_of(service)
     for site, entry in zip(service.regions, document.get("regions", ()), strict=True):
-        entry["ca_bundle"] = _ca_bundle(site)
+        entry["ca_bundle"] = _ca_bundle(ctx, site)
     return document
 
 
@@ -288,12 +291,12 @@ def show(
     async def call(client: Client) -> None:
         service = await client.get_service(name)
         if output.is_structured:
-            printing.print_structured(_json_with_bundles(service), output)
+            printing.print_structured(_json_with_bundles(ctx, service), output)
             return
         if output is Format.NAME:
             SERVICES.print_one(service, output)
             return
-        _print_service(service)
+        _print_service(ctx, service)
         await _show_failure(client, service.revisions[-1].failed_task or service.newest.failed_task)
 
     call_api(open_client(ctx, project), call)

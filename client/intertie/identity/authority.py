@@ -226,6 +226,35 @@ def region_trust_pem(authority: Authority) -> bytes:
     return to_pem(builder.sign(authority.key, hashes.SHA256()), *authority.old_anchors)
 
 
+def constrained_trust_pem(trust_pem: bytes, hosts: Sequence[str], now: Now) -> bytes:
+    """Return anchors that trust the CAs of `trust_pem` for exactly these names and addresses.
+
+    A region writes its own anchor, so its constraints mean nothing. A root whose key is discarded
+    certifies the same keys again, with name constraints (RFC 5280, section 4.2.1.10).
+
+    Raises:
+        ValueError: `trust_pem` is not a list of certificates with elliptic-curve keys.
+    """
+    names = [host for host in hosts if not is_address(host)]
+    assert names, "without a permitted DNS name, all would be permitted"
+    addresses = [x509.IPAddress(ip_network(host)) for host in hosts if is_address(host)]
+    excluded: list[x509.GeneralName] = [x509.DNSName(f".{name}") for name in names]
+    if not addresses:
+        excluded += map(x509.IPAddress, ALL_ADDRESSES)
+    constraints = x509.NameConstraints([*map(x509.DNSName, names), *addresses], excluded)
+    key = new_key()
+    issuer = _name(f"only {hosts[0]}")
+    builders = [_ca(issuer, issuer, key.public_key(), now, REGIONAL_CA_TTL_MS, path_length=1)]
+    for cert in x509.load_pem_x509_certificates(trust_pem):
+        if not isinstance(public := cert.public_key(), ec.EllipticCurvePublicKey):
+            raise ValueError("a CA has no elliptic-curve key")
+        builders.append(_ca(cert.subject, issuer, public, now, REGIONAL_CA_TTL_MS, path_length=0))
+    key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key())
+    builders = [each.add_extension(constraints, critical=True) for each in builders]
+    builders = [each.add_extension(key_id, critical=False) for each in builders]
+    return to_pem(*(each.sign(key, hashes.SHA256()) for each in builders))
+
+
 def is_issued_by(cert: x509.Certificate, issuer: x509.Certificate) -> bool:
     """Return whether `issuer` signed `cert`. Validity and constraints are not checked."""
     try:

@@ -1124,17 +1124,19 @@ class Client(WorkspaceCalls, ServiceCalls):
         target: str | Path = ".",
         *,
         rank: int = 0,
+        force: bool = False,
         on_progress: OnProgress | None = None,
     ) -> CopyResult:
         """Copy a file or directory out of a running task. Only complete files appear.
 
         Special files and links that leave the copy are only listed in `skipped` of the result.
+        In a directory that is not empty, so are `.git` and, without `force`, other hidden paths.
 
         Raises:
             IntertieError: As `exec`; WRONG_STATE if the task cannot read `source`; INVALID_FIELD if
                 `target` cannot be written.
         """
-        return await copy_out(self._dialer(name, rank), source, str(target), on_progress)
+        return await copy_out(self._dialer(name, rank), source, str(target), on_progress, force)
 
     def _dialer(self, name: str, rank: int) -> TaskDialer:
         return TaskDialer(self.connection, lambda: self.get_task(name), rank)

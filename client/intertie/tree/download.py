@@ -25,7 +25,8 @@ from intertie.tree.writer import PARTIAL_FILES, TreeWriter
 
 _SMALL_BYTES = 64 << 10
 """Up to this size, switching to a thread costs more than writing the file."""
-_REPOSITORIES = frozenset({".git", ".hg", ".svn"})
+REPOSITORIES = frozenset({".git", ".hg", ".svn"})
+REPOSITORY_WARNING = "the download contains {}, whose hooks and configuration can run commands"
 
 ReadFile = Callable[[FileRef, int], AsyncGenerator[bytes, None]]
 """Streams the content of one file, from an offset in bytes."""
@@ -165,7 +166,7 @@ def _plan(
     chunked: Container[str],
 ) -> list[FileRef]:
     """Return the entries that are not there yet, or raise if one must not be written."""
-    in_use = cache(_is_in_use)
+    in_use = cache(is_in_use)
     if not in_use(root):
         return list(entries)
     needed: list[FileRef] = []
@@ -183,7 +184,7 @@ def _plan(
             if not path.name.startswith(".") or not in_use(path.parent):
                 continue
             hidden = str(path.relative_to(root))
-            if path.name.lower() in _REPOSITORIES:
+            if path.name.lower() in REPOSITORIES:
                 raise _blocked(entry, f"it would change the repository data in {hidden!r}")
             if not any(_names_hidden(pattern, hidden) for pattern in declared):
                 conflicts[f"write to the hidden path {hidden!r}"] = None
@@ -196,7 +197,8 @@ def _plan(
     return needed
 
 
-def _is_in_use(path: Path) -> bool:
+def is_in_use(path: Path) -> bool:
+    """Return whether a path is a directory with files other than unfinished downloads."""
     return path.is_dir() and not all(child.match(PARTIAL_FILES) for child in path.iterdir())
 
 
@@ -241,15 +243,12 @@ def _blocked(entry: FileRef, reason: str) -> IntertieError:
 def _warnings(root: Path, entries: Sequence[FileRef]) -> list[str]:
     links, repositories = [], set[str]()
     for entry in entries:
-        repositories |= _REPOSITORIES.intersection(entry.path.lower().split("/"))
+        repositories |= REPOSITORIES.intersection(entry.path.lower().split("/"))
         if entry.symlink:
             target = Path(os.path.realpath(root / local_name(entry.path)))
-            if not target.is_relative_to(root) or _REPOSITORIES.intersection(target.parts):
+            if not target.is_relative_to(root) or REPOSITORIES.intersection(target.parts):
                 links.append(f"{entry.path!r} -> {entry.symlink!r}")
-    warnings = [
-        f"the download contains {name}, whose hooks and configuration can run commands"
-        for name in sorted(repositories)
-    ]
+    warnings = [REPOSITORY_WARNING.format(name) for name in sorted(repositories)]
     if links:
         warnings.append(f"symbolic links point outside the download: {abbreviated(links)}")
     return warnings

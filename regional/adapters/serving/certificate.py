@@ -1,21 +1,55 @@
-"""The operator's public certificate for services, which another program renews at any time."""
+"""The certificate for callers of services: the operator's public one, or one of the region's CA."""
 
 import ssl
+from functools import lru_cache
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
 from intertie.formats.text import format_time
+from intertie.identity.authority import is_issued_by, to_pem
+from intertie.identity.ca_files import load_authority
 from intertie.identity.files import write_private
+from intertie.identity.issue import build_leaf
+from intertie.identity.load import TlsCredentials
 from intertie.model.condition import Condition
+from intertie.transport.renewal import hosts_of
 
 _WARNING_SHARE = 0.1
 """ACME clients renew when a third of the lifetime is left, so at this share they have failed."""
 
 _log = logger(__name__)
+
+
+@lru_cache(maxsize=1)
+def single_host_pem(
+    credentials: TlsCredentials, host: str, ca_dir: Path | None, trust_domain: str
+) -> str:
+    """Return the scheduler's chain and key without its other hosts, or "" to use them as they are.
+
+    A caller's bundle trusts the region only for `host`, and rejects a certificate that names more.
+    """
+    identity = credentials.identity
+    assert identity.spiffe_id is not None, "a scheduler has an ID"
+    if set(hosts_of(credentials.cert_pem)) <= {host, identity.spiffe_id.dns_name}:
+        return ""
+    leaf = x509.load_pem_x509_certificate(credentials.cert_pem)
+    ca = load_authority(ca_dir, trust_domain, identity.region) if ca_dir else None
+    if ca is None or not is_issued_by(leaf, ca.cert):
+        _log.warning(
+            "callers of services reject a certificate for other hosts; set enrollment.ca_dir",
+            host=host,
+        )
+        return ""
+    key = leaf.public_key()
+    assert isinstance(key, ec.EllipticCurvePublicKey), "the CA certifies only such keys"
+    valid_ms = (identity.not_before_ms, identity.not_after_ms)
+    cert = build_leaf(ca, identity.spiffe_id, key, valid_ms, [host])
+    return (to_pem(cert, *ca.chain) + credentials.key_pem).decode()
 
 
 class PublicCertificate:

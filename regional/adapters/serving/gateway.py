@@ -28,7 +28,7 @@ from intertie.model.service_routes import (
 )
 from intertie.rules.residency import day_of
 from regional.adapters.serving.addresses import Addresses
-from regional.adapters.serving.certificate import PublicCertificate
+from regional.adapters.serving.certificate import PublicCertificate, single_host_pem
 from regional.adapters.serving.drain import ReplicaDrains
 from regional.adapters.serving.files import (
     BUCKETS_MAP,
@@ -231,6 +231,11 @@ class ServiceGateway:
             routes = tuple(changed(route, public=False) for route in routes)
         trust_pem = self._routes.regions_trust_pem
         peers = tuple([await self._resolved(peer) for peer in stored.peers])
+        if self._certificate is not None:
+            public_pem = self._certificate.refresh()
+        else:
+            ca_dir = config.enrollment.ca_dir
+            public_pem = single_host_pem(identity.current, self._host, ca_dir, config.trust_domain)
         return GatewaySettings(
             routes,
             peers,
@@ -238,7 +243,7 @@ class ServiceGateway:
             trust_pem,
             bans.ids,
             bans.serials,
-            public_pem=self._certificate.refresh() if self._certificate else "",
+            public_pem=public_pem,
         )
 
     async def _resolved(self, peer: ServicePeer) -> ServicePeer:

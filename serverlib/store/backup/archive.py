@@ -156,6 +156,12 @@ def read_backup(path: Path, location: str, on_file: FileHandler | None = None) -
     return manifest
 
 
+def peek_manifest(path: Path, location: str) -> BackupManifest:
+    """Read only the manifest of a tar file. Raises DIGEST_MISMATCH."""
+    with _open_archive(path, location) as archive:
+        return _read_manifest(archive, archive.next())
+
+
 def digest(file: IO[bytes]) -> tuple[int, str]:
     """Return the size and SHA-256 of the rest of a file."""
     size, sha256 = 0, hashlib.sha256()

@@ -17,10 +17,11 @@ from serverlib.store.backup.archive import (
     STORE,
     BackupManifest,
     File,
+    peek_manifest,
     read_backup,
 )
 from serverlib.store.backup.encryption import decrypt, is_encrypted
-from serverlib.store.backup.locations import split_location
+from serverlib.store.backup.locations import BackupDirectory, backup_name, split_location
 from serverlib.store.backup.progress import OnStep, ignore_step, size_of
 from serverlib.store.backup.workspace import PREFIX, workspace
 from serverlib.store.durable import sync_directory
@@ -36,9 +37,11 @@ def open_backup(
 ) -> Iterator[tuple[str, Path]]:
     """Download and decrypt a backup below `scratch`. Yield its location and the tar file.
 
-    If `location` is a directory, its newest backup is used.
+    If `location` is a directory, its newest backup is used. Whoever can write there chooses the
+    names, so this raises INVALID_FIELD for a file that is unexpectedly plain or was renamed.
     """
     directory, name = split_location(location)
+    is_named = bool(name)
     name = name or directory.newest()
     location = f"{directory.url}/{name}"
     with workspace(scratch) as work:
@@ -50,8 +53,27 @@ def open_backup(
             decrypt(file, work / "plain", key_file, location)
             (work / "download").unlink(missing_ok=True)
             file = work / "plain"
+        elif key_file or (not is_named and _has_encrypted_backups(directory)):
+            raise invalid(
+                location,
+                "is not encrypted, so anyone who can write there could have made it",
+                remedy="Name an encrypted backup. If you trust this file, name it without --key.",
+            )
+        if not is_named:
+            _check_name(name, peek_manifest(file, location))
         on_step(f"verifying {size_of(file)}")
         yield location, file
+
+
+def _has_encrypted_backups(directory: BackupDirectory) -> bool:
+    return any(name.endswith(".tar.age") for name in directory.names())
+
+
+def _check_name(name: str, manifest: BackupManifest) -> None:
+    own = backup_name(manifest.owner, manifest.created_ms, is_encrypted=name.endswith(".age"))
+    if name != own:
+        problem = f"was renamed from {own[:200]}, so it may not be the newest backup"
+        raise invalid(name, problem, remedy="Name the file that you want, not its directory.")
 
 
 def is_empty(directory: Path) -> bool:

@@ -146,6 +146,25 @@ def test_encrypted_backup_needs_its_key_and_all_its_bytes(
     assert new.rows() == ROWS
 
 
+def test_a_planted_file_is_not_taken_for_the_newest_backup(
+    old: ServerFiles, new: ServerFiles, tmp_path: Path
+) -> None:
+    key = tmp_path / "backup.key"
+    recipient = old.cli("backup", "keygen", key, "-o", "name").strip()
+    backup = Path(old.save(f"{tmp_path}/backups/", "--recipient", recipient)["location"])
+    planted = Path(old.save(f"{tmp_path}/backups/")["location"])
+
+    for _ in ("by its own name", "disguised"):
+        for arguments in [(backup.parent, "--key", key), (planted, "--key", key), (backup.parent,)]:
+            assert "is not encrypted" in old.cli("backup", "inspect", *arguments, fails=True)
+            assert "is not encrypted" in new.restore(*arguments, fails=True)
+        planted = planted.rename(f"{planted}.age".replace(".age.age", ".age"))
+
+    planted.write_bytes(backup.read_bytes())  # An old backup would undo later bans.
+    assert "was renamed" in new.restore(backup.parent, "--key", key, fails=True)
+    new.restore(planted, "--key", key)
+
+
 def test_full_disk_is_not_mistaken_for_a_damaged_backup(tmp_path: Path) -> None:
     key, plain, encrypted = tmp_path / "key", tmp_path / "plain", tmp_path / "encrypted"
     plain.write_bytes(bytes(1 << 20))

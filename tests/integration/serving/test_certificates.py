@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from contextlib import suppress
 from pathlib import Path
 
 import certifi
@@ -9,9 +10,15 @@ import pytest
 
 from intertie.base.clock import SystemClock
 from intertie.errors import IntertieError
+from intertie.identity.authority import create_regional, region_trust_pem
+from intertie.identity.ca_files import write_authority
+from intertie.identity.load import load
+from intertie.model.services import ServiceRegion
 from intertie.sdk.ca_bundle import write_ca_bundle
-from regional.adapters.serving.certificate import PublicCertificate
+from intertie.sdk.membership.region_setup import issue_identities
+from regional.adapters.serving.certificate import PublicCertificate, single_host_pem
 from tests.support import serving
+from tests.support.pki import federation_pki
 from tests.support.public_ca import PublicCa
 
 HOST = "gw.example.org"
@@ -87,6 +94,44 @@ def test_the_bundle_adds_to_the_roots_in_use(
     (tmp_path / "company.pem").write_text(company)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "company.pem"))
 
-    bundle = write_ca_bundle(tmp_path / "ca", region)
+    site = ServiceRegion(region="eu", url=f"https://{HOST}/", trust_pem=region)
+    bundle = write_ca_bundle(tmp_path / "ca", site, "f.example")
 
-    assert roots(bundle) >= usual | set(map(ssl.PEM_cert_to_DER_cert, (region, company)))
+    assert roots(bundle) >= usual | {ssl.PEM_cert_to_DER_cert(company)}
+
+
+def _accepts(client: ssl.SSLContext, server_pem: Path, host: str) -> bool:
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(server_pem)
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    caller = client.wrap_bio(down, up, server_hostname=host)
+    for end in (caller, server.wrap_bio(up, down, server_side=True)):
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    try:
+        caller.do_handshake()
+    except ssl.SSLCertVerificationError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("own", [HOST, "192.0.2.1"])
+def test_the_bundle_trusts_a_region_only_for_its_gateway(tmp_path: Path, own: str) -> None:
+    pki = federation_pki(tmp_path / "pki", regions=["eu"])
+    hosts = [HOST, "192.0.2.1", "bank.example", f"below.{HOST}", "192.0.2.2", "2001:db8::1"]
+    ca = create_regional(pki.root, "eu", SystemClock().now(), hosts=hosts)
+    write_authority(tmp_path / "eu", ca)
+    issue_identities(tmp_path, ca, hosts)
+    scheduler = load(tmp_path / "identity", pki.trust_domain)
+    trust_pem = region_trust_pem(ca).decode()
+    site = ServiceRegion(region="eu", url=f"https://{own}:7444/p/s/", trust_pem=trust_pem)
+    client = ssl.create_default_context(
+        cafile=write_ca_bundle(tmp_path / "ca", site, pki.trust_domain)
+    )
+    client.verify_flags |= ssl.VERIFY_X509_STRICT
+
+    for host in hosts:
+        pem = tmp_path / f"{host}.pem"
+        pem.write_text(single_host_pem(scheduler, host, tmp_path / "eu", pki.trust_domain))
+        assert _accepts(ssl.create_default_context(cadata=trust_pem), pem, host)
+        assert _accepts(client, pem, host) == (host == own), host

@@ -62,3 +62,33 @@ def test_escaping_links_devices_and_setuid_bits_are_not_created(tmp_path: Path) 
     result = receive(archive + header("moved", tarfile.LNKTYPE, "d/ok"), tmp_path)
     assert [each.partition(":")[0] for each in result.skipped] == ["dev", "a", "b", "c", "moved"]
     assert (tmp_path / "d/ok").stat().st_mode & 0o7100 == 0o100
+
+
+def test_hidden_files_and_repository_data_stay_out_of_a_directory_in_use(tmp_path: Path) -> None:
+    (tmp_path / ".git/hooks").mkdir(parents=True)
+    (tmp_path / ".git/config").write_text("mine")
+    (tmp_path / "src").mkdir()
+    (tmp_path / "src/main.py").touch()
+    members = [
+        ROOT,
+        header(".git/hooks/pre-commit", size=512) + bytes(512),
+        header("src/.GIT"),
+        header("hooks", tarfile.SYMTYPE, "later/.git/hooks"),
+        header("config", tarfile.LNKTYPE, ".git/config"),
+        header(".envrc"),
+        header("new", tarfile.DIRTYPE),
+        header("new/result"),
+        header("new/.git", tarfile.DIRTYPE),
+    ]
+    before = set(tmp_path.rglob("*"))
+
+    def added() -> set[str]:
+        return {str(path.relative_to(tmp_path)) for path in set(tmp_path.rglob("*")) - before}
+
+    result = receive(b"".join(members), tmp_path)
+    assert added() == {"new", "new/result", "new/.git"}
+    assert len(result.skipped) == 5
+    assert "hooks and configuration" in result.warnings[0]
+
+    unpack(iter([b"0\n", *members, bytes(1024)]).__next__, tmp_path, CopyResult(), force=True)
+    assert added() == {"new", "new/result", "new/.git", ".envrc"}

@@ -94,6 +94,10 @@ def cp(
     ctx: typer.Context,
     source: Annotated[str, typer.Argument(help="A local file or directory, or ID:PATH.")],
     target: Annotated[str, typer.Argument(help="The new name, or a directory to copy into.")],
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Download hidden files into a directory that is not empty."),
+    ] = False,
     rank: Rank = 0,
     project: Project = "",
     output: Output = Format.TABLE,
@@ -112,16 +116,22 @@ def cp(
 
     async def copy(client: Client) -> CopyResult:
         name = str((await resolve_live(client, remote[1])).name)
-        method = client.copy_from_task if remote_source else client.copy_to_task
-        paths = (remote[2], target) if remote_source else (source, remote[2])
         with transfer_progress("Copying") as on_progress:
-            return await method(name, *paths, rank=rank, on_progress=on_progress)
+            if remote_source:
+                return await client.copy_from_task(
+                    name, remote[2], target, rank=rank, force=force, on_progress=on_progress
+                )
+            return await client.copy_to_task(
+                name, source, remote[2], rank=rank, on_progress=on_progress
+            )
 
     result = call_api(open_client(ctx, project), copy)
     fields = {"target": target, "files": result.files, "size_bytes": result.size}
     files = "1 file" if result.files == 1 else f"{result.files} files"
     line = f"Copied {files} ({format_size(result.size)}) to {target}"
     print_result(fields | {"skipped": result.skipped}, output, [line])
+    for each in result.warnings:
+        print_notice(f"warning: {each}")
     for each in result.skipped:
         print_notice(f"not copied: {each}")
     if result.skipped:

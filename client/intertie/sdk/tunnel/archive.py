@@ -11,11 +11,13 @@ import tarfile
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path, PurePosixPath
 from typing import IO, cast
 
 from intertie.base.clock import SystemIds
 from intertie.model.debug import TUNNEL_CHUNK_BYTES
+from intertie.tree.download import REPOSITORIES, REPOSITORY_WARNING, is_in_use
 
 _MAX_HEADER_BYTES = 32 << 10
 """tarfile reads an extended header into memory, whatever size it claims."""
@@ -31,6 +33,7 @@ class CopyResult:
     size: int = 0
     total: int = 0
     skipped: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
 
 def walk(source: Path) -> Iterator[tuple[Path, os.stat_result]]:
@@ -115,19 +118,65 @@ class _Input:
         self.read(position - self._position)
 
 
-def unpack(receive: Callable[[], bytes], target: Path, result: CopyResult) -> None:
+class _HiddenPaths:
+    """Applies the rule of `download_tree` to paths that shells, editors and git may execute."""
+
+    def __init__(self, target: Path, result: CopyResult, force: bool) -> None:
+        self._target = target
+        self._result = result
+        self._force = force
+        self._was_in_use = cache(is_in_use)  # Each directory is checked before its first write.
+        self._reported: set[Path] = set()
+
+    def admit(self, path: Path, link: str) -> bool:
+        """Return whether a member may be written. If not, record why."""
+        current = self._target.parent
+        for name in path.relative_to(current).parts:
+            current /= name
+            if current == self._target and name.lower() not in REPOSITORIES:
+                continue  # The user has named it.
+            if self._was_in_use(current.parent) and (problem := self._problem(name)):
+                return self._skip(current, problem)
+        # A later copy to the link's name would follow it.
+        for name in PurePosixPath(link).parts if self._was_in_use(self._target) else ():
+            if name != ".." and (problem := self._problem(name)):
+                return self._skip(path, f"a link to {problem}")
+        warning = REPOSITORY_WARNING.format(path.name.lower())
+        if path.name.lower() in REPOSITORIES and warning not in self._result.warnings:
+            self._result.warnings.append(warning)
+        return True
+
+    def _problem(self, name: str) -> str:
+        if name.lower() in REPOSITORIES:
+            return "repository data; copy into an empty directory"
+        if name.startswith(".") and not self._force:
+            return "a hidden path; copy into an empty directory, or pass --force"
+        return ""
+
+    def _skip(self, path: Path, problem: str) -> bool:
+        if path not in self._reported:
+            self._reported.add(path)
+            self._result.skipped.append(f"{str(path)[:500]}: {problem}")
+        return False
+
+
+def unpack(
+    receive: Callable[[], bytes], target: Path, result: CopyResult, force: bool = False
+) -> None:
     """Unpack a line with the total size, and an archive whose first member becomes `target`.
 
     Args:
         receive: Returns the next bytes, or b"" at their end.
         target: An absolute path without links.
         result: Updated during the copy.
+        force: Whether to write hidden paths into directories that are not empty.
 
     Raises:
         OSError: A file cannot be written.
         ValueError: The archive is invalid or tries to escape.
     """
     source = _Input(receive)
+    hidden = _HiddenPaths(target, result, force)
     result.total = int(b"".join(iter(lambda: source.read(1), b"\n"))[:18])
     try:
         with tarfile.TarFile(fileobj=cast(IO[bytes], source)) as archive:
@@ -136,7 +185,11 @@ def unpack(receive: Callable[[], bytes], target: Path, result: CopyResult) -> No
                 vars(archive)["members"].clear()  # It would keep every header.
                 source.limit = source.tell() + member.size
                 root = root or member.name
-                _extract(member, source, root, target, result)
+                if hidden.admit(_local_path(member.name, root, target), member.linkname):
+                    _extract(member, source, root, target, result)
+                elif member.isreg():
+                    for _ in source.chunks(member.size):
+                        pass
                 source.limit = source.tell() + _MAX_HEADER_BYTES
                 if len(result.skipped) > _MAX_SKIPPED:
                     raise ValueError(f"over {_MAX_SKIPPED} of its members cannot be copied")

@@ -39,7 +39,7 @@ async def copy_in(
 
 
 async def copy_out(
-    dialer: TaskDialer, source: str, target: str, on_progress: OnProgress | None
+    dialer: TaskDialer, source: str, target: str, on_progress: OnProgress | None, force: bool
 ) -> CopyResult:
     """Copy out of a task. See `Client.copy_from_task`."""
     result = CopyResult()
@@ -56,7 +56,7 @@ async def copy_out(
         path = _local_target(target, _name_of(source))
         with closing(await dialer.open(DebugStart(command=[DOWNLOAD_COMMAND, source]))) as stream:
             try:
-                await asyncio.to_thread(unpack, receive, path, result)
+                await asyncio.to_thread(unpack, receive, path, result, force)
             except ValueError as exc:
                 message = f"The task's node sent an invalid archive: {str(exc)[:300]}."
                 remedy = "Report it to the region's operator."
