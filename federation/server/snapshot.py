@@ -131,7 +131,7 @@ class FederationSnapshots:
             name=name,
             jurisdiction=record.jurisdiction,
             nodes=(),
-            lending=changed(profile.lending, caps=()),
+            lending=changed(profile.lending, caps=(), banned_users=()),
             scheduler=profile.scheduler,
             tariff="" if tariff == NO_PRICES else canonical.encode(tariff.to_fields()).decode(),
             is_active=is_up and record.state is RegionState.ACTIVE,

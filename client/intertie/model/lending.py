@@ -121,6 +121,8 @@ class Lending(Value, frozen=True, kw_only=True):
     allow_exec: bool = True
     revision: int = 0
     network: str = ""
+    banned_users: tuple[str, ...] = ()
+    """Pseudonyms of the users whose tasks the region does not run."""
 
     def cap(self, project: str) -> Quantity | None:
         """Return the project's limit, or None if it has none."""

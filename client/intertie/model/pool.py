@@ -259,6 +259,7 @@ class LendingTerms(Value, frozen=True, kw_only=True):
     notice_ms: int = 0
     network: str = ""
     forbids_exec: bool = False
+    banned_users: tuple[str, ...] = ()
 
 
 class Summary(Value, frozen=True, kw_only=True):

@@ -111,6 +111,7 @@ class PoolRun(Value, frozen=True, kw_only=True):
     state: RunState
     outcome: Outcome | None = None
     native: bool = False
+    principal: str = ""
     node: str = ""
     queued_ms: int = 0
     started_ms: int = 0

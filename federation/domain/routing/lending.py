@@ -16,6 +16,8 @@ from intertie.rules.capability.matching import common_models
 
 def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
     """Return why the terms exclude a scheduling class, or "" if they allow it."""
+    if scheduling_class.principal in terms.banned_users:
+        return f"has banned the user {scheduling_class.principal}"
     if not terms.open:
         return "does not lend at this hour"
     if (

@@ -98,6 +98,7 @@ class Planner:
             event.project,
             price_epoch=self._router.prices.epoch,
             source_digests=event.source_digests,
+            principal=event.principal,
         )
         facts = self._router.facts(now, what_if)
         members = sorted(what_if.members(self._fleet.members).items())

@@ -177,6 +177,8 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     terms = member.summary.lending if member.summary is not None else None
     assert terms is not None, "a region without lending terms accepts all tasks"
     refusal = f"The owner of {member.hello.region} {lending_rejection(scheduling_class, terms)}"
+    if scheduling_class.principal in terms.banned_users:
+        return f"{refusal}: use another region, or contact the owner."
     if not terms.open:
         return f"{refusal}: contact the owner, or wait."
     if terms.longest_run_ms and not 0 < scheduling_class.timeout_ms <= terms.longest_run_ms:

@@ -16,7 +16,7 @@ from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.dependencies import with_input_locations
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.money import Money
-from intertie.model.pool import WHOLE, ResourceRequest
+from intertie.model.pool import WHOLE, LendingTerms, ResourceRequest
 from intertie.model.spec import (
     CheckpointSpec,
     Gang,
@@ -126,6 +126,8 @@ class SchedulingClass:
     attempts: int = 1
     project: str = ""
     user: str = ""
+    principal: str = ""
+    """Set only if a region has banned the submitter, so that other users share classes."""
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
@@ -215,6 +217,7 @@ class SchedulingClasses:
         self.prepared_region: Callable[[Task], str] = lambda _: ""
         self.spread_region: Callable[[Task], str] = lambda _: ""
         self.limited_user: Callable[[Task], str] = lambda _: ""
+        self._bans: dict[str, frozenset[str]] = {}
         self._history = history
         self._places = places if places is not None else {}
         self._interned = BoundedCache[tuple[object, ...], SchedulingClass](MAX_INTERNED_CHARS)
@@ -222,6 +225,14 @@ class SchedulingClasses:
         self._last_inputs: tuple[TaskSpec | None, tuple[Input, ...]] = (None, ())
         self.lookups = 0
         self.created = 0
+
+    def set_bans(self, region: str, terms: LendingTerms | None) -> frozenset[str]:
+        """Record whom a region has banned. Return the users whose tasks need a new class."""
+        before = self._bans.pop(region, frozenset())
+        if terms is None or not terms.banned_users:
+            return frozenset()
+        self._bans[region] = frozenset(terms.banned_users)
+        return self._bans[region] - before
 
     def of_task(self, task: Task) -> SchedulingClass:
         """Return the current class of a task, which depends on its earlier runs."""
@@ -255,6 +266,7 @@ class SchedulingClasses:
             task.price_epoch,
             pinned=required_variant(task),
             task_id=task.id,
+            principal=task.principal,
         )
         user = self.limited_user(task)
         return self._of_user(shared, user) if user else shared
@@ -295,6 +307,7 @@ class SchedulingClasses:
         pinned: int | None = None,
         task_id: str = "",
         source_digests: Mapping[str, str] | None = None,
+        principal: str = "",
     ) -> SchedulingClass:
         """Return the class of a spec.
 
@@ -309,8 +322,10 @@ class SchedulingClasses:
             pinned: The only variant that may run.
             task_id: Finds the tasks that connect to it.
             source_digests: See `cache_keys`.
+            principal: The pseudonym of the submitter, whom a region may have banned.
         """
         self.lookups += 1
+        principal = principal if self._is_banned(principal) else ""
         work = self._expected_work(spec, project, ran_ms)
         attempts = max(1, spec.tolerance.max_attempts - used_attempts)
         inputs, residency = self._inputs_of(spec), constraints_of(spec, self._places)
@@ -319,6 +334,7 @@ class SchedulingClasses:
         links = self.link_peers(project, spec, task_id)
         key = (
             _spec_key(spec),
+            principal,
             links,
             spec.run.variants and _variants_key(spec, pinned),
             volume_requirements(spec, project),
@@ -347,12 +363,14 @@ class SchedulingClasses:
                 price_epoch,
                 pinned,
             )
-            if links:
-                scheduling_class = replace(scheduling_class, links=links)
+            scheduling_class = replace(scheduling_class, links=links, principal=principal)
             self._interned.put(key, scheduling_class)
             self.created += 1
         self._last = key, scheduling_class
         return scheduling_class
+
+    def _is_banned(self, principal: str) -> bool:
+        return any(principal in banned for banned in self._bans.values())
 
     def _expected_work(self, spec: TaskSpec, project: str, ran_ms: int) -> Work:
         work = _work(spec, self._history, project)

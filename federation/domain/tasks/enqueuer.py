@@ -27,6 +27,7 @@ from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.inputs import items_of
+from intertie.model.pool import Summary
 from intertie.model.states import FailureClass, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
@@ -107,6 +108,12 @@ class Enqueuer:
             self._queue.remove(task_id)
             self._enqueue_if_pending(task)
             self.enqueue_duplicate_if_due(task)
+
+    def on_summary(self, summary: Summary) -> None:
+        """Requeue the tasks of the users that a region has just banned."""
+        if banned := self._router.classes.set_bans(summary.region, summary.lending):
+            for task in [each for each in self._tasks.live.values() if each.principal in banned]:
+                self.reclassify(task.id)
 
     def on_policy_change(self) -> None:
         """Requeue the tasks whose checkpoints may now enter other regions."""

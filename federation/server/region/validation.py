@@ -241,7 +241,13 @@ def _check_summary_size(summary: Summary) -> None:
         raise _protocol_error(f"summary: at most {MAX_SUMMARY_BYTES} bytes")
     texts = [summary.policy_sha256, summary.lending.network if summary.lending else ""]
     if (terms := summary.lending) is not None:
-        for names in (terms.projects, terms.kinds, terms.data_classes, terms.models):
+        for names in (
+            terms.projects,
+            terms.kinds,
+            terms.data_classes,
+            terms.models,
+            terms.banned_users,
+        ):
             if len(names) > MAX_LENDING_NAMES:
                 raise _protocol_error(f"summary.lending: a list has over {MAX_LENDING_NAMES} names")
             texts += names

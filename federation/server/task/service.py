@@ -256,6 +256,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 project=project,
                 what_if=what_if,
                 source_digests=dict(request.source_digests),
+                principal=self._principal_of(caller()),
             )
         )
         assert isinstance(plan, Plan), "expected a Plan"

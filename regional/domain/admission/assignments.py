@@ -22,7 +22,7 @@ from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
 from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import rejection_reason
+from regional.domain.admission.lending_rules import USER_BANNED, rejection_reason
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
@@ -240,6 +240,8 @@ class Assignments:
         decision = self.residency.check(event.spec, self.site.jurisdiction, event.assignment.places)
         if not decision.allowed:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
+        if run.request.principal in self.lender.policy.banned_users:
+            return "NOT_LENT", USER_BANNED
         if reason := rejection_reason(self.lender.policy, run.variant_spec, run.project):
             return "NOT_LENT", reason
         if reason := self.runs.storage.refusal(run.project):

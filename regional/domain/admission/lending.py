@@ -18,6 +18,7 @@ from intertie.model.pool import LendingTerms, NodeClass
 from intertie.model.states import Outcome, Party
 from intertie.model.units import format_bytes
 from regional.domain.admission.lending_rules import (
+    USER_BANNED,
     Guest,
     Quota,
     in_thousandths,
@@ -148,6 +149,7 @@ class Lender:
         self.policy = changed(request.policy, revision=self.policy.revision + 1)
         self.effects.emit(Write(SHARD, LENDING, SINGLETON_KEY, self.policy))
         self.effects.reply(request, self.policy, result=SINGLETON_KEY)
+        self._stop_banned_guests()
         self._reconcile()
 
     def create_reclaim(self, request: CreateReclaim) -> None:
@@ -220,6 +222,22 @@ class Lender:
         self.update_reclaims()
         self._update_timer()
         self.pool.on_capacity_change()
+
+    def _stop_banned_guests(self) -> None:
+        banned = set(self.policy.banned_users)
+        one_rank_each = {
+            (run.task, run.token.epoch): run
+            for run in self.stops.runs.values()
+            if run.is_live and not run.native and run.request.principal in banned
+        }
+        request = StopIntent(
+            outcome=Outcome.RECLAIMED,
+            reason=USER_BANNED,
+            cause=Party.OWNER,
+            notice_ms=self.policy.notice,
+        )
+        for run in one_rank_each.values():
+            self.stops.stop_within(run, request, 0)
 
     def _keep_guests_that_fit(self) -> None:
         staying = [self._as_guest(run) for run in self._guest_runs() if run.stop is None]

@@ -14,6 +14,7 @@ from intertie.model.units import (
 )
 from intertie.rules.capability.matching import common_models
 
+USER_BANNED = "the region has banned the user who submitted the task"
 _EPOCH_WEEKDAY = 3
 """1970-01-01 was a Thursday."""
 _WEEK_DAYS = 7
@@ -196,6 +197,7 @@ class Quota(Value, frozen=True):
             notice_ms=policy.notice,
             network=policy.network,
             forbids_exec=not policy.allow_exec,
+            banned_users=policy.banned_users,
         )
 
     def has_left(self, request: ResourceRequest) -> bool:

@@ -212,6 +212,8 @@ class PreparationPlanner:
             return False
         if run.native:
             return True
+        if run.request.principal in self.lender.policy.banned_users:
+            return False
         if rejection_reason(self.lender.policy, run.variant_spec, run.project):
             return False
         quota = self.lender.quota()

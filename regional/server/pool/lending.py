@@ -6,6 +6,7 @@ from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.base.codec import decoder
 from intertie.base.interfaces import IdSource, Store
+from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import (
     Lending,
@@ -115,7 +116,11 @@ class LendingMethods:
             raise commit_unconfirmed_error()
         # The active reclaims outlast the change, so the rehearsal has them on both sides.
         change = Change(lending={core.site.region: core.lender.with_reclaims(policy)})
-        reply = await self._gate.run(request, change, str(current.revision), apply) or policy
+        is_ban = policy != current and changed(policy, banned_users=current.banned_users) == current
+        if is_ban and not request.gate.ListFields():  # The twin has no users, and a ban is urgent.
+            reply = await apply(str(current.revision))
+        else:
+            reply = await self._gate.run(request, change, str(current.revision), apply) or policy
         if isinstance(reply, Replayed):
             return await self._load_policy()
         assert isinstance(reply, Lending), f"expected a Lending, got {type(reply).__name__}"

@@ -88,7 +88,8 @@ def test_the_bundle_adds_to_the_roots_in_use(
     def roots(file: Path | str | None) -> set[bytes]:
         return set(ssl.create_default_context(cafile=file).get_ca_certs(binary_form=True))
 
-    region, company = PublicCa().root, PublicCa().root
+    region = federation_pki(tmp_path / "pki").root.trust_pem.decode()
+    company = PublicCa().root
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)
     usual = roots(None) | roots(certifi.where())
     (tmp_path / "company.pem").write_text(company)

@@ -9,6 +9,7 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
 
+from intertie.base.values import changed
 from intertie.cli.clients import call_api, fetch_all, open_pool, region_of, run
 from intertie.cli.gate import GatedChange
 from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse
@@ -83,6 +84,7 @@ LENDING: View[Lending] = View(
         Column("MAX RUN TIME", lambda policy: format_duration(policy.longest_run) or "no limit"),
         Column("NOTICE", lambda policy: format_duration(policy.notice) or "none"),
         Column("EXEC", lambda policy: "yes" if policy.allow_exec else "no"),
+        Column("BANNED USERS", lambda policy: ", ".join(policy.banned_users)),
         Column("REVISION", lambda policy: str(policy.revision)),
     ),
     lambda policy: str(policy.revision),
@@ -111,6 +113,7 @@ def register_commands(app: typer.Typer) -> None:
     """Register the commands in the `pool` group."""
     app.command()(lending)
     app.command()(lend)
+    app.command()(ban)
     app.command()(reclaim)
     app.command()(reclaims)
     app.command("give-back")(give_back)
@@ -146,7 +149,7 @@ def lend(
 ) -> None:
     """Set the region's lending policy. Guests that exceed it receive notice to stop.
 
-    docs/operate/run-a-region.md describes the file.
+    docs/operate/run-a-region.md describes the file. Bans stay until `pool ban --lift`.
 
     Example: intertie pool lend lending.yaml --reason "lend at night"
     """
@@ -163,10 +166,40 @@ def lend(
                     print_notice(
                         f"warning: models: no node has {model!r}{suggestion(model, models)}"
                     )
-            return await gated.run(client.set_lending_policy(policy, reason, etag, gate=gated.gate))
+            current = await client.get_lending_policy()
+            banned = tuple(sorted({*current.banned_users, *policy.banned_users}))
+            new = changed(policy, banned_users=banned)
+            revision = etag or str(current.revision)
+            return await gated.run(
+                client.set_lending_policy(new, reason, revision, gate=gated.gate)
+            )
 
     result = run(call())
     gated.view(view).print_one(result, output)
+
+
+def ban(
+    ctx: typer.Context,
+    user: Annotated[str, typer.Argument(metavar="USER", help="A pseudonym from `pool run list`.")],
+    reason: AuditReason,
+    lift: Annotated[bool, typer.Option("--lift", help="End the ban instead.")] = False,
+    output: Output = Format.TABLE,
+) -> None:
+    """Ban one user from the region. Their runs receive notice to stop, and move elsewhere.
+
+    Example: intertie pool ban p-6ad5cc11514e7e2193e62f45 --reason "port scans"
+    """
+
+    async def call(client: PoolClient) -> Lending:
+        current = await client.get_lending_policy()
+        banned = set(current.banned_users)
+        if lift and user not in banned:
+            raise invalid("USER", "is not banned", remedy="See: intertie pool lending")
+        banned = banned - {user} if lift else banned | {user}
+        policy = changed(current, banned_users=tuple(sorted(banned)))
+        return await client.set_lending_policy(policy, reason, str(current.revision))
+
+    _with_region_column(ctx, LENDING).print_one(call_api(open_pool(ctx), call), output)
 
 
 def reclaim(

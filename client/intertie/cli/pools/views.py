@@ -229,6 +229,7 @@ RUNS: View[PoolRun] = View(
     (
         Column("TASK", lambda run: TaskName.parse(run.task).id),
         Column("PROJECT", lambda run: TaskName.parse(run.task).project),
+        Column("USER", lambda run: run.principal),
         Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("STATE", lambda run: run.state),
         Column("OUTCOME", lambda run: run.outcome.value if run.outcome else ""),

@@ -1,5 +1,7 @@
 """Validate a lending policy."""
 
+import re
+
 from intertie.errors import invalid
 from intertie.model.lending import FULL_SHARE, MINUTES_PER_DAY, Hours, Lending, ProjectCap, Quantity
 from intertie.model.names import PROJECT
@@ -11,6 +13,7 @@ _MAX_NAME = 128
 _MAX_WINDOWS = 32
 """Finding the next opening takes time that is quadratic in this."""
 _DAYS_PER_WEEK = 7
+_PSEUDONYM = re.compile("p-[0-9a-f]{24}")
 
 
 def check_policy(policy: Lending) -> None:
@@ -20,10 +23,11 @@ def check_policy(policy: Lending) -> None:
             "policy.share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
         )
     check_quantity("policy.floor", policy.floor)
-    for name in ("models", "projects", "kinds", "data_classes"):
+    for name in ("models", "projects", "kinds", "data_classes", "banned_users"):
         names: tuple[str, ...] = getattr(policy, name)
         if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
             raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")
+    _check_pseudonyms(policy.banned_users)
     for kind in policy.kinds:
         if kind not in tuple(Kind):
             raise invalid("policy.kinds", f"{kind!r} is not one of {', '.join(Kind)}")
@@ -37,6 +41,13 @@ def check_policy(policy: Lending) -> None:
     for name, value in (("longest_run", policy.longest_run), ("notice", policy.notice)):
         if not 0 <= value <= MAX_DURATION_MS:
             raise invalid(f"policy.{name}", "is not between 0 and 366 days")
+
+
+def _check_pseudonyms(users: tuple[str, ...]) -> None:
+    for user in users:
+        if not _PSEUDONYM.fullmatch(user):
+            remedy = "Copy it from the column USER of: intertie pool run list -o wide"
+            raise invalid("policy.banned_users", f"{user!r} is not a pseudonym", remedy=remedy)
 
 
 def _check_caps(caps: tuple[ProjectCap, ...]) -> None:

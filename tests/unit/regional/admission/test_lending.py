@@ -226,6 +226,20 @@ def test_task_outside_the_policy_is_rejected_with_the_reason(
     assert reason in ack.message
 
 
+def test_a_ban_stops_and_refuses_the_runs_of_one_user(pool: Region) -> None:
+    running, _ = pool.assign(task(2), principal="p-eve")
+    pool.assign(task(2), principal="p-ann")
+    queued, _ = pool.assign(task(), principal="p-eve")
+
+    out = lend(pool, banned_users=("p-eve",))
+
+    assert [stop.task for stop in sent(out, StopRun)] == [running]
+    assert [each.task for each in sent(out, RunUpdate) if each.state is RunState.ENDED] == [queued]
+    for principal, is_accepted in [("p-eve", False), ("p-ann", True)]:
+        (ack,) = sent(pool.assign(task(), principal=principal)[1], AssignAck)
+        assert ack.accepted is is_accepted
+
+
 def test_candidatesget_only_lent_device_models(region: Region) -> None:
     region.connect_federation(lease_ms=10_000_000)
     devices = gpus(2)
