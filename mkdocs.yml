@@ -80,6 +80,7 @@ nav:
           - Work in a shared project: tasks/shared-projects.md
           - Request accelerators: tasks/accelerators.md
           - Software and drivers: tasks/drivers.md
+          - Get notified: tasks/notifications.md
           - Run on several kinds of chip: tasks/variants.md
           - Require a number format: tasks/number-formats.md
           - Request TFLOPS instead of a model: tasks/compute-units.md

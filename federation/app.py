@@ -46,6 +46,7 @@ from federation.server.enrollment.credentials import CredentialStore
 from federation.server.enrollment.issuer import CertificateIssuer
 from federation.server.etcd_conditions import session
 from federation.server.metrics import CREDENTIALS_INTERVAL_S, FederationMetrics
+from federation.server.notifications import Notifier
 from federation.server.policy.egress import FederationEgress, UserLocations
 from federation.server.policy.ingress import Ingress
 from federation.server.policy.store import PolicyStore
@@ -152,7 +153,7 @@ class Application(BaseApplication):
         self._enrollment_backend: EnrollmentBackend | None = None
         self._policies: PolicyStore | None = None
         self._renewal: Renewal | None = None
-        self._sweepers: tuple[Sweeper | Auditing | AddressProbes, ...] = ()
+        self._sweepers: tuple[Sweeper | Auditing | AddressProbes | Notifier, ...] = ()
         self._ban_publisher: BanPublisher | None = None
         self._etcd_monitor = EtcdMonitor(config.replica)
         self._sessions = RegionSessions(self._alarm)
@@ -343,6 +344,7 @@ class Application(BaseApplication):
             Sweeper("credential metrics", self._exporter.read_credentials, CREDENTIALS_INTERVAL_S),
             auditing,
             deps.probes,
+            deps.notifier,
         )
         if self._archive is not None:
             self._sweepers += (Sweeper("closed periods", deps.archiver.run, ARCHIVE_INTERVAL_S),)
@@ -639,6 +641,7 @@ class Application(BaseApplication):
             origins=origins,
             billing=billing,
             spending=SpendingReader(commit_loop, tasks, billing, self._clock),
+            notifier=Notifier(commit_loop, self.config.notifications, keys.secrets),
             snapshots=snapshots,
             settings=self._settings,
             gate=ChangeGate(self._settings.store, snapshots.capture, self.config.gate, self._clock),

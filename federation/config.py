@@ -360,6 +360,27 @@ class MirrorSection(Section):
     )
 
 
+class NotificationsSection(Section):
+    """Where users may have their notifications sent (docs/tasks/notifications.md)."""
+
+    hosts: tuple[str, ...] = Field(
+        default=(), description="Hosts with public addresses. `*` matches any part of a name."
+    )
+    internal_hosts: tuple[str, ...] = Field(
+        default=(), description="Servers that may have internal addresses, each as `HOST:PORT`."
+    )
+
+    @model_validator(mode="after")
+    def _check_hosts(self) -> "NotificationsSection":
+        for host in self.hosts:
+            if not re.fullmatch(r"[a-z0-9*.-]+", host):
+                raise ValueError(f"hosts: {host!r} must be a lower-case name without a port")
+        for host in self.internal_hosts:
+            if not re.fullmatch(r"([a-z0-9.-]+|\[[0-9a-f:]+\]):[0-9]+", host):
+                raise ValueError(f"internal_hosts: {host!r} must be HOST:PORT, in lower case")
+        return self
+
+
 class ArchiveSection(Section):
     """The archive of closed billing periods (docs/billing/retention.md)."""
 
@@ -565,6 +586,7 @@ class Config(ServiceSettings):
     retention: RetentionSection = RetentionSection()
     mirror: MirrorSection = MirrorSection()
     archive: ArchiveSection = ArchiveSection()
+    notifications: NotificationsSection = NotificationsSection()
     price_ceiling: PriceCeilingSection = PriceCeilingSection()
     settlement: SettlementSection = SettlementSection()
     etcd: EtcdSection = EtcdSection()

@@ -25,6 +25,11 @@ from federation.domain.copies.controller import CopyController
 from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
 from federation.domain.members import ProjectMembers
+from federation.domain.notifications.outbox import (
+    NotificationOutbox,
+    ReportedProblems,
+    Subscription,
+)
 from federation.domain.ownership import AccessKind, access_error
 from federation.domain.regions.circuit_breaker import RegionCircuitBreaker, new_breaker
 from federation.domain.regions.drains import RegionDrain, RegionDrains
@@ -416,6 +421,9 @@ class FederationCore:
         self.explainer = Explainer(
             effects, fleet, registry, tasks, self.arrays, self.queue, router, self.projects
         )
+        self._notifications = NotificationOutbox(
+            effects, tasks, self.members, self.accounts, self.projects.get, self.explainer.wait_of
+        )
         fences = RunFences(
             effects, timing, fleet, registry, tasks, self.ledger, self._inventory.is_missing
         )
@@ -468,6 +476,7 @@ class FederationCore:
         tasks.watch(self._workspaces.on_task_change)
         tasks.watch(self.copies.on_task_change)
         tasks.watch(self.savings.on_task_change)
+        tasks.watch(self._notifications.on_task_change)
         registry.watch(self.copies.on_region_change)
         registry.watch(self._routes.on_region_change)
         registry.watch(enqueuer.on_region_change)
@@ -514,6 +523,8 @@ class FederationCore:
                     self.quotas.load(stored_bytes)
                 case Service() as service:
                     self.catalog.load(service)
+                case Subscription() | ReportedProblems() as notification_row:
+                    self._notifications.load(notification_row)
         self.region_states.schedule_cordon_expiry()
         self._unreachable.on_start()
         self.checkpoints.on_start()
@@ -596,6 +607,8 @@ class FederationCore:
                 purge_decisions(event, self.effects)
             case events.ChangeSecrets():
                 change_secrets(event, self.members, self.effects)
+            case events.Subscribe() | events.DeliveryEnded() | events.ReviewWork():
+                self._notifications.handle(event)
             case events.ChangeService():
                 self.catalog.change(event)
             case events.RetainBlob():
@@ -629,6 +642,7 @@ class FederationCore:
                 self._change_limits(event)
             case events.SetMember():
                 self.members.set(event)
+                self._notifications.on_member_change(event.member.project, event.member.name)
             case events.PublishTariff():
                 self._tariffs.publish(event)
             case events.PlannedStop():

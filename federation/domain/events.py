@@ -381,6 +381,33 @@ class UsageRated(Value, frozen=True, kw_only=True):
     rated_ms: Mapping[str, int]
 
 
+class Subscribe(Value, frozen=True, kw_only=True):
+    """Set a user's notification target, or delete it if the URL is empty. The reply is None."""
+
+    correlation_id: int = 0
+    project: str
+    user: str
+    sealed_url: bytes = b""
+    address: str = ""
+
+
+class DeliveryEnded(Value, frozen=True):
+    """The first `lines` of a subscription were sent, unless `problem` is set. The reply is None."""
+
+    correlation_id: int
+    key: str
+    sealed_url: bytes
+    lines: int
+    omitted: int
+    problem: str
+
+
+class ReviewWork(Value, frozen=True):
+    """Look for low budgets and lasting waits to notify users about. The reply is None."""
+
+    correlation_id: int
+
+
 class PublishTariff(Value, frozen=True, kw_only=True):
     """Put a tariff in force for a region, or as the default if `region` is empty."""
 
@@ -408,6 +435,9 @@ Event = (
     | PurgeTasks
     | PurgeDecisions
     | ChangeSecrets
+    | Subscribe
+    | DeliveryEnded
+    | ReviewWork
     | ChangeService
     | DeleteTasks
     | RetainBlob

@@ -4,6 +4,12 @@ from collections.abc import Callable, Mapping
 
 from federation.domain.deletions import DELETION, SECRET, Deletion
 from federation.domain.members import MEMBER
+from federation.domain.notifications.outbox import (
+    REPORTED,
+    SUBSCRIPTION,
+    ReportedProblems,
+    Subscription,
+)
 from federation.domain.regions.drains import DRAIN, RegionDrain
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.generation import GENERATION, Generation
@@ -58,4 +64,6 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     SPENT: decoder(Spent),
     ANNOUNCED: decoder(AnnouncedPrices),
     PUBLISHED: decoder(PublishedTariff),
+    SUBSCRIPTION: decoder(Subscription),
+    REPORTED: decoder(ReportedProblems),
 }

@@ -23,6 +23,7 @@ from federation.server.enrollment.join import JoinHandler
 from federation.server.enrollment.members import MemberAdmin
 from federation.server.enrollment.service import EnrollmentServicer
 from federation.server.links import LinkBroker
+from federation.server.notifications import Notifier
 from federation.server.ownership import (
     Ownership,
 )
@@ -60,6 +61,9 @@ from intertie.api.federation.v1.credential_service_pb2_grpc import (
 from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
+)
+from intertie.api.federation.v1.notification_service_pb2_grpc import (
+    add_NotificationServiceServicer_to_server,
 )
 from intertie.api.federation.v1.policy_service_pb2_grpc import add_PolicyServiceServicer_to_server
 from intertie.api.federation.v1.project_service_pb2_grpc import add_ProjectServiceServicer_to_server
@@ -141,6 +145,7 @@ class ServiceDeps:
     probes: AddressProbes
     bans: BanPublisher
     spending: SpendingReader
+    notifier: Notifier
     snapshots: FederationSnapshots
     settings: RuntimeSettings[Config]
     gate: ChangeGate
@@ -152,6 +157,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     blobs = BlobServicer(deps.blobs, deps.blob_access, check_upload=deps.blob_access.check_upload)
     add_TaskServiceServicer_to_server(_task_servicer(deps, blobs, trail), server)
     add_SecretServiceServicer_to_server(deps.secrets, server)
+    add_NotificationServiceServicer_to_server(deps.notifier, server)
     tunnels = Tunnels(deps.sessions.send, Reason.REGION_UNREACHABLE)
     capabilities = Capabilities(tasks, deps.egress, deps.signer, deps.clock, trail, deps.probes)
     links = LinkBroker(tasks, deps.egress, capabilities, tunnels)

@@ -52,6 +52,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "SecretService/DeleteSecret": AuditRule("parent", details=("secret", "shared")),
     _FEDERATION + "ServingService/UpdateService": AuditRule(details=("add_key", "revoke_key")),
     _FEDERATION + "ServingService/DeleteService": _DEFAULT,
+    _FEDERATION + "NotificationService/SetNotificationTarget": AuditRule("address"),
     _FEDERATION + "RegionService/ApproveJoinRequest": _DEFAULT,
     _FEDERATION + "RegionService/RejectJoinRequest": _DEFAULT,
     _FEDERATION + "RegionService/CordonRegion": AuditRule(details=("until",)),

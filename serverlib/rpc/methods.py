@@ -58,6 +58,8 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "SecretService/GetRunSecrets": _SCHEDULER,
     _FEDERATION + "SecretService/PutCiphertext": _GATEWAY_ONLY,
     _FEDERATION + "SecretService/GetCiphertext": _GATEWAY_ONLY,
+    _FEDERATION + "NotificationService/GetNotificationTarget": _PROJECT,
+    _FEDERATION + "NotificationService/SetNotificationTarget": _PROJECT,
     _FEDERATION + "ServingService/GetService": _PEOPLE,
     _FEDERATION + "ServingService/ListServices": _PEOPLE,
     _FEDERATION + "ServingService/UpdateService": _PROJECT,

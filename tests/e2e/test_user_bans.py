@@ -31,7 +31,7 @@ async def test_a_banned_user_waits_until_the_ban_is_lifted(
                 task, lambda t: t.wait is not None and "has banned" in t.wait.detail, "the ban"
             )
             assert stopped.runs[0].outcome is Outcome.RECLAIMED
-            assert "has banned" in str(await user.client.plan(user.spec("true")))
+            assert "has banned" in str(await user.client.plan_task(user.spec("true")))
 
             (tmp_path / "lending.yaml").write_text("notice: 2m")
             lent = operate("lend", tmp_path / "lending.yaml", "--reason", "x", "-o", "json")

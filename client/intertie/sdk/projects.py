@@ -5,18 +5,22 @@ from collections.abc import AsyncIterator
 from google.protobuf.message import Message
 
 from intertie.api.federation.v1 import account_service_pb2 as account_pb
+from intertie.api.federation.v1 import notification_service_pb2 as notification_pb
 from intertie.api.federation.v1 import project_service_pb2 as pb
 from intertie.api.federation.v1.account_service_pb2_grpc import AccountServiceStub
+from intertie.api.federation.v1.notification_service_pb2_grpc import NotificationServiceStub
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceStub
 from intertie.model.account import AccountSettings, AccountStatus, Package
 from intertie.model.activity import Activity
 from intertie.model.names import full_name
+from intertie.model.notifications import NotificationTarget
 from intertie.model.project import Project, ProjectSettings
 from intertie.sdk.calls.client import ServiceClient
 from intertie.wire.projects import (
     ACCOUNT_SETTINGS,
     ACCOUNT_STATUS,
     ACTIVITY,
+    NOTIFICATION_TARGET,
     PACKAGE,
     PROJECT,
     PROJECT_SETTINGS,
@@ -92,6 +96,25 @@ class ProjectClient(ServiceClient):
             name=full_name("accounts", account), package=PACKAGE.to_pb(package), reason=reason
         )
         return await self._account_call("AddPackage", request)
+
+    async def notification_target(self) -> NotificationTarget:
+        """Return where the caller's notifications go, and whether they arrive."""
+        request = notification_pb.GetNotificationTargetRequest()
+        call = self.connection.unary(NotificationServiceStub, "GetNotificationTarget", request)
+        return NOTIFICATION_TARGET.from_pb(await call)
+
+    async def set_notification_target(self, url: str) -> NotificationTarget:
+        """Send a test message to an Apprise URL, and make it the caller's target. "" deletes it.
+
+        Raises:
+            IntertieError: INVALID_FIELD if the URL is not permitted or does not work; WRONG_STATE
+                if the federation permits no host.
+        """
+        request = notification_pb.SetNotificationTargetRequest(url=url)
+        call = self.connection.unary(
+            NotificationServiceStub, "SetNotificationTarget", request, timeout_s=60
+        )
+        return NOTIFICATION_TARGET.from_pb(await call)
 
     async def _account_call(self, method: str, request: Message) -> AccountStatus:
         response = await self.connection.unary(AccountServiceStub, method, request)

@@ -16,6 +16,7 @@ from intertie.model.debug import RankStats
 from intertie.model.forecast import Forecast
 from intertie.model.lending import Lending, Reclaim
 from intertie.model.members import MemberRemoval, ProjectMember
+from intertie.model.notifications import NotificationTarget
 from intertie.model.project import Project
 from intertie.model.providers import PilotInfo
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
@@ -65,7 +66,13 @@ from intertie.wire.pool import (
     QUEUED_RUN,
     RESERVED_NODES,
 )
-from intertie.wire.projects import ACCOUNT_STATUS, MEMBER, MEMBER_REMOVAL, PROJECT
+from intertie.wire.projects import (
+    ACCOUNT_STATUS,
+    MEMBER,
+    MEMBER_REMOVAL,
+    NOTIFICATION_TARGET,
+    PROJECT,
+)
 from intertie.wire.secrets import RANK_STATS, SECRET_INFO
 from intertie.wire.status import STATUS
 from intertie.wire.tasks import (
@@ -86,6 +93,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     ServiceKey: SERVICE_KEY,
     KeyUsage: KEY_USAGE,
     Secret: SECRET_INFO,
+    NotificationTarget: NOTIFICATION_TARGET,
     RankStats: RANK_STATS,
     TaskSpec: SPEC,
     FileRef: FILE_REF,

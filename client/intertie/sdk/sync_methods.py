@@ -465,11 +465,14 @@ class SyncMethods:
         target: str | Path = ".",
         *,
         rank: int = 0,
+        force: bool = False,
         on_progress: OnProgress | None = None,
     ) -> CopyResult:
         """Copy a file or directory out of a running task. Only complete files appear."""
         return self._loop.run(
-            self._client.copy_from_task(name, source, target, rank=rank, on_progress=on_progress)
+            self._client.copy_from_task(
+                name, source, target, rank=rank, force=force, on_progress=on_progress
+            )
         )
 
     def get_region(self, id_: str) -> Region:

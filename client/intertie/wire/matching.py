@@ -68,6 +68,7 @@ _ALIASES: Mapping[str, str] = {
     "memory": "memory_bytes",
     "disk": "disk_bytes",
     "shm": "shm_bytes",
+    "delivered_ms": "delivery_time",
     "cpu": "cpu_millis",
     "fraction": "fraction_millis",
     "speed": "speed_millis",

@@ -3,11 +3,13 @@
 from intertie.api.federation.v1 import (
     account_service_pb2,
     enrollment_service_pb2,
+    notification_service_pb2,
     project_service_pb2,
 )
 from intertie.model.account import AccountSettings, AccountStatus, Package
 from intertie.model.activity import Activity
 from intertie.model.members import MemberRemoval, ProjectMember
+from intertie.model.notifications import NotificationTarget
 from intertie.model.project import Project, ProjectSettings
 from intertie.wire.mapping import mapper
 
@@ -19,3 +21,4 @@ ACCOUNT_SETTINGS = mapper(AccountSettings, account_service_pb2.AccountSettings)
 PACKAGE = mapper(Package, account_service_pb2.Package)
 MEMBER = mapper(ProjectMember, enrollment_service_pb2.ProjectMember)
 MEMBER_REMOVAL = mapper(MemberRemoval, enrollment_service_pb2.MemberRemoval)
+NOTIFICATION_TARGET = mapper(NotificationTarget, notification_service_pb2.NotificationTarget)

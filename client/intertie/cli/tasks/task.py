@@ -28,7 +28,7 @@ from intertie.cli.printing import (
     print_result,
     print_structured,
 )
-from intertie.cli.tasks import checkpoint, recovery
+from intertie.cli.tasks import checkpoint, notifications, recovery
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.resolve import (
     AllUsers,
@@ -95,6 +95,7 @@ app = typer.Typer(
 app.command("checkpoint")(checkpoint.checkpoint)
 app.command("retry")(recovery.retry)
 app.command("fence")(recovery.fence)
+app.add_typer(notifications.app, name="notify")
 
 
 @app.command("list")

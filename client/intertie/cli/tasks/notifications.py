@@ -1,0 +1,71 @@
+"""`intertie task notify ...`: choose where you are told about your tasks."""
+
+import getpass
+import sys
+from typing import Annotated
+
+import typer
+
+from intertie.cli.clients import call_api, open_projects
+from intertie.cli.options import Format, Output
+from intertie.cli.printing import Column, View, print_notice
+from intertie.errors import invalid
+from intertie.formats.text import format_time
+from intertie.model.notifications import MAX_URL_BYTES, NotificationTarget
+from intertie.sdk.protojson import json_of
+
+app = typer.Typer(no_args_is_help=True, help="Get a message when a task ends or needs you.")
+
+TARGET: View[NotificationTarget] = View(
+    "targets",
+    (
+        Column("TARGET", lambda target: target.address or "none"),
+        Column("LAST MESSAGE", lambda target: format_time(target.delivered_ms)),
+        Column("PENDING", lambda target: str(target.pending)),
+        Column("PROBLEM", lambda target: target.problem),
+        Column("PERMITTED HOSTS", lambda target: ", ".join(target.permitted_hosts) or "none"),
+    ),
+    lambda target: target.address,
+    json_of,
+)
+
+
+@app.command("set")
+def set_(
+    ctx: typer.Context,
+    url: Annotated[
+        str, typer.Argument(metavar="[URL]", help="An Apprise URL. Default: a prompt or stdin.")
+    ] = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Set the target for all your tasks in the project, and send a test message.
+
+    Example: intertie task notify set jsons://hooks.example.org/intertie
+    """
+    if not url:
+        url = getpass.getpass("URL: ") if sys.stdin.isatty() else sys.stdin.read(2 * MAX_URL_BYTES)
+    if not (url := url.strip()):
+        raise invalid("URL", "is empty", remedy="docs/tasks/notifications.md has examples.")
+    target = call_api(open_projects(ctx), lambda client: client.set_notification_target(url))
+    TARGET.print_one(target, output)
+    print_notice("A test message was sent. Check that it has arrived.")
+
+
+@app.command()
+def show(ctx: typer.Context, output: Output = Format.TABLE) -> None:
+    """Show your target, whether it works, and the hosts that you may use.
+
+    Example: intertie task notify show
+    """
+    target = call_api(open_projects(ctx), lambda client: client.notification_target())
+    TARGET.print_one(target, output)
+
+
+@app.command()
+def delete(ctx: typer.Context, output: Output = Format.TABLE) -> None:
+    """Delete your target and the messages that wait for it.
+
+    Example: intertie task notify delete
+    """
+    target = call_api(open_projects(ctx), lambda client: client.set_notification_target(""))
+    TARGET.print_one(target, output)

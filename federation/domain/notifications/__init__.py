@@ -1,0 +1,1 @@
+"""What users are told about their work, and the outbox that holds it until it is delivered."""

@@ -1,0 +1,110 @@
+"""Who is told what, and how often."""
+
+import pytest
+
+from federation.domain import events
+from federation.domain.notifications.outbox import MAX_LINES, SUBSCRIPTION, Subscription
+from intertie.billing.metering.intervals import month_of
+from intertie.model.account import Package, Spending
+from intertie.model.members import MemberRole, ProjectMember
+from intertie.model.money import NANOS, Money
+from intertie.model.project import ProjectSettings
+from intertie.model.run_conditions import ConditionKind, RunCondition
+from intertie.model.spec import CheckpointSpec, Kind, WorkspaceSpec
+from intertie.model.states import FailureClass, Outcome, RunState, TaskState
+from intertie.model.units import HOUR_MS
+from tests.support.federation import PROJECT, CoreHarness, make_spec
+
+
+@pytest.fixture(autouse=True)
+def subscribed(harness: CoreHarness) -> None:
+    harness.connect()
+    for user in ("ann", "bob"):
+        harness.handle(events.Subscribe(project=PROJECT, user=user, sealed_url=b"url"))
+
+
+def deliver(harness: CoreHarness, user: str = "ann") -> tuple[str, ...]:
+    harness.handle(events.ReviewWork(0))
+    row = harness.row(SUBSCRIPTION, f"{PROJECT}/{user}", Subscription)
+    harness.handle(events.DeliveryEnded(0, row.key, b"url", len(row.pending), row.omitted, ""))
+    return row.pending
+
+
+@pytest.mark.parametrize(
+    ("failure", "text"), [(FailureClass.USER, "3 failed"), (FailureClass.ENVIRONMENT, "is held")]
+)
+def test_an_array_sends_one_line(harness: CoreHarness, failure: FailureClass, text: str) -> None:
+    array = harness.submit(make_spec(array=3, max_attempts=1))
+    while harness.place():
+        for member in harness.members(array):
+            if member.state is TaskState.ASSIGNED:
+                harness.end(member, Outcome.FAILED, failure)
+    harness.restart()
+
+    (line,) = deliver(harness)
+    assert text in line
+    assert not deliver(harness, "bob")
+
+
+def test_a_failing_checkpoint_is_reported_once_without_its_detail(harness: CoreHarness) -> None:
+    task = harness.run_task()
+    for kind in (ConditionKind.CHECKPOINT_FAILING, ConditionKind.CHECKPOINT_BEHIND) * 2:
+        condition = RunCondition(kind=kind, detail="patients.db")
+        harness.update(task, RunState.RUNNING, conditions=(condition,))
+
+    (line,) = deliver(harness)
+    assert "not saving its checkpoint" in line
+    assert "patients" not in line
+
+
+def test_only_a_lasting_outage_is_reported(harness: CoreHarness) -> None:
+    harness.run_task()
+    harness.disconnect()
+    harness.advance(120)
+    assert not deliver(harness)
+    harness.advance(601)
+    (line,) = deliver(harness)
+    assert "is unreachable" in line
+
+
+def test_a_workspace_warns_before_it_expires(harness: CoreHarness) -> None:
+    settings = WorkspaceSpec(retention=4 * HOUR_MS)
+    spec = make_spec(
+        name="dev", kind=Kind.WORKSPACE, workspace=settings, checkpoint=CheckpointSpec()
+    )
+    harness.end(harness.run_task(spec), conditions=(RunCondition(kind=ConditionKind.HOME_SAVED),))
+    assert not deliver(harness)
+    harness.advance(7_300)
+    (line,) = deliver(harness)
+    assert "Workspace dev expires with its home in 2 hours" in line
+
+
+def test_every_member_is_told_each_time_that_funds_become_low(harness: CoreHarness) -> None:
+    settings = ProjectSettings(monthly_budget=Money.of_nanos("EUR", 100 * NANOS))
+    harness.handle(events.SetProject(correlation_id=0, id=PROJECT, create=True, settings=settings))
+    package = Package(id="a", unit="EUR", amount=100 * NANOS)
+    harness.handle(events.SetAccount(correlation_id=0, id=PROJECT, package=package))
+    month = f"{PROJECT}/{month_of(harness.clock.now().utc_ms)}/EUR"
+    for euros, lines in [(50, 0), (91, 2), (95, 0), (0, 0), (99, 2)]:
+        nanos = euros * NANOS
+        spending = Spending(by_project={month: nanos}, by_package={f"{PROJECT}/a": nanos})
+        harness.handle(events.UsageRated(correlation_id=0, spending=spending, rated_ms={}))
+        assert len(deliver(harness)) == len(deliver(harness, "bob")) == lines
+
+
+def test_a_flood_is_counted_and_hides_no_failure(harness: CoreHarness) -> None:
+    for _ in range(MAX_LINES):
+        harness.cancel(harness.submit())
+    harness.end(harness.run_task(), Outcome.FAILED, FailureClass.USER)
+
+    row = harness.row(SUBSCRIPTION, f"{PROJECT}/ann", Subscription)
+    assert len(row.pending) + row.omitted == MAX_LINES + 1
+    assert "FAILED" in row.pending[-1]
+
+
+def test_a_removed_member_leaves_no_target(harness: CoreHarness) -> None:
+    leaver = ProjectMember(project=PROJECT, name="ann", role=MemberRole.REMOVED)
+    late = events.Subscribe(project=PROJECT, user="ann", sealed_url=b"url")
+    for event in (events.SetMember(member=leaver), late):
+        harness.handle(event)
+        assert [key for kind, key in harness.rows if kind == SUBSCRIPTION] == [f"{PROJECT}/bob"]
