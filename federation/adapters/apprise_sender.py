@@ -98,7 +98,7 @@ def main() -> None:
     sys.addaudithook(guard)
     scheme = request["url"].partition("://")[0].lower()
     problem = ""
-    with LogCapture(level=logging.WARNING, fmt="%(message)s") as log:
+    with LogCapture(level=logging.WARNING, fmt="%(message)s") as log:  # type: ignore[no-untyped-call]  # no hints
         try:
             if not _send(scheme, request["url"], request["title"], request["body"]):
                 problem = " ".join(log.getvalue().split()) or "the server did not accept it"

@@ -641,8 +641,7 @@ class FederationCore:
             case events.SetProject() | events.SetAccount() | events.UsageRated():
                 self._change_limits(event)
             case events.SetMember():
-                self.members.set(event)
-                self._notifications.on_member_change(event.member.project, event.member.name)
+                self._set_member(event)
             case events.PublishTariff():
                 self._tariffs.publish(event)
             case events.PlannedStop():
@@ -676,6 +675,10 @@ class FederationCore:
             return None
         name = f"projects/{project}/services/{spec.name}"
         return access_error(self.members, user, AccessKind.CHANGE, name, service.user)
+
+    def _set_member(self, event: events.SetMember) -> None:
+        self.members.set(event)
+        self._notifications.on_member_change(event.member.project, event.member.name)
 
     def _change_policy(self, event: events.PolicyChanged) -> None:
         self.router.policy = event.policy

@@ -123,6 +123,7 @@ RPCS = [
     *_rows("BlobService", "StatBlobs", ANYONE, sha256=[DIGEST]),
     AccessRow("BlobService/ReadBlob", MEMBERS, {"sha256": "$uploaded"}, refusal="NOT_FOUND"),
     *_rows("StatusService", "GetStatus", ANYONE),
+    *_rows("NotificationService", "GetNotificationTarget SetNotificationTarget", ANYONE),
     *_rows("SnapshotService", "ReadSnapshot", ANYONE),
     *_rows("RegionService", "GetRegion", ANYONE, name="regions/eu"),
     *_rows("RegionService", "ListRegions ListRtts", ANYONE),

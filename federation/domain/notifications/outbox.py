@@ -109,7 +109,8 @@ class NotificationOutbox:
         has_ended = after.is_final and not after.group
         is_retried = before.held is not None and after.held is None and not after.is_final
         root = after.group or after.id
-        if (has_ended or is_retried) and self._reported.pop(root, None):
+        if (has_ended or is_retried) and root in self._reported:
+            del self._reported[root]
             self.effects.erase_with_task(root, REPORTED, root)
         if before.state is not after.state:
             self._waiting_since_ns.pop(after.id, None)

@@ -98,8 +98,8 @@ class Planner:
             event.project,
             price_epoch=self._router.prices.epoch,
             source_digests=event.source_digests,
-            principal=event.principal,
         )
+        scheduling_class = self._router.classes.of_user(scheduling_class, event.principal)
         facts = self._router.facts(now, what_if)
         members = sorted(what_if.members(self._fleet.members).items())
         verdicts = [verdict(scheduling_class, member, facts) for _, member in members]

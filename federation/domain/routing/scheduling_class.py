@@ -127,7 +127,7 @@ class SchedulingClass:
     project: str = ""
     user: str = ""
     principal: str = ""
-    """Set only if a region has banned the submitter, so that other users share classes."""
+    """The pseudonym of the submitter. Empty in a class that users share."""
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
@@ -266,16 +266,18 @@ class SchedulingClasses:
             task.price_epoch,
             pinned=required_variant(task),
             task_id=task.id,
-            principal=task.principal,
         )
-        user = self.limited_user(task)
-        return self._of_user(shared, user) if user else shared
+        return self.of_user(shared, task.principal, self.limited_user(task))
 
-    def _of_user(self, shared: SchedulingClass, user: str) -> SchedulingClass:
-        own = self._interned.get((shared, user))
+    def of_user(self, shared: SchedulingClass, principal: str, user: str = "") -> SchedulingClass:
+        """Return a class of their own for a submitter who is banned somewhere, or has a limit."""
+        is_banned = any(principal in banned for banned in self._bans.values())
+        if not (is_banned or user):
+            return shared
+        own = self._interned.get((shared, principal, user))
         if own is None:
-            own = replace(shared, user=user)
-            self._interned.put((shared, user), own)
+            own = replace(shared, principal=principal, user=user)
+            self._interned.put((shared, principal, user), own)
         return own
 
     def _preferred_regions(self, task: Task) -> tuple[str, ...]:
@@ -307,7 +309,6 @@ class SchedulingClasses:
         pinned: int | None = None,
         task_id: str = "",
         source_digests: Mapping[str, str] | None = None,
-        principal: str = "",
     ) -> SchedulingClass:
         """Return the class of a spec.
 
@@ -322,10 +323,8 @@ class SchedulingClasses:
             pinned: The only variant that may run.
             task_id: Finds the tasks that connect to it.
             source_digests: See `cache_keys`.
-            principal: The pseudonym of the submitter, whom a region may have banned.
         """
         self.lookups += 1
-        principal = principal if self._is_banned(principal) else ""
         work = self._expected_work(spec, project, ran_ms)
         attempts = max(1, spec.tolerance.max_attempts - used_attempts)
         inputs, residency = self._inputs_of(spec), constraints_of(spec, self._places)
@@ -334,7 +333,6 @@ class SchedulingClasses:
         links = self.link_peers(project, spec, task_id)
         key = (
             _spec_key(spec),
-            principal,
             links,
             spec.run.variants and _variants_key(spec, pinned),
             volume_requirements(spec, project),
@@ -363,14 +361,12 @@ class SchedulingClasses:
                 price_epoch,
                 pinned,
             )
-            scheduling_class = replace(scheduling_class, links=links, principal=principal)
+            if links:
+                scheduling_class = replace(scheduling_class, links=links)
             self._interned.put(key, scheduling_class)
             self.created += 1
         self._last = key, scheduling_class
         return scheduling_class
-
-    def _is_banned(self, principal: str) -> bool:
-        return any(principal in banned for banned in self._bans.values())
 
     def _expected_work(self, spec: TaskSpec, project: str, ran_ms: int) -> Work:
         work = _work(spec, self._history, project)

@@ -5,6 +5,7 @@ import pytest
 from federation.domain import events
 from federation.domain.notifications.outbox import MAX_LINES, SUBSCRIPTION, Subscription
 from intertie.billing.metering.intervals import month_of
+from intertie.billing.pricing.prices import PriceList
 from intertie.model.account import Package, Spending
 from intertie.model.members import MemberRole, ProjectMember
 from intertie.model.money import NANOS, Money
@@ -16,11 +17,15 @@ from intertie.model.units import HOUR_MS
 from tests.support.federation import PROJECT, CoreHarness, make_spec
 
 
-@pytest.fixture(autouse=True)
-def subscribed(harness: CoreHarness) -> None:
+@pytest.fixture
+def harness() -> CoreHarness:
+    harness = CoreHarness(
+        price_list=PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 1)})
+    )
     harness.connect()
     for user in ("ann", "bob"):
         harness.handle(events.Subscribe(project=PROJECT, user=user, sealed_url=b"url"))
+    return harness
 
 
 def deliver(harness: CoreHarness, user: str = "ann") -> tuple[str, ...]:
@@ -72,7 +77,7 @@ def test_a_workspace_warns_before_it_expires(harness: CoreHarness) -> None:
     spec = make_spec(
         name="dev", kind=Kind.WORKSPACE, workspace=settings, checkpoint=CheckpointSpec()
     )
-    harness.end(harness.run_task(spec), conditions=(RunCondition(kind=ConditionKind.HOME_SAVED),))
+    harness.cancel(harness.submit(spec))
     assert not deliver(harness)
     harness.advance(7_300)
     (line,) = deliver(harness)
