@@ -8,6 +8,7 @@ import pytest
 from intertie.model.states import Outcome
 from intertie.sdk.pool import PoolClient
 from tests.support.cluster import RealCluster, User
+from tests.support.waiting import eventually
 
 
 @pytest.mark.heavy
@@ -18,6 +19,9 @@ async def test_a_banned_user_waits_until_the_ban_is_lifted(
         result = cluster.cli("pool", *arguments)
         assert result.returncode == 0, result.stderr
         return result.stdout
+
+    async def plan_shows_the_ban() -> bool:
+        return "has banned" in str(await user.client.plan_task(user.spec("true")))
 
     task = await user.submit("sleep 600")
     await user.wait_running(task)
@@ -31,7 +35,7 @@ async def test_a_banned_user_waits_until_the_ban_is_lifted(
                 task, lambda t: t.wait is not None and "has banned" in t.wait.detail, "the ban"
             )
             assert stopped.runs[0].outcome is Outcome.RECLAIMED
-            assert "has banned" in str(await user.client.plan_task(user.spec("true")))
+            await eventually(plan_shows_the_ban)  # It arrives with the next summary.
 
             (tmp_path / "lending.yaml").write_text("notice: 2m")
             lent = operate("lend", tmp_path / "lending.yaml", "--reason", "x", "-o", "json")

@@ -237,7 +237,7 @@ class Lender:
             notice_ms=self.policy.notice,
         )
         for run in one_rank_each.values():
-            self.stops.stop_within(run, request, 0)
+            self.stops.controller.stop(run, request)  # A delayed stop could be withdrawn.
 
     def _keep_guests_that_fit(self) -> None:
         staying = [self._as_guest(run) for run in self._guest_runs() if run.stop is None]
