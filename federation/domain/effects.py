@@ -12,6 +12,7 @@ from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import Assignment, FromFederation, HighWater, LastSeenRun
 from intertie.model.names import shard_of_id
 from intertie.model.queueing import QueueInfo
+from intertie.model.states import Party
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from serverlib.runtime.effects import CheckOwnership, Durable, Erase, Fail, Reply, Write
@@ -78,6 +79,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             checkpoint=task.checkpoint,
             checkpoint_origin=task.checkpoint_origin if task.checkpoint else None,
             has_other_copy=self.has_other_copy,
+            follows_reclaim=_follows_reclaim(task),
             fenced_runs=tuple(each.n for each in task.runs if each.may_be_alive),
             places=self.places,
             relays=task.relays,
@@ -86,6 +88,14 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             image_digests=self.image_digests,
             queue=self.queue,
         )
+
+
+def _follows_reclaim(task: Task) -> bool:
+    """Return whether an owner ended the last run that had a node, after that node staged it."""
+    last = next((run for run in reversed(task.runs[:-1]) if run.placements), None)
+    if last is None or last.cause is not Party.OWNER:
+        return False
+    return bool(last.started_ms or last.staging_ms)
 
 
 class ReadGrant(Value, frozen=True, kw_only=True):

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from intertie.formats.specfile import spec_from_dict
+from intertie.formats.text import format_duration
 from intertie.model.meters import DEVICE_METER
 from intertie.model.states import FailureClass
 from intertie.sdk.metering.directory import list_logs
@@ -75,3 +76,9 @@ async def test_slow_staging_is_billed_until_the_timeout(
     statement = cluster.cli("bill", "statement").stdout
     assert DEVICE_METER in statement
     assert "over_grant" not in statement
+    (run,) = task.runs
+    assert (run.useful_ms, run.lost_ms, run.billed_staging_ms) == (0, 0, run.ran_ms)
+    assert run.staging_ms >= run.billed_staging_ms + 2_000
+    billed = format_duration(run.billed_staging_ms)
+    assert f"({billed} billed)" in cluster.cli("task", "runs", task.id).stdout
+    assert f"1 0s {billed} 0s 0s" in " ".join(statement.split())

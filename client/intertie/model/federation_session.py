@@ -129,6 +129,8 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     useful_ms: int = 0
     lost_ms: int = 0
     reclaimed_ms: int = 0
+    staging_ms: int = 0
+    billed_staging_ms: int = 0
     resumed_step: int = 0
     passed_over: CheckpointRef | None = None
     image_digest: str = ""
@@ -356,6 +358,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     last_seen: LastSeenRun | None = None
     checkpoint_origin: CheckpointOrigin | None = None
     has_other_copy: bool = False
+    follows_reclaim: bool = False
     fenced_runs: tuple[int, ...] = ()
     image_digests: Mapping[int, str] = field(default_factory=dict)
     relays: tuple[str, ...] = ()

@@ -205,6 +205,10 @@ class Run(Value, frozen=True, kw_only=True):
     useful_ms: int = 0
     lost_ms: int = 0
     reclaimed_ms: int = 0
+    staging_ms: int = 0
+    """How long it held resources without a process. That time is neither useful nor lost."""
+    billed_staging_ms: int = 0
+    """The part of `staging_ms` that exceeded the region's allowance."""
     resumed_step: int = 0
     image_digest: str = ""
     checkpoint: CheckpointRef | None = None
@@ -252,7 +256,7 @@ class Run(Value, frozen=True, kw_only=True):
     @property
     def ran_ms(self) -> int:
         """The duration of an ended run, as metered. Timestamps come from different clocks."""
-        if metered_ms := self.useful_ms + self.lost_ms:
+        if metered_ms := self.useful_ms + self.lost_ms + self.billed_staging_ms:
             return metered_ms
         return max(0, self.ended_ms - self.started_ms) if self.started_ms else 0
 
@@ -507,6 +511,8 @@ class Verdict(Value, frozen=True, kw_only=True):
     grid_g_per_kwh: float | None = None
     grid_problem: str = ""
     staging_allowance_ms: int | None = None
+    staging_ms: int = 0
+    """The expected time to fetch and install what the region lacks. `cost` excludes it."""
     variants: tuple[VariantVerdict, ...] = ()
 
     def factor(self, name: str) -> float:

@@ -39,10 +39,11 @@ async def show_task(visit: Visit) -> Response:
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """When a run was assigned, started and ended, in percent of its task's lifetime."""
+    """When a run was assigned, placed, started and ended, in percent of its task's lifetime."""
 
     run: Run
     assigned: float
+    placed: float
     started: float
     ended: float
     ran_ms: int
@@ -60,8 +61,10 @@ def timeline(task: Task, now_ms: int) -> list[Bar]:
     for run in task.runs:
         ended_ms = run.ended_ms or last_ms
         started_ms = run.started_ms or ended_ms
-        assigned, started, ended = sorted(map(percent, (run.assigned_ms, started_ms, ended_ms)))
-        bars.append(Bar(run, assigned, started, ended, run.ran_ms or max(0, ended_ms - started_ms)))
+        times_ms = (run.assigned_ms, started_ms - run.staging_ms, started_ms, ended_ms)
+        assigned, placed, started, ended = sorted(map(percent, times_ms))
+        ran_ms = run.ran_ms - run.billed_staging_ms or max(0, ended_ms - started_ms)
+        bars.append(Bar(run, assigned, placed, started, ended, ran_ms))
     return bars
 
 

@@ -137,7 +137,8 @@ class RunHistory:
         A run whose variant declares a `speed` counts as if at speed 1, and not for its model.
         """
         assert run.outcome is not None, "the run has not ended"
-        good, ran_ms = run.outcome is Outcome.SUCCEEDED, run.ran_ms
+        good = run.outcome is Outcome.SUCCEEDED
+        ran_ms = run.ran_ms - run.billed_staging_ms  # Staging has its own estimate.
         if not (good or counts_against(run)):
             return
         for where in (run.region, ANYWHERE):

@@ -466,7 +466,7 @@ def _variants_key(spec: TaskSpec, pinned: int | None) -> tuple[object, ...]:
 
 def work_done_ms(spec: TaskSpec, run: Run) -> int:
     """Return how long a run would have lasted on a variant with the speed 1."""
-    return round(run.ran_ms * (declared_speed(spec, run.variant) or 1))
+    return round((run.ran_ms - run.billed_staging_ms) * (declared_speed(spec, run.variant) or 1))
 
 
 @bounded_cache

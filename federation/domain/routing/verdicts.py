@@ -70,6 +70,7 @@ def verdict(
         grid_g_per_kwh=price.grid_g_per_kwh,
         grid_problem=_grid_problem(subject),
         success_ms=round(estimate.total_ms(0.0)),
+        staging_ms=round(estimate.transfer_ms),
         saturated=fitting.format_count(saturated, "saturated node") if saturated else "",
         forecast="; ".join(
             _FORECASTS[f.name].format(f.value) for f in factors if f.value and f.name in _FORECASTS

@@ -363,7 +363,13 @@ def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: i
         return task
     run = changed(lost, checkpoint=new, passed_over=update.passed_over)
     if update.state is RunState.ENDED:
-        run = changed(run, useful_ms=update.useful_ms, lost_ms=update.lost_ms)
+        run = changed(
+            run,
+            useful_ms=update.useful_ms,
+            lost_ms=update.lost_ms,
+            staging_ms=update.staging_ms,
+            billed_staging_ms=update.billed_staging_ms,
+        )
     if (run, new) == (lost, old):
         return task
     runs = tuple(run if each is lost else each for each in task.runs)
@@ -562,6 +568,8 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         useful_ms=update.useful_ms,
         lost_ms=update.lost_ms,
         reclaimed_ms=update.reclaimed_ms,
+        staging_ms=update.staging_ms,
+        billed_staging_ms=update.billed_staging_ms,
         resumed_step=update.resumed_step,
         image_digest=run.image_digest or update.image_digest,
         checkpoint=update.checkpoint,

@@ -68,7 +68,16 @@ MAX_COUNT = 1_000_000
 MAX_BANDWIDTH = 10**12
 """In bytes per second (8 Tbit/s)."""
 
-_TIME_FIELDS = ("started_ms", "ended_ms", "run_ms", "useful_ms", "lost_ms", "reclaimed_ms")
+_TIME_FIELDS = (
+    "started_ms",
+    "ended_ms",
+    "run_ms",
+    "useful_ms",
+    "lost_ms",
+    "reclaimed_ms",
+    "staging_ms",
+    "billed_staging_ms",
+)
 _MAX_TIME_MS = 253_402_300_799_000
 """The end of the year 9999, the limit of a protobuf Timestamp."""
 _ADDRESS = re.compile(r"([A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})")

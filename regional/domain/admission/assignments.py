@@ -214,6 +214,7 @@ class Assignments:
                 relays=assignment.relays,
                 checkpoint_origin=assignment.checkpoint_origin,
                 has_other_copy=assignment.has_other_copy,
+                follows_reclaim=assignment.follows_reclaim,
                 queue=assignment.queue,
             ),
             checkpoint=assignment.checkpoint,

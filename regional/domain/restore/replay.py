@@ -187,6 +187,7 @@ def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
     # No requeue: the run may succeed before its node gets the stop command.
     reason = f"it was placed again {_AFTER_BACKUP}"
     stop = StopIntent(outcome=Outcome.LOST, reason=reason, cause=Party.REGION)
+    billing = billing.with_earlier(placement)
     return changed(
         run,
         state=RunState.STAGING if can_continue else RunState.STOPPING,
@@ -205,6 +206,7 @@ def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
             created_ms=logged.placement_ms,
             created_boot_time="",
             started_ms=logged.placement_ms,
+            staging_ms=0,
             run_ms=logged.run_ms,
             overhead_ms=logged.overhead_ms,
             checkpointed_ms=0,
@@ -223,8 +225,8 @@ def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
             first_started_ms=(
                 billing.first_started_ms or placement.started_ms or logged.placement_ms
             ),
-            earlier_run_ms=run.run_ms + logged.earlier_ms,
-            lost_ms=billing.lost_ms + placement.unsaved_ms + logged.earlier_ms,
+            earlier_run_ms=billing.earlier_run_ms + logged.earlier_ms,
+            lost_ms=billing.lost_ms + logged.earlier_ms,
             usage_lost=True,
         ),
     )

@@ -91,6 +91,9 @@ class RunCompletion:
             unmatched_outputs=update.unmatched_outputs,
             logs=update.logs,
         )
+        if not run.placement.started_ms:  # Otherwise its start has ended the staging.
+            unbilled_ms = lifecycle.placement_age_ms(run, now) - observed.placement.run_ms
+            observed = observed.with_placement(staging_ms=max(0, unbilled_ms))
         observed = observed.with_node_conditions(update.conditions, now.utc_ms)
         cause = require_outputs(ranks, observed, cause)
         self.record_run_time(observed.placement.run_ms)

@@ -11,6 +11,8 @@ MAX_CREDIT_MS = HOUR_MS
 """The most time that is credited to one rank of a run, over all of its placements."""
 RUNS_WITH_ALLOWANCE = 3
 """Later runs of a task get almost no free staging, so that retries do not renew the allowance."""
+RUNS_WITH_RECLAIM_ALLOWANCE = 100
+"""Up to this run, a reclaim renews the allowance. A tenant may own a pool, so there is a limit."""
 MAX_MISMATCH_MS = 600_000
 """A task can provoke a driver mismatch, so this bounds how long it can block devices for free."""
 UNPROVEN_FAULT_PERCENT = 50

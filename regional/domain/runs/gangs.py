@@ -99,6 +99,7 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
     ]
     first = failed[0] if failed and state is RunState.ENDED else head
     all_started = all(run.placement.started_ms for run in ranks)
+    time = head.metered_time
     is_gang = len(ranks) > 1
     return RunUpdate(
         task=head.task,
@@ -117,10 +118,12 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
         message=_message(ranks, first) if is_gang else head.message,
         conditions=_conditions(ranks) if is_gang else head.conditions,
         progress=_progress(ranks),
-        useful_ms=head.run_ms - head.billing.lost_ms if state is RunState.ENDED else 0,
+        useful_ms=time.useful_ms if state is RunState.ENDED else 0,
         run_ms=max(run.run_ms for run in ranks),
-        lost_ms=head.billing.lost_ms,
-        reclaimed_ms=head.billing.reclaimed_ms,
+        lost_ms=time.lost_ms,
+        reclaimed_ms=time.reclaimed_ms,
+        staging_ms=head.billing.earlier_staging_ms + head.placement.staging_ms + time.staging_ms,
+        billed_staging_ms=time.staging_ms,
         resumed_step=head.placement.resumed_step,
         image_digest=head.image_digest,
         placement_reasons=tuple(

@@ -87,6 +87,7 @@ def requeue(run: RegionRun, cause: Cause, *, exclude: bool) -> RegionRun:
             machine="",
             devices=(),
             started_ms=0,
+            staging_ms=0,
             run_ms=0,
             overhead_ms=0,
             checkpointed_ms=0,
@@ -99,11 +100,9 @@ def requeue(run: RegionRun, cause: Cause, *, exclude: bool) -> RegionRun:
             retries_left=run.attempts.retries_left - 1,
         ),
         billing=changed(
-            billing,
+            billing.with_earlier(placement),
             first_started_ms=billing.first_started_ms or placement.started_ms,
-            earlier_run_ms=run.run_ms,
             usage_lost=billing.usage_lost or (run.has_started and not placement.usage_complete),
-            lost_ms=billing.lost_ms + placement.unsaved_ms,
         ),
         result=changed(run.result, exit_code=None, signal=0),
         stop=None,
@@ -143,6 +142,7 @@ def end(
     time = split_run_time(
         run.placement.run_ms, run.placement.unsaved_ms, cause.outcome, cause.cause
     )
+    useful_ms = run.billing.useful_ms + run.placement.useful_ms(time.lost_ms)
     lost_ms = run.billing.lost_ms + time.lost_ms
     reclaimed_ms = run.billing.reclaimed_ms + time.reclaimed_ms
     assert reclaimed_ms <= lost_ms <= run.run_ms, "reclaimed <= lost <= total run time"
@@ -157,7 +157,9 @@ def end(
             caused_by_rank=caused_by_rank,
         ),
         attempts=_exclude_node(run) if exclude else run.attempts,
-        billing=changed(run.billing, lost_ms=lost_ms, reclaimed_ms=reclaimed_ms),
+        billing=changed(
+            run.billing, useful_ms=useful_ms, lost_ms=lost_ms, reclaimed_ms=reclaimed_ms
+        ),
         cause=cause.cause,
         message=cause.message,
         redacted_message=cause.redacted_message,

@@ -20,7 +20,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs import usage
-from regional.domain.runs.credits import RUNS_WITH_ALLOWANCE
+from regional.domain.runs.credits import RUNS_WITH_ALLOWANCE, RUNS_WITH_RECLAIM_ALLOWANCE
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
@@ -98,7 +98,7 @@ class OverheadMeter:
     def _allowance_ms(self, run: RegionRun) -> int:
         if run.billing.overhead_intervals:
             return 0
-        if run.token.epoch.n > RUNS_WITH_ALLOWANCE:
+        if run.token.epoch.n > RUNS_WITH_ALLOWANCE and not _has_renewed_allowance(run):
             return min(_START_MS, self.timing.staging_allowance_ms)
         return self.timing.staging_allowance_ms
 
@@ -112,6 +112,8 @@ class OverheadMeter:
         elapsed_ms = (now.boot_ns - timer.counted.boot_ns) // NS_PER_MS
         if elapsed_ms > self.timing.agent_lease_ms or self._waits_for_region(run):
             self._record(run, timer, node)
+        elif _has_renewed_allowance(run) and _is_building(run):
+            timer.unrecorded_ms += elapsed_ms  # A build runs the tenant's code.
         else:
             free_ms = min(elapsed_ms, timer.free_ms)
             timer.free_ms -= free_ms
@@ -162,6 +164,16 @@ class OverheadMeter:
             )
             self.runs.save(run, after, metered.bodies)
             run = after
+
+
+def _has_renewed_allowance(run: RegionRun) -> bool:
+    """Return whether a run has an allowance only because an owner made it stage again."""
+    is_in_range = RUNS_WITH_ALLOWANCE < run.token.epoch.n <= RUNS_WITH_RECLAIM_ALLOWANCE
+    return is_in_range and run.request.follows_reclaim
+
+
+def _is_building(run: RegionRun) -> bool:
+    return run.progress is not None and run.progress.step is ProgressStep.BUILDING
 
 
 def _has_overhead(run: RegionRun) -> bool:

@@ -11,6 +11,7 @@ boot clock. These classes are stored, so renaming a field changes the stored for
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from intertie.base.values import Value, changed, field
+from intertie.billing.metering.intervals import RunTime
 from intertie.model.agent_session import CheckpointOffer
 from intertie.model.disconnect import disconnect_policy, is_resumable, waits_for_destination
 from intertie.model.failure import Attestation, Diagnosis, Failure
@@ -92,6 +93,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """The run whose region stores the checkpoint that this run was assigned with."""
     has_other_copy: bool = False
     """Whether the federation can try another region if that checkpoint is damaged."""
+    follows_reclaim: bool = False
+    """Whether an owner took back the node of the task's previous run."""
     queue: QueueInfo = QueueInfo()
     """The inputs of the queue order, as of `queued_ms`."""
     offline: bool = False
@@ -160,6 +163,10 @@ class RunPlacement(Value, frozen=True, kw_only=True):
         """Run time since the latest checkpoint."""
         return max(0, self.run_ms - self.checkpointed_ms)
 
+    def useful_ms(self, lost_ms: int) -> int:
+        """Return the time of its process that remains if the last `lost_ms` are lost."""
+        return max(0, self.run_ms - self.overhead_ms - lost_ms)
+
     def with_overhead(self, ms: int) -> "RunPlacement":
         """Return a copy with more billed overhead."""
         return changed(self, run_ms=self.run_ms + ms, overhead_ms=self.overhead_ms + ms)
@@ -202,7 +209,14 @@ class RunBilling(Value, frozen=True, kw_only=True):
     first_started_ms: int = 0
     earlier_run_ms: int = 0
     """The run time of earlier placements."""
+    earlier_overhead_ms: int = 0
+    """The part of `earlier_run_ms` without a process."""
+    earlier_staging_ms: int = 0
+    """The unbilled staging of earlier placements."""
+    useful_ms: int = 0
+    """The time of its ended processes whose work was kept."""
     lost_ms: int = 0
+    """The time that credits can cover. It includes overhead that led to no checkpoint."""
     reclaimed_ms: int = 0
     uncredited_ms: int = 0
     """The part of `reclaimed_ms` that exceeds the limit on credits."""
@@ -216,6 +230,17 @@ class RunBilling(Value, frozen=True, kw_only=True):
     """The end of the last interval of this run or its node. The next one starts no earlier."""
     usage_lost: bool = False
     """Whether some usage was never reported."""
+
+    def with_earlier(self, placement: RunPlacement) -> "RunBilling":
+        """Add the times of a placement that is replaced. Its unsaved work is lost."""
+        return changed(
+            self,
+            earlier_run_ms=self.earlier_run_ms + placement.run_ms,
+            earlier_overhead_ms=self.earlier_overhead_ms + placement.overhead_ms,
+            earlier_staging_ms=self.earlier_staging_ms + placement.staging_ms,
+            useful_ms=self.useful_ms + placement.useful_ms(placement.unsaved_ms),
+            lost_ms=self.lost_ms + placement.unsaved_ms,
+        )
 
 
 class RunResult(Value, frozen=True, kw_only=True):
@@ -401,6 +426,20 @@ class RegionRun(Value, frozen=True, kw_only=True):
     def run_ms(self) -> int:
         """Run time over all placements."""
         return self.billing.earlier_run_ms + self.placement.run_ms
+
+    @property
+    def metered_time(self) -> RunTime:
+        """The parts of `run_ms`. A process is neither useful nor lost until it has ended."""
+        billing = self.billing
+        process_ms = billing.earlier_run_ms - billing.earlier_overhead_ms
+        if not self.is_live:
+            process_ms += self.placement.run_ms - self.placement.overhead_ms
+        return RunTime(
+            useful_ms=billing.useful_ms,
+            lost_ms=process_ms - billing.useful_ms,
+            reclaimed_ms=billing.reclaimed_ms,
+            staging_ms=billing.earlier_overhead_ms + self.placement.overhead_ms,
+        )
 
     def revised(self, **changes: object) -> "RegionRun":
         """Return the next revision, with the given fields changed."""

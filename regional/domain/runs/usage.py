@@ -12,7 +12,7 @@ from intertie.base.interfaces import Now
 from intertie.base.values import Value, changed
 from intertie.billing.metering import records
 from intertie.billing.metering.grant import resources_of
-from intertie.billing.metering.intervals import INTERVAL_MS, RunTime
+from intertie.billing.metering.intervals import INTERVAL_MS
 from intertie.billing.metering.observation import timeout_limit_ms, with_tolerance
 from intertie.billing.metering.records import Body, MeteredRunKey, Span
 from intertie.model.agent_session import UsageSample
@@ -240,21 +240,16 @@ def placement_body(
 
 
 def run_end_body(run: RegionRun, region: str) -> Body:
-    """Return the record of a run's end, with its useful and lost time."""
+    """Return the record of a run's end, with its useful, lost and staging time."""
     assert run.result.outcome is not None, "the run has not ended"
     assert run.cause is not None, "an ended run has a cause"
     assert 0 <= run.billing.lost_ms <= run.run_ms, "lost time is a part of run time"
-    time = RunTime(
-        useful_ms=run.run_ms - run.billing.lost_ms,
-        reclaimed_ms=run.billing.reclaimed_ms,
-        lost_ms=run.billing.lost_ms,
-    )
     start_ms = run.billing.first_started_ms or run.placement.started_ms or run.result.ended_ms
     return records.run_end(
         record_key(run, region),
         Span(start_ms, max(run.result.ended_ms, start_ms), run.run_ms),
         outcome=run.result.outcome,
-        time=time,
+        time=run.metered_time,
         cause=run.cause,
         complete=(run.placement.usage_complete or not run.attempts.count)
         and not run.billing.usage_lost,

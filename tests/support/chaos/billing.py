@@ -111,7 +111,10 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
         run = runs[run_of(record)]
         if run.outcome is not Outcome.LOST:  # A LOST run may actually have had any outcome.
             assert record["outcome"] == run.outcome, record
-        assert record["useful_ms"] + record["lost_ms"] == metered[run_of(record)], record
+        assert (
+            record["useful_ms"] + record["lost_ms"] + record.get("staging_ms", 0)
+            == metered[run_of(record)]
+        ), record
         was_placed_once = record["run"].endswith(".1")
         if run.outcome is Outcome.SUCCEEDED and was_placed_once:
             assert record["complete"], record

@@ -119,3 +119,12 @@ def test_plan_says_when_staging_is_billed(
     )
     show_plan(Plan(chosen="eu", verdicts=verdicts), Format.TABLE)
     assert f"is billed after {text}\n" in capsys.readouterr().out
+
+
+def test_plan_prices_the_staging_above_the_allowance(capsys: pytest.CaptureFixture[str]) -> None:
+    priced = changed(
+        feasible_verdict("eu", 5, 1_000), per_hour=Money("EUR", 60), staging_allowance_ms=60_000
+    )
+    verdicts = (changed(priced, staging_ms=180_000), changed(priced, region="us", staging_ms=9_000))
+    show_plan(Plan(chosen="eu", verdicts=verdicts), Format.TABLE)
+    assert "staging takes about 3m in eu (2.00 EUR), 9s in us (free)" in capsys.readouterr().out

@@ -315,10 +315,9 @@ class History:
                 )
                 assert billed == run.billing.billed.get(meter, 0) <= cap
         for end in self.region.records("run_end"):
-            assert end["useful_ms"] + end["lost_ms"] == end["boot_ms"], (
-                "useful and lost time add up"
-            )
-            assert end["reclaimed_ms"] <= end["lost_ms"]
+            rest_ms = end["lost_ms"] + end.get("staging_ms", 0)
+            assert end["useful_ms"] + rest_ms == end["boot_ms"], "the times add up"
+            assert end["reclaimed_ms"] <= rest_ms
             usage = [
                 r
                 for r in self.region.records("usage")

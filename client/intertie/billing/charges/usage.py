@@ -22,7 +22,7 @@ from intertie.model.meters import ENERGY_METER, TIME_METERS
 from intertie.model.units import HOUR_MS
 
 Record = Mapping[str, Any]
-RUN_TIMES = ("useful_ms", "lost_ms", "reclaimed_ms")
+RUN_TIMES = ("useful_ms", "staging_ms", "lost_ms", "reclaimed_ms")
 """The fields of a run_end that become charges of class INFO, with the field's name as SKU."""
 _DATES = ("start_ms", "end_ms", "lost_end_ms")
 _MAX_RUN_MS = 10 * 366 * 24 * HOUR_MS
@@ -194,7 +194,7 @@ class GrantUsage:
         if record["complete"] and missing_ms > STEP_MS:
             self.note(ChargeKind.REFUSED, "seq_gap", seq, record, missing_ms)
         for name in RUN_TIMES:
-            if record[name] or name == "useful_ms":  # The records of this SKU count the runs.
+            if record.get(name) or name == "useful_ms":  # The records of this SKU count the runs.
                 self.note(ChargeKind.INFO, name, seq, record, record[name])
         if record["rank"] >= self.observed.grant.nodes:  # The grant has no such rank to credit.
             return []

@@ -45,11 +45,12 @@ def split_quantity(quantity: int, intervals: Sequence[tuple[int, int]]) -> list[
 
 @dataclass(frozen=True, slots=True)
 class RunTime:
-    """Breakdown of a run's duration: useful + lost is the total, and reclaimed is part of lost."""
+    """A run's duration is useful + lost + staging. Reclaimed time is a part of the last two."""
 
     useful_ms: int
     lost_ms: int
     reclaimed_ms: int
+    staging_ms: int = 0
 
 
 _BY_OWNER_OR_OPERATOR = frozenset({Outcome.RECLAIMED, Outcome.EVICTED})

@@ -107,6 +107,7 @@ def run_end(
         "complete": complete,
     }
     extra = (credit or {}) | {
+        "staging_ms": time.staging_ms,
         "failure_class": failure_class.value if failure_class else "",
         "checkpoint": checkpoint,
         "evidence_sha256": evidence_sha256,
@@ -262,7 +263,7 @@ def _span(span: Span) -> Body:
     return {"start_ms": span.start_ms, "end_ms": span.end_ms, "boot_ms": span.boot_ms}
 
 
-def _non_empty(fields: Mapping[str, str]) -> Body:
+def _non_empty(fields: Mapping[str, str | int]) -> Body:
     return {name: value for name, value in fields.items() if value}
 
 

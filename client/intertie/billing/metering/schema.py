@@ -74,6 +74,7 @@ COUNTS = frozenset(
         "useful_ms",
         "reclaimed_ms",
         "lost_ms",
+        "staging_ms",
         "hardware_ms",
         "mismatch_ms",
         "lost_end_ms",
@@ -111,7 +112,7 @@ OPTIONAL: Mapping[str, frozenset[str]] = {
     "usage": _USAGE_EXTRA | {"grid_mg_per_kwh"},
     "run_end": frozenset({"failure_class", "checkpoint", "grant_sha256", "evidence_sha256", *SPAN})
     | {"hardware_ms", "mismatch_ms", "lost_end_ms", "unbilled_ms", "uncredited_ms"}
-    | {"model", "share"},
+    | {"model", "share", "staging_ms"},
     "placement": frozenset({"grant_sha256", "evidence_sha256", "relay"}),
     "adjustment": _USAGE_EXTRA,
     "void": _USAGE_EXTRA,
@@ -225,12 +226,14 @@ def _check_run_end(record: Mapping[str, Any]) -> None:
         raise _field_error("complete", f"expected true or false, got {record['complete']!r}")
     if ("first_seq" in record) != ("last_seq" in record):
         raise _field_error("first_seq", "first_seq and last_seq must be set together")
-    ran, lost = record["boot_ms"], record["lost_ms"]
-    if record["useful_ms"] + lost != ran:
-        got = record["useful_ms"] + lost
-        raise _field_error("useful_ms", f"useful + lost: expected {ran} ms, got {got}")
-    if record["reclaimed_ms"] + record.get("hardware_ms", 0) + record.get("mismatch_ms", 0) > lost:
-        raise _field_error("reclaimed_ms", f"with other credits, must not exceed lost_ms ({lost})")
+    ran = record["boot_ms"]
+    rest = record["lost_ms"] + record.get("staging_ms", 0)
+    if (got := record["useful_ms"] + rest) != ran:
+        raise _field_error("useful_ms", f"useful + lost + staging: expected {ran} ms, got {got}")
+    if record["reclaimed_ms"] + record.get("hardware_ms", 0) + record.get("mismatch_ms", 0) > rest:
+        raise _field_error(
+            "reclaimed_ms", f"with other credits, exceeds lost + staging ({rest} ms)"
+        )
 
 
 def _check_correction(record: Mapping[str, Any]) -> None:

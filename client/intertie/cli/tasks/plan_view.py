@@ -22,7 +22,7 @@ from intertie.model.decision import Decision
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Verdict, Weight
-from intertie.model.units import format_millis
+from intertie.model.units import HOUR_MS, format_millis
 from intertie.sdk.protojson import json_of
 
 TIE_RATIO = 1.02
@@ -73,7 +73,7 @@ def show_plan(plan: Plan, output: Format) -> None:
     if output is Format.WIDE:
         _show_all(plan)
     notes = [*_weight_note(plan), *_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
-    notes += _staging_note(plan.verdicts)
+    notes += [*_staging_estimates(plan.verdicts), *_staging_note(plan.verdicts)]
     if notes:
         print_text(["", *notes])
     if plan.remedy:
@@ -283,6 +283,22 @@ def _cache_note(verdicts: Sequence[Verdict]) -> list[str]:
         if verdict.feasible and verdict.factor("cache_saves") >= 1
     ]
     return [f"caches save about {', '.join(savings)}"] if savings else []
+
+
+def _staging_estimates(verdicts: Sequence[Verdict]) -> list[str]:
+    """Give the expected staging in each region, and the price of what exceeds its allowance."""
+    estimates = []
+    for verdict in verdicts:
+        if not verdict.feasible or verdict.staging_ms < 1_000:
+            continue
+        text = f"{format_coarse_duration(verdict.staging_ms)} in {verdict.region}"
+        if verdict.per_hour is not None and verdict.staging_allowance_ms is not None:
+            billed_ms = verdict.staging_ms - max(0, verdict.staging_allowance_ms)
+            cost = verdict.per_hour.to_decimal() * billed_ms / HOUR_MS
+            price = format_money(cost, verdict.per_hour.currency) if cost > 0 else "free"
+            text += f" ({price})"
+        estimates.append(text)
+    return [f"staging takes about {', '.join(estimates)}"] if estimates else []
 
 
 def _staging_note(verdicts: Sequence[Verdict]) -> list[str]:

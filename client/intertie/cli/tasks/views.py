@@ -206,6 +206,11 @@ def _ended(run: Run) -> str:
     return run.outcome.value if run.outcome else ""
 
 
+def _staging(run: Run) -> str:
+    billed = f" ({format_duration(run.billed_staging_ms)} billed)" if run.billed_staging_ms else ""
+    return format_duration(run.staging_ms) + billed
+
+
 RUNS: View[Run] = View(
     "runs",
     (
@@ -215,6 +220,7 @@ RUNS: View[Run] = View(
         Column("REGION", lambda run: run.region),
         Column("NODE", lambda run: run.node_names),
         Column("EXIT", lambda run: format_number(run.exit_code)),
+        Column("STAGING", _staging),
         Column("USEFUL", lambda run: format_duration(run.useful_ms)),
         Column("LOST", lambda run: format_duration(run.lost_ms)),
         Column("RESUMED", lambda run: f"snapshot {run.resumed_step}" if run.resumed_step else ""),

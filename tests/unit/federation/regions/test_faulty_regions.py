@@ -185,7 +185,17 @@ CHECKPOINT = CheckpointRef(step=1, manifest="ab" * 32, size=1, token=UPDATE.toke
 
 @pytest.mark.parametrize("value", [-1, 2**62])
 @pytest.mark.parametrize(
-    "field", ["started_ms", "ended_ms", "run_ms", "useful_ms", "lost_ms", "reclaimed_ms"]
+    "field",
+    [
+        "started_ms",
+        "ended_ms",
+        "run_ms",
+        "useful_ms",
+        "lost_ms",
+        "reclaimed_ms",
+        "staging_ms",
+        "billed_staging_ms",
+    ],
 )
 def test_time_outside_api_range_is_rejected(field: str, value: int) -> None:
     with pytest.raises(PeerError, match=field):

@@ -64,7 +64,11 @@ def test_staging_and_uploading_share_the_allowance(
     wait(connected, upload_s)
     (update,) = sent(connected.report_ended("n1", start, boot_ms=3_000), RunUpdate)
     assert billed_s(connected) == update.run_ms / 1_000 == 3 + overhead_s
-    assert connected.records("run_end")[0]["complete"]
+    (end,) = connected.records("run_end")
+    assert end["complete"]
+    assert end["useful_ms"] == update.useful_ms == 3_000
+    assert end.get("staging_ms", 0) == update.billed_staging_ms == overhead_s * 1_000
+    assert update.staging_ms >= staging_s * 1_000
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
@@ -132,8 +136,9 @@ def test_a_retry_in_the_region_does_not_renew_the_allowance(connected: Region) -
     wait(connected, 50)
     (second,) = sent(end_unstarted(connected, first, lost="1"), StartRun)
     wait(connected, 50)
-    end_unstarted(connected, second, staging_user="the build failed")
+    (update,) = sent(end_unstarted(connected, second, staging_user="the build failed"), RunUpdate)
     assert billed_s(connected) == 40
+    assert (update.staging_ms, update.billed_staging_ms, update.lost_ms) == (100_000, 40_000, 0)
 
 
 @pytest.mark.parametrize("restarts", ["agent", "region"])
@@ -214,3 +219,20 @@ def test_waiting_for_an_unreachable_input_is_not_billed(connected: Region, spec:
     (update,) = sent(end_unstarted(connected, start, input="west is unreachable"), RunUpdate)
     assert (update.outcome, update.failure_class) == (Outcome.EVICTED, FailureClass.UPSTREAM)
     assert billed_s(connected) == 10
+
+
+@pytest.mark.parametrize(
+    ("number", "follows_reclaim", "expected_s"),
+    [(3, True, 0), (4, False, 49), (4, True, 20), (100, True, 20), (101, True, 49)],
+)
+def test_a_reclaim_renews_the_allowance_but_not_for_builds_or_forever(
+    connected: Region, spec: TaskSpec, number: int, follows_reclaim: bool, expected_s: int
+) -> None:
+    _, out = connected.assign(spec, epoch=Epoch(1, number), follows_reclaim=follows_reclaim)
+    (start,) = sent(out, StartRun)
+    staging = AgentRunUpdate(task=start.task, token=start.token, state=RunState.STAGING)
+    for step, seconds in ((ProgressStep.BUILDING, 20), (ProgressStep.DOWNLOADING, 30)):
+        connected.from_node("n1", changed(staging, progress=StagingProgress(step)))
+        wait(connected, seconds)
+    end_unstarted(connected, start, staging_user="an input is missing")
+    assert billed_s(connected) == expected_s

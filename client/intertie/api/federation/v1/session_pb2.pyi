@@ -200,7 +200,7 @@ class AssignAck(_message.Message):
     def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., accepted: bool = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class RunUpdate(_message.Message):
-    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "placement_reasons", "proof_salt", "conditions", "progress", "is_redacted", "passed_over")
+    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "staging_ms", "billed_staging_ms", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "placement_reasons", "proof_salt", "conditions", "progress", "is_redacted", "passed_over")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -218,6 +218,8 @@ class RunUpdate(_message.Message):
     USEFUL_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_MS_FIELD_NUMBER: _ClassVar[int]
     RECLAIMED_MS_FIELD_NUMBER: _ClassVar[int]
+    STAGING_MS_FIELD_NUMBER: _ClassVar[int]
+    BILLED_STAGING_MS_FIELD_NUMBER: _ClassVar[int]
     RESUMED_STEP_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +254,8 @@ class RunUpdate(_message.Message):
     useful_ms: int
     lost_ms: int
     reclaimed_ms: int
+    staging_ms: int
+    billed_staging_ms: int
     resumed_step: int
     checkpoint: _files_pb2.CheckpointRef
     outputs: _containers.RepeatedCompositeFieldContainer[_files_pb2.StoredFile]
@@ -269,7 +273,7 @@ class RunUpdate(_message.Message):
     progress: _run_conditions_pb2.StagingProgress
     is_redacted: bool
     passed_over: _files_pb2.CheckpointRef
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., passed_over: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., billed_staging_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., passed_over: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ...) -> None: ...
 
 class InventoryEntry(_message.Message):
     __slots__ = ("task", "token", "state", "revision")
@@ -409,7 +413,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "fenced_runs", "max_share")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "follows_reclaim", "fenced_runs", "max_share")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -445,6 +449,7 @@ class Assignment(_message.Message):
     IMAGE_DIGESTS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_ORIGIN_FIELD_NUMBER: _ClassVar[int]
     HAS_OTHER_COPY_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWS_RECLAIM_FIELD_NUMBER: _ClassVar[int]
     FENCED_RUNS_FIELD_NUMBER: _ClassVar[int]
     MAX_SHARE_FIELD_NUMBER: _ClassVar[int]
     task: str
@@ -468,9 +473,10 @@ class Assignment(_message.Message):
     image_digests: _containers.ScalarMap[int, str]
     checkpoint_origin: _files_pb2.CheckpointOrigin
     has_other_copy: bool
+    follows_reclaim: bool
     fenced_runs: _containers.RepeatedScalarFieldContainer[int]
     max_share: int
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")

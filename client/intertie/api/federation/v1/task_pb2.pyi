@@ -183,7 +183,7 @@ class Wait(_message.Message):
     def __init__(self, reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., detail: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., position: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest", "placement_reasons", "holders", "checkpoint_from", "may_be_alive", "copied_to", "move_to", "move_reason", "max_share", "conditions", "progress", "is_redacted", "prepared_in", "passed_over")
+    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "staging", "billed_staging", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest", "placement_reasons", "holders", "checkpoint_from", "may_be_alive", "copied_to", "move_to", "move_reason", "max_share", "conditions", "progress", "is_redacted", "prepared_in", "passed_over")
     N_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -204,6 +204,8 @@ class Run(_message.Message):
     USEFUL_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     RECLAIMED_FIELD_NUMBER: _ClassVar[int]
+    STAGING_FIELD_NUMBER: _ClassVar[int]
+    BILLED_STAGING_FIELD_NUMBER: _ClassVar[int]
     RESUMED_STEP_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
@@ -249,6 +251,8 @@ class Run(_message.Message):
     useful: _duration_pb2.Duration
     lost: _duration_pb2.Duration
     reclaimed: _duration_pb2.Duration
+    staging: _duration_pb2.Duration
+    billed_staging: _duration_pb2.Duration
     resumed_step: int
     checkpoint: _files_pb2.CheckpointRef
     outputs: _containers.RepeatedCompositeFieldContainer[_files_pb2.StoredFile]
@@ -274,7 +278,7 @@ class Run(_message.Message):
     is_redacted: bool
     prepared_in: _containers.RepeatedScalarFieldContainer[str]
     passed_over: _files_pb2.CheckpointRef
-    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., holders: _Optional[_Iterable[str]] = ..., checkpoint_from: _Optional[str] = ..., may_be_alive: bool = ..., copied_to: _Optional[_Iterable[str]] = ..., move_to: _Optional[str] = ..., move_reason: _Optional[str] = ..., max_share: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., prepared_in: _Optional[_Iterable[str]] = ..., passed_over: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ...) -> None: ...
+    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., staging: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., billed_staging: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., holders: _Optional[_Iterable[str]] = ..., checkpoint_from: _Optional[str] = ..., may_be_alive: bool = ..., copied_to: _Optional[_Iterable[str]] = ..., move_to: _Optional[str] = ..., move_reason: _Optional[str] = ..., max_share: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., prepared_in: _Optional[_Iterable[str]] = ..., passed_over: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ...) -> None: ...
 
 class TaskEvent(_message.Message):
     __slots__ = ("task", "event_time", "before", "after", "reason", "actor", "run", "message", "run_state", "conditions", "progress")
@@ -413,7 +417,7 @@ class OfferPart(_message.Message):
     def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ..., saturated: bool = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ...) -> None: ...
 
 class Verdict(_message.Message):
-    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "grid_problem", "variants", "is_duration_assumed")
+    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "staging_ms", "grid_problem", "variants", "is_duration_assumed")
     REGION_FIELD_NUMBER: _ClassVar[int]
     FEASIBLE_FIELD_NUMBER: _ClassVar[int]
     CHECKS_FIELD_NUMBER: _ClassVar[int]
@@ -433,6 +437,7 @@ class Verdict(_message.Message):
     GRID_G_PER_KWH_FIELD_NUMBER: _ClassVar[int]
     FORECAST_FIELD_NUMBER: _ClassVar[int]
     STAGING_ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
+    STAGING_MS_FIELD_NUMBER: _ClassVar[int]
     GRID_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     VARIANTS_FIELD_NUMBER: _ClassVar[int]
     IS_DURATION_ASSUMED_FIELD_NUMBER: _ClassVar[int]
@@ -455,10 +460,11 @@ class Verdict(_message.Message):
     grid_g_per_kwh: float
     forecast: str
     staging_allowance_ms: int
+    staging_ms: int
     grid_problem: str
     variants: _containers.RepeatedCompositeFieldContainer[VariantVerdict]
     is_duration_assumed: bool
-    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ..., is_duration_assumed: bool = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ..., is_duration_assumed: bool = ...) -> None: ...
 
 class VariantVerdict(_message.Message):
     __slots__ = ("variant", "name", "nodes", "devices", "speed", "feasible", "reason", "units_now", "success", "cost")

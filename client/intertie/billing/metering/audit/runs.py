@@ -111,7 +111,6 @@ def _check_run_end(
     run: _Run, seq: int, record: dict[str, Any]
 ) -> Iterator[tuple[ErrorCode, int, str]]:
     ran_ms = record["boot_ms"]
-    assert record["useful_ms"] + record["lost_ms"] == ran_ms, "guaranteed by the schema"
     if run.boot_ms > ran_ms + STEP_MS:
         detail = f"the run lasted {ran_ms} ms, but its usage covers {run.boot_ms} ms"
         yield ErrorCode.CLOCK_ANOMALY, seq, detail
