@@ -28,7 +28,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.inputs import items_of
 from intertie.model.pool import Summary
-from intertie.model.states import FailureClass, TaskState, WaitReason
+from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
 _BACKOFF_MS, _MAX_BACKOFF_MS, _MAX_DOUBLINGS = 100, 60_000, 10
@@ -165,7 +165,7 @@ class Enqueuer:
         elif (waiting := self._checkpoints.on_enqueue(task)) is not None:
             delayed = DelayedTask(scheduling_class, waiting.route_ns, waiting.wait)
             self._queue.add_delayed(task.id, delayed)
-        elif task.backoff:
+        elif task.backoff and not _was_reclaimed(task):
             self._queue.add_delayed(task.id, self._backoff(task, scheduling_class))
         else:
             self._queue.add(task.id, scheduling_class, self._effects.now.boot_ns)
@@ -206,6 +206,14 @@ def _keeps_waiting(before: Task, after: Task) -> bool:
     if after.state is TaskState.PENDING and _start_of(before) != _start_of(after):
         return False
     return after.state is TaskState.PENDING or lifecycle.needs_duplicate(after)
+
+
+def _was_reclaimed(task: Task) -> bool:
+    """A task that ran until a reclaim is in no loop of failures, so a delay only pauses it."""
+    run = task.run
+    if run is None or task.backoff > 1:
+        return False
+    return run.outcome is Outcome.RECLAIMED and bool(run.started_ms)
 
 
 def _start_of(task: Task) -> tuple[object, ...]:

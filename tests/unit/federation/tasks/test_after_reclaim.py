@@ -1,4 +1,4 @@
-"""Only an owner can make a task's next run get a new staging allowance."""
+"""After a reclaim, a task is routed at once and gets a new staging allowance."""
 
 import pytest
 
@@ -15,3 +15,12 @@ def test_the_assignment_says_whether_an_owner_ended_the_last_run(
     harness.connect("east")
     harness.end(task, Outcome.EVICTED, region="west", cause=cause, placements=1, staging_ms=5)
     assert at_east(harness).to_assignment(b"").follows_reclaim == (cause is Party.OWNER)
+
+
+@pytest.mark.parametrize("outcome", [Outcome.RECLAIMED, Outcome.EVICTED])
+def test_a_reclaimed_task_is_routed_without_a_backoff(
+    harness: CoreHarness, outcome: Outcome
+) -> None:
+    task = harness.run_task(make_spec(), "west")
+    harness.end(task, outcome, region="west", started_ms=harness.clock.now().utc_ms)
+    assert bool(harness.place("west")) == (outcome is Outcome.RECLAIMED)
