@@ -95,7 +95,7 @@ async def image_figures(scale: float = 1.0) -> AsyncIterator[Figure]:
         yield Figure("new_layer_vs_cold", warm_s / cold_s, "x", text)
 
 
-def _publish_packages(index: Path) -> None:
+def publish_packages(index: Path) -> None:
     """Put CPU PyTorch, its dependencies and a small package on an index."""
     [torch] = WHEELS.glob("torch-*.whl")
     for name in ("torch", "extra"):
@@ -117,7 +117,7 @@ async def environment_figures(scale: float = 1.0) -> AsyncIterator[Figure]:
         package_index(Path(directory)) as url,
         _node() as node,
     ):
-        _publish_packages(Path(directory))
+        publish_packages(Path(directory))
         node.python = {"index_url": url}
         cold_s, cold_text = await _measure(node.stage(python=PythonSpec(requirements=(package,))))
         python = PythonSpec(requirements=(package, "extra"))

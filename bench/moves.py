@@ -1,0 +1,255 @@
+"""Measure how long a job pauses when it moves, and how long a device waits for a queued task.
+
+One job (`moves_job.py`) moves between two regions. The destination's caches are emptied before each
+move. The parts `reclaims`, `wan` and `kill` follow that job in turn, and `queue` compares a second
+task with its cold start. Needs root, and the software that `make test-all` installs.
+"""
+
+import argparse
+import asyncio
+import os
+import statistics
+import tempfile
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+
+from bench.checkpoint import measure_bare
+from bench.harness import Figure, Report
+from bench.moves_job import MIB, STEP_S
+from bench.moves_regions import TwoRegions, other, two_regions
+from intertie.base.clock import SystemClock
+from intertie.base.values import changed
+from intertie.errors import IntertieError
+from intertie.model.lending import Quantity
+from intertie.model.spec import Placement
+from intertie.model.states import TaskState
+from intertie.model.task import Run, Task
+from tests.support.cluster import User, connect, is_running, last_run
+from tests.support.waiting import eventually
+
+CHECKPOINT_MIB = 1024
+SAVE_EVERY_S = 60
+RECLAIM_EVERY_S = 300
+RECLAIMS = 2
+DEADLINE_MS = 120_000
+"""The default of `intertie pool reclaim`."""
+WAN_RTT_MS = 150
+TIMEOUT_S = 600
+POLL_S = 1.0
+"""Rare, so that watching costs little CPU. All times come from the job's log and its runs."""
+
+
+def _now_s() -> float:
+    return SystemClock().now().utc_ms / 1000
+
+
+@dataclass(frozen=True, slots=True)
+class _Event:
+    """A line of the job's output."""
+
+    step: int
+    at_s: float
+
+
+@dataclass(slots=True)
+class _Job:
+    """The running job. `copy_s` is the baseline, and `cold_s` the time that its start took."""
+
+    regions: TwoRegions
+    user: User
+    task: Task
+    scale: float
+    copy_s: float
+    out: Report
+    cold_s: float = 0
+    reclaims_s: list[float] = field(default_factory=list)
+
+    async def running(self, number: int = 0) -> Run:
+        """Wait until the run with this number, or a later one, has a process."""
+
+        async def check() -> bool:
+            self.task = await self.user.client.get_task(str(self.task.name))
+            if self.task.is_final or self.task.state is TaskState.HELD:
+                raise SystemExit(f"The job is {self.task.state}: {self.task.message}")
+            return is_running(self.task) and last_run(self.task).n >= number
+
+        await eventually(check, TIMEOUT_S, POLL_S, what=f"run {number}")
+        return last_run(self.task)
+
+    async def events(self, run: Run, kind: str, count: int = 1) -> list[_Event]:
+        """Return a run's events of one kind, as soon as there are `count`."""
+        async with asyncio.timeout(TIMEOUT_S):
+            while True:
+                log = (await self.user.logs(self.task, run=run.n)).decode()
+                lines = map(str.split, log.split("\n")[:-1])
+                found = [_Event(int(line[1]), float(line[2])) for line in lines if line[0] == kind]
+                if len(found) >= count:
+                    return found
+                await asyncio.sleep(POLL_S)
+
+    async def empty_destination(self) -> Run:
+        """Empty the caches of the other region, and return the current run."""
+        run = await self.running()
+        await self.events(self.task.runs[0], "saved", 2)
+        await asyncio.to_thread(self.regions.empty_caches, other(run.region))
+        return run
+
+    async def reclaim(self, metric: str) -> float:
+        """Take the job's device back. Report and return the seconds between its steps."""
+        source = await self.running()
+        async with self.regions.pool(source.region) as pool:
+            made = await pool.create_reclaim(Quantity(devices=1), "bench", deadline_ms=DEADLINE_MS)
+            target = await self.running(source.n + 1)
+            (ready,) = await self.events(target, "ready")
+            reclaim = await pool.cancel_reclaim(made.name)
+        assert reclaim.reclaimed_ms, "the owner has not got the device back"
+        self.reclaims_s.append((reclaim.reclaimed_ms - reclaim.created_ms) / 1000)
+        last = (await self.events(source, "step"))[-1]
+        checkpoint = self.task.runs[source.n - 1].checkpoint
+        assert checkpoint is not None, "the job has saved nothing"
+        ends_s = {
+            "save": (await self.events(source, "saved"))[-1].at_s,
+            "upload": checkpoint.committed_ms / 1000,
+        }
+        computed_s = last.at_s - reclaim.created_ms / 1000
+        note = f"computed for {computed_s:.0f} s, and left after {self.reclaims_s[-1]:.0f} s"
+        return self.report_gap(metric, last, ends_s, ready, note)
+
+    def report_gap(
+        self, metric: str, last: _Event, ends_s: dict[str, float], ready: _Event, note: str
+    ) -> float:
+        """Report and return a gap. `ends_s` has the end of each phase at the source."""
+        target = last_run(self.task)
+        ends_s = ends_s | {
+            "routing": target.assigned_ms / 1000,
+            "transfer": (target.started_ms - target.staging_ms) / 1000,
+            "restore": target.started_ms / 1000,
+            "start": ready.at_s,
+        }
+        spans = zip(ends_s, pairwise([last.at_s, *ends_s.values()]), strict=True)
+        phases = ", ".join(f"{name} {end - start:.2f}" for name, (start, end) in spans)
+        gap_s = ready.at_s - last.at_s
+        text = f"{phases}; {last.step - ready.step} steps lost; {note}"
+        self.out.add(Figure(metric, gap_s, "s", text))
+        return gap_s
+
+
+async def _reclaims(job: _Job) -> None:
+    """Count the steps of a window with one reclaim in each period, near its middle.
+
+    The undisturbed rate comes from two whole save periods before the first reclaim. The job counts
+    its steps in the checkpoint, so the count includes only those that survived.
+    """
+    period_s = RECLAIM_EVERY_S * job.scale
+    run = await job.running()
+    (first,) = await job.events(run, "ready")
+    saved = (await job.events(run, "saved", 2))[1]
+    undisturbed = (saved.step - first.step) / (saved.at_s - first.at_s)
+    gaps_s = []
+    for number in range(RECLAIMS):
+        await asyncio.sleep(first.at_s + (number + 0.45) * period_s - _now_s())
+        await job.empty_destination()
+        gaps_s.append(await job.reclaim("move_gap"))
+    ratio = statistics.mean(gaps_s) / job.copy_s
+    job.out.add(Figure("move_gap_vs_copy", ratio, "x", "target: at most 4"))
+    await asyncio.sleep(first.at_s + RECLAIMS * period_s - _now_s())
+    last = (await job.events(await job.running(), "step"))[-1]
+    window_s = last.at_s - first.at_s
+    goodput = (last.step - first.step) / window_s / undisturbed
+    text = f"{RECLAIMS} reclaims in {window_s:.0f} s; target: at least 0.93"
+    job.out.add(Figure("goodput_under_reclaims", goodput, "x", text))
+
+
+async def _kill(job: _Job) -> None:
+    """Kill the node. Its operator fences the run as soon as the region accepts that."""
+    source = await job.empty_destination()
+    last = (await job.events(source, "step"))[-1]
+    await asyncio.to_thread(job.regions.cluster.kill, source.node)
+    async with job.regions.pool(source.region) as pool:
+
+        async def fence() -> float:
+            try:
+                await pool.fence_run(str(job.task.name), "the node is off")
+            except IntertieError as exc:
+                raise AssertionError(exc.message) from exc
+            return _now_s()
+
+        fenced_s = await eventually(fence, TIMEOUT_S, POLL_S, what="the fence")
+    (ready,) = await job.events(await job.running(source.n + 1), "ready")
+    note = "without a fence, the run waits for its lease"
+    job.report_gap("move_gap_killed_node", last, {"fence": fenced_s}, ready, note)
+
+
+async def _wan(job: _Job) -> None:
+    """A proxy adds the delay, so TCP's own windows and losses are not measured."""
+    await asyncio.to_thread(job.regions.separate, WAN_RTT_MS)
+    run = await job.empty_destination()
+    await job.events(run, "saved")
+    await job.reclaim(f"move_gap_{WAN_RTT_MS}ms")
+
+
+async def _queue(job: _Job) -> None:
+    """Queue the task on the other node, behind one that holds the device and stages nothing."""
+    user = job.user
+    region = other((await job.running()).region)
+    await asyncio.to_thread(job.regions.empty_caches, region)
+    spec = changed(job.regions.spec, placement=Placement(only=(region,)))
+    wait_s = 1.25 * job.cold_s + 10
+    holder = user.spec(f"sleep {wait_s}; date +%s.%N", placement=spec.placement)
+    holding = await user.create(changed(holder, resources=spec.resources))
+    await user.wait_running(holding)
+    queued = await user.wait(await user.create(spec), TIMEOUT_S)
+    assert queued.state is TaskState.SUCCEEDED, queued.message
+    idle_s = float(await user.logs(queued)) - float(await user.logs(holding))
+    text = f"{idle_s:.1f} s after a wait of {wait_s:.0f} s; target: at most 0.1"
+    job.out.add(Figure("queued_idle_vs_cold", idle_s / job.cold_s, "x", text))
+
+
+PARTS = {"reclaims": _reclaims, "queue": _queue, "wan": _wan, "kill": _kill}
+"""`kill` is last, because a task never returns to a node that it has lost."""
+
+
+def _copy_s(mib: int) -> float:
+    with tempfile.TemporaryDirectory() as directory:
+        os.sync()
+        return measure_bare(Path(directory), mib * MIB)[0]
+
+
+async def _measure(regions: TwoRegions, out: Report, parts: list[str], scale: float) -> None:
+    mib = round(CHECKPOINT_MIB * scale)
+    copies_s = sorted([await asyncio.to_thread(_copy_s, mib) for _ in range(3)])
+    text = f"{mib} MiB, hashed, TLS, fsync; from {copies_s[0]:.2f} to {copies_s[-1]:.2f}"
+    out.add(Figure("copy", copies_s[1], "s", text))
+    program = Path(__file__).with_name("moves_job.py").read_text(encoding="utf-8")
+    command = ("python", "-c", program, str(mib), str(round(SAVE_EVERY_S * scale / STEP_S)))
+    spec = changed(regions.spec, run=changed(regions.spec.run, command=command))
+    async with connect(regions.cluster) as user:
+        job = _Job(regions, user, await user.create(spec), scale, copies_s[1], out)
+        run = await job.running()
+        (ready,) = await job.events(run, "ready")
+        job.cold_s = ready.at_s - run.assigned_ms / 1000
+        out.add(Figure("cold_start", job.cold_s, "s"))
+        for name, measure in PARTS.items():
+            if name in parts:
+                await measure(job)
+        if job.reclaims_s:
+            late = sum(seconds * 1000 > DEADLINE_MS for seconds in job.reclaims_s)
+            text = f"of {len(job.reclaims_s)}; the slowest took {max(job.reclaims_s):.0f} s"
+            out.add(Figure("late_reclaims", late, "reclaims", text))
+
+
+def main() -> None:
+    """Measure the chosen parts in one federation."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
+    parser.add_argument("--only", choices=PARTS, nargs="+", help="measure only these parts")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplies sizes and periods")
+    options = parser.parse_args()
+    out = Report("moves", options.output == "json")
+    with two_regions(options.scale) as regions:
+        asyncio.run(_measure(regions, out, options.only or list(PARTS), options.scale))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,116 @@
+"""Two regions with one simulated GPU each and production timing, for `moves.py`. Needs root."""
+
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from unittest.mock import patch
+
+from bench.staging_inputs import SHARDS, WEIGHT_BYTES
+from bench.staging_site import distant_bucket
+from bench.staging_software import publish_packages
+from devcluster import delays
+from devcluster.layout import Description, Layout, write_json
+from devcluster.plan import ClusterPlan
+from devcluster.ports import free_port
+from intertie.formats.specfile import spec_from_dict
+from intertie.model.spec import TaskSpec
+from intertie.sdk.pool import PoolClient
+from tests.support.cluster import RealCluster, Tables, make_cluster
+from tests.support.registry import package_index
+from tests.support.waiting import eventually_sync
+
+REGIONS = ("east", "west")
+_MAX_METADATA_BYTES = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class TwoRegions:
+    """The federation, and a task with the environment and weights of `staging.py`."""
+
+    cluster: RealCluster
+    spec: TaskSpec
+
+    def pool(self, region: str) -> PoolClient:
+        """Return a client of the region's owner."""
+        return PoolClient.from_context(region, config=self.cluster.layout.context_file)
+
+    def empty_caches(self, region: str) -> None:
+        """Delete the caches of an idle region's node, and the region's inputs and checkpoints."""
+        (node,) = self.cluster.description.regions[region].agents
+        self.cluster.kill(node)
+        eventually_sync(lambda: not self.cluster.supervisors(node))
+        for name in ("cache", "trees"):
+            shutil.rmtree(self.cluster.layout.process(node) / name)
+        for blob in self.cluster.layout.process(region).glob("blobs/??/*"):
+            if blob.stat().st_size > _MAX_METADATA_BYTES:
+                blob.unlink()
+        self.cluster.up()
+
+    def separate(self, rtt_ms: float) -> None:
+        """Restart the regions with a delay between them. Their tasks keep running."""
+        cluster = self.cluster
+        routes = []
+        for name, region in cluster.description.regions.items():
+            port = free_port()
+            target = f"127.0.0.1:{region.gateway}"
+            routes.append({"listen": port, "target": target, "origin": other(name), "place": name})
+            cluster.change(name, "gateway", advertise=f"127.0.0.1:{port}")
+
+        def write_delays(layout: Layout, description: Description) -> None:
+            """A development cluster delays only sessions and probes, so add the gateways."""
+            delays.write_delays(layout, description)
+            table = json.loads(layout.delays_file.read_bytes())
+            write_json(layout.delays_file, table | {"routes": table["routes"] + routes})
+
+        cluster.change_delay(*REGIONS, rtt_ms)
+        for name in (*REGIONS, "delay"):
+            cluster.processes.stop(name)
+        with patch("devcluster.cluster.write_delays", write_delays):
+            cluster.up()
+
+
+def other(region: str) -> str:
+    """Return the other region."""
+    return REGIONS[1 - REGIONS.index(region)]
+
+
+@contextmanager
+def two_regions(scale: float) -> Iterator[TwoRegions]:
+    """Start the federation. A `scale` below 1 shrinks the weights, and uses SymPy for PyTorch."""
+    with distant_bucket() as bucket, package_index(bucket.directory) as index_url:
+        publish_packages(bucket.directory)
+        for number in range(SHARDS):
+            bucket.s3.put(f"weights/{number}", os.urandom(int(WEIGHT_BYTES * scale / SHARDS)))
+        python = ["torch" if scale >= 1 else "sympy"]
+        fields = {
+            "run": {"command": ["date", "+%s.%N"], "python": python, "env": bucket.s3.env},
+            "resources": {"accelerators": "H100:1", "cpu": 2, "memory": "4GiB", "disk": "6GiB"},
+            "model_weights": [{"name": "base", "uri": bucket.s3.uri("weights/")}],
+            "tolerance": {"interruptible": True},
+        }
+        cluster = make_cluster()
+        try:
+            _start(cluster, index_url)
+            yield TwoRegions(cluster, spec_from_dict(fields))
+        finally:
+            cluster.end()
+
+
+def _start(cluster: RealCluster, index_url: str) -> None:
+    def with_default_timing(_: str, tables: Tables) -> Tables:
+        return tables | {"timing": {}}
+
+    site = {"jurisdiction": "DE", "coordinates": (50.11, 8.68), "agents": 1}
+    plan = {"federation": REGIONS[0], "region": [site | {"id": name} for name in REGIONS]}
+    cluster.describe(plan=ClusterPlan.model_validate(plan))
+    cluster.simulate_gpus("H100:1")
+    cluster.rewire = with_default_timing
+    for node in cluster.description.agents:
+        # As on a GPU server, a task leaves CPUs and memory free.
+        cluster.change(node, "capacity", cpu="8", memory="12GiB", disk="20GiB")
+        cluster.change(node, "sandbox", veth=True, allow_egress=[index_url.removeprefix("http://")])
+        cluster.change(node, "python", index_url=index_url)
+    cluster.up()
