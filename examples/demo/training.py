@@ -174,6 +174,7 @@ async def _reclaim(training: Training, before: Progress, pool: PoolClient) -> Pr
     created = await pool.create_reclaim(
         Quantity(cpu=capability.cpu), "own work", deadline_ms=NOTICE_S * 1000
     )
+    after, paused_s = await _follow_move(training, before)
 
     async def finished() -> Reclaim | None:
         reclaim = await pool.get_reclaim(created.name)
@@ -183,9 +184,8 @@ async def _reclaim(training: Training, before: Progress, pool: PoolClient) -> Pr
     took_s = (reclaim.reclaimed_ms - reclaim.created_ms) / 1000
     report.check(
         reclaim.state is ReclaimState.RECLAIMED and took_s <= NOTICE_S,
-        f"The owner has it back after {took_s:.1f}s.",
+        f"The owner had it back after {took_s:.1f}s. The training paused for {paused_s:.1f}s.",
     )
-    after = await training.until("the move", lambda p: p.run.region != region)
     report.check(
         after.task.runs[-2].outcome is Outcome.RECLAIMED
         and after.first_epoch >= before.epoch
@@ -194,6 +194,20 @@ async def _reclaim(training: Training, before: Progress, pool: PoolClient) -> Pr
         f"{after.first_epoch}.",
     )
     return after
+
+
+async def _follow_move(training: Training, before: Progress) -> tuple[Progress, float]:
+    """Return the first epoch in another region, and the seconds since the epoch before it."""
+    seen_s = {before.epoch: training.report.seconds()}
+
+    def has_moved(progress: Progress) -> bool:
+        if progress.run.region != before.run.region:
+            return True
+        seen_s.setdefault(progress.epoch, training.report.seconds())
+        return False
+
+    after = await training.until("the move", has_moved)
+    return after, training.report.seconds() - max(seen_s.values())
 
 
 async def _is_refused_abroad(name: str, layout: Layout) -> bool:
