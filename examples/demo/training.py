@@ -22,6 +22,8 @@ from intertie.model.task import Plan, Run, Task
 HERE = Path(__file__).parent
 FOREIGN = "eu-frankfurt"
 NOTICE_S = scaled(30)
+IS_IMMEDIATE = scaled(1) > 1
+"""A slow machine has a longer notice, within which the training could end without a move."""
 
 
 @dataclass(frozen=True)
@@ -172,7 +174,10 @@ async def _reclaim(training: Training, before: Progress, pool: PoolClient) -> Pr
         "--reason 'own work'",
     )
     created = await pool.create_reclaim(
-        Quantity(cpu=capability.cpu), "own work", deadline_ms=NOTICE_S * 1000
+        Quantity(cpu=capability.cpu),
+        "own work",
+        deadline_ms=NOTICE_S * 1000,
+        immediate=IS_IMMEDIATE,
     )
     after, paused_s = await _follow_move(training, before)
 

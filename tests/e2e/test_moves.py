@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import re
 import shutil
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -205,6 +206,9 @@ async def test_queued_task_is_prepared_and_pays_for_it(
         return queued.id in await cli(cluster, "bill", "usage", "--by", "task", "-o", "json")
 
     await eventually(is_billed, what="a charge for the preparation", every_s=1)
+    assert re.search(
+        r'"preparation_core_ms": [1-9]', await cli(cluster, "bill", "statement", "-o", "json")
+    )
     before = origin.requests_seen
     await cli(cluster, "task", "cancel", first.id)
     await user.wait(queued)

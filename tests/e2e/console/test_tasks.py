@@ -86,6 +86,7 @@ async def test_a_user_follows_tasks(cluster: RealCluster, user: User, browser: B
     await open_task(page, "evaluate")
     await page.get_by_role("button", name="Retry").click()
     await expect(page.locator(".timeline-grid")).to_contain_text("Run 2")
+    await expect(page.locator(".timeline-grid")).to_contain_text("Staging")
     await expect(page.get_by_role("button", name="Retry")).to_be_visible()
     await page.get_by_label("Stream").select_option("stderr")
     await expect(log).to_contain_text("KeyError")
