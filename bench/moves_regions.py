@@ -83,7 +83,7 @@ def two_regions(scale: float) -> Iterator[TwoRegions]:
     with distant_bucket() as bucket, package_index(bucket.directory) as index_url:
         publish_packages(bucket.directory)
         for number in range(SHARDS):
-            bucket.s3.put(f"weights/{number}", os.urandom(int(WEIGHT_BYTES * scale / SHARDS)))
+            bucket.put_all({f"weights/{number}": os.urandom(int(WEIGHT_BYTES * scale / SHARDS))})
         python = ["torch" if scale >= 1 else "sympy"]
         fields = {
             "run": {"command": ["date", "+%s.%N"], "python": python, "env": bucket.s3.env},
