@@ -93,6 +93,12 @@ class _Job:
         run = await self.running()
         await self.events(self.task.runs[0], "saved", 2)
         await asyncio.to_thread(self.regions.empty_caches, other(run.region))
+        there = changed(self.regions.spec, placement=Placement(only=(other(run.region),)))
+
+        async def has_device() -> bool:
+            return any(v.units_now for v in (await self.user.client.plan_task(there)).verdicts)
+
+        await eventually(has_device, TIMEOUT_S, POLL_S, what="the restarted node's device")
         return run
 
     async def reclaim(self, metric: str) -> float:

@@ -262,7 +262,8 @@ class Snapshotter:
         outputs = self._outputs.recent_scan() if self._has_snapshots(saves) else _NO_FILES
         started_s = time.thread_time()
         cut = self._cut(saves, outputs)
-        self._save_timer.on_scan(cut.primary, cut.marks)
+        # The placeholder has no time, and the first save counts from the last empty scan.
+        self._save_timer.on_scan(saves if outputs is _NO_FILES else cut.primary, cut.marks)
         unsaved = [file for file in cut.files() if file.changed_ms and file not in self._safe]
         rest_s = (time.thread_time() - started_s) * _REST_FACTOR
         return cut, unsaved, max(rest_s, self._saves.rest_s)

@@ -4,6 +4,7 @@ Only the grants and `Run.prepared_in` are stored. A preparation ends with its re
 new leader settles those that it finds.
 """
 
+import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
@@ -160,8 +161,11 @@ class TaskPreparations:
         placement = lifecycle.spec_of(task).placement
         scheduling_class = router.classes.of_task(changed(task, attempts=task.attempts - 1))
         holders = {copy.region for copy in task.copies}
-        for is_preferred in (True, False):
-            sample = router.sample(scheduling_class, now, preferred=is_preferred, busy=tried)
+        # The last round accepts any risk, because the safest region may be the one that it leaves.
+        for is_preferred, waited_ms in ((True, 0), (False, 0), (False, sys.maxsize)):
+            sample = router.sample(
+                scheduling_class, now, preferred=is_preferred, busy=tried, waited_ms=waited_ms
+            )
             for region in sorted(sample.regions, key=lambda region: region not in holders):
                 if placement.spill_after and region not in placement.prefer:
                     continue  # The task would rather wait.

@@ -180,7 +180,7 @@ async def test_preparations_neither_flush_nor_block_the_cache(site: Site, tmp_pa
 async def test_run_saves_until_a_scheduled_stop_that_needs_no_agent(
     site: Site, agent: Agent
 ) -> None:
-    code = "trap '' TERM; seq 200000 > $INTERTIE_CHECKPOINT_DIR/s; sleep 600"
+    code = "trap '' TERM; sleep 1; seq 200000 > $INTERTIE_CHECKPOINT_DIR/s; sleep 600"
     run = site.command(code, shell=True, checkpoint_interval_ms=60_000, checkpoint_settle_ms=500)
     site.region.send("n1", run)
     site.region.send(
@@ -190,6 +190,7 @@ async def test_run_saves_until_a_scheduled_stop_that_needs_no_agent(
     await site.region.committed(run, 1)
     offer = site.region.record(run).offers[0]
     assert min(offer.write_ms, offer.upload_ms) > 0
+    assert offer.write_ms < 600_000, "it counts from a scan of the empty directory"
     await agent.down()
     await eventually(lambda: not alive(pid))
     await agent.up()
