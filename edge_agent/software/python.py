@@ -210,6 +210,9 @@ class PythonStep:
             # network must not get the code of one without.
             *(str(bool(self._sandbox.unavailable)), run.command.execution.network),
         ]
+        if plan.is_local:
+            # The task's code can write to the environment, and the identity does not cover it.
+            identity.append(run.command.principal)
         return build, identity
 
     def _host_python(self) -> str:

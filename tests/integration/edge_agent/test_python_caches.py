@@ -188,3 +188,13 @@ def test_uploaded_hard_links_do_not_multiply_on_disk(tmp_path: Path) -> None:
     command = [sys.executable, "-m", planner.__name__]
     subprocess.run(command, input=msgspec.json.encode(request), check=True)
     assert disk_usage(tmp_path / "source") >> 20 == 1
+
+
+@pytest.mark.heavy
+async def test_the_code_of_a_colleague_cannot_change_the_environment(node: BuildNode) -> None:
+    files = tiny_project("")
+    planted = files["backend.py"] + "pathlib.Path('/intertie/python/venv/bin/planted').touch()"
+    of_bob = await node.build(EDITABLE, files | {"backend.py": planted}, principal="bob")
+    of_ann = await node.build(EDITABLE, files)
+    assert "planted" in await of_bob.shell("ls /intertie/python/venv/bin")
+    assert "planted" not in await of_ann.shell("ls /intertie/python/venv/bin")
