@@ -38,7 +38,8 @@ class StoredJoinToken:
     """A stored token. `subject` is the SPIFFE ID that it grants; if empty, the node picks its name.
 
     `uses` counts all redemptions. `recent` has those that may still be replayed. A single-use token
-    keeps its one redemption there.
+    keeps its one redemption there. Only a token with `replaces_key` grants the name of an existing
+    project member.
     """
 
     id: str
@@ -56,6 +57,7 @@ class StoredJoinToken:
     revoked: bool = False
     location: str = ""
     manager: bool = False
+    replaces_key: bool = False
 
     def is_purgeable(self, now_ms: int) -> bool:
         """Return whether the token expired long enough ago to be purged."""

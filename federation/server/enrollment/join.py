@@ -61,6 +61,7 @@ class JoinHandler:
         with enrollment.counting_bad_tokens(presented.token_id, address):
             token = await self._verify_token(presented)
             self._validate(request, token)
+            self._members.check_redemption(token)
             if request.validate_only:
                 return await self._validate_only(request, presented, token, address)
             return await self._redeem(request, presented, token, address)

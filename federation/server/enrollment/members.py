@@ -22,6 +22,7 @@ from intertie.identity.spiffe import Role, parse
 from intertie.model.members import MemberRemoval, MemberRole, ProjectMember
 from intertie.model.services import Service
 from intertie.model.task import Task
+from serverlib.enrollment.tokens import StoredJoinToken
 from serverlib.rpc.layers.authorization import denied
 from serverlib.runtime.commit_loop import CommitLoop
 
@@ -74,6 +75,21 @@ class MemberAdmin:
             "their tasks, workspaces, secrets and caches. For another person, choose another name."
         )
 
+    def exists(self, subject: str) -> bool:
+        """Return whether a subject is a current member of a project."""
+        member = self.member_of(subject)
+        role = self.tasks.core.members.role(member.project, member.name)
+        return role not in (None, MemberRole.REMOVED)
+
+    def check_redemption(self, token: StoredJoinToken) -> None:
+        """Raise ALREADY_EXISTS if somebody has taken the name since the token was created."""
+        if not token.uses and not token.replaces_key and self.exists(token.subject):
+            raise error(
+                Reason.ALREADY_EXISTS,
+                f"{token.subject} is taken by another key, which joined after this invitation.",
+                remedy="Ask for another name. Only an administrator can replace a lost key.",
+            )
+
     def check_role(self, member: ProjectMember) -> MemberRole | None:
         """Return a name's current role. Raises BANNED or ALREADY_EXISTS if it cannot change."""
         before = self.tasks.core.members.role(member.project, member.name)
@@ -103,6 +119,8 @@ class MemberAdmin:
             member = changed(member, role=MemberRole.MANAGER, by_group=True)
         elif not member.project or (before is not None and not before.by_group):
             return
+        elif before is not None:
+            await self._revoke_invitations(subject)
         await self._commit(SetMember(member=member, force=True))
 
     def find(self, caller: Identity, project: str, name: str) -> str:

@@ -84,6 +84,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 pre_approved=request.pre_approved,
                 location=invited_location(caller(), request.location),
                 manager=request.manager,
+                replaces_key=self._members.exists(subject),
             )
         )
         _log.info("join token created", token=token.id, subject=subject, by=creator)

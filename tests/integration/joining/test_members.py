@@ -73,3 +73,15 @@ def test_a_manager_hands_over_and_leaves(harness: JoinHarness) -> None:
 
     ban = "admin identity revoke spiffe://intertie.example/project/demo/ann --reason stolen"
     assert "demo has no manager now" in run(harness, "admin", ban).stderr
+
+
+def test_a_spare_invitation_does_not_give_away_a_name_in_use(harness: JoinHarness) -> None:
+    start_project(harness)
+    invite = "project member invite bob --project demo -o name"
+    first, *spares = (run(harness, by, invite).stdout.strip() for by in ("mia", "mia", "admin"))
+    harness.join(first, config="bob.toml")
+    (credential,) = harness.json("auth", "credential", "list", config="bob.toml")["credentials"]
+    run(harness, "admin", f"auth credential revoke {credential['name']} --reason lost")
+    for spare in spares:
+        harness.join(spare, expect=error(Reason.ALREADY_EXISTS, "").entry.exit)
+    harness.join(run(harness, "admin", invite).stdout.strip())
