@@ -1,11 +1,12 @@
 """The rule for access to the work of another member (docs/tasks/shared-projects.md, ADR 38)."""
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from enum import Enum
 
 from federation.domain.members import ProjectMembers
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.members import MemberRole
+from intertie.model.task import Task
 
 
 class AccessKind(Enum):
@@ -56,3 +57,9 @@ def access_error(
         else remedy,
         metadata={"resource": resource},
     )
+
+
+def shared_users(live: Mapping[str, Task], task: Task) -> tuple[str, ...]:
+    """Return the members with whom a task, or its array, is shared. That ends with the task."""
+    shared = live.get(task.group or task.id)
+    return shared.shared_with if shared else ()

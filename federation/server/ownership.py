@@ -1,11 +1,12 @@
 """Apply the rule of `federation.domain.ownership` to callers, and audit what it allows."""
 
-from federation.domain.ownership import AccessKind, access_error
+from federation.domain.ownership import AccessKind, access_error, shared_users
 from federation.domain.tasks.dependencies import find_live
 from federation.server.task.reader import TaskReader
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
+from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.links import link_references
 from intertie.model.members import MemberRole
 from intertie.model.names import TaskName
@@ -13,6 +14,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.call import caller as current_caller
+from serverlib.rpc.layers.authorization import denied
 
 
 def is_manager(tasks: TaskReader, caller: Identity, project: str) -> bool:
@@ -45,9 +47,8 @@ def require_owner(tasks: TaskReader, caller: Identity, resource: str, owner: str
 def task_access_error(
     tasks: TaskReader, user: str | None, access: AccessKind, task: Task
 ) -> IntertieError | None:
-    """Return why a `member_name` may not access a task, or None. Sharing ends with the task."""
-    live = tasks.core.tasks.live.get(task.group or task.id)
-    shared_with = live.shared_with if live else ()
+    """Return why a `member_name` may not access a task, or None."""
+    shared_with = shared_users(tasks.core.tasks.live, task)
     return access_error(tasks.core.members, user, access, str(task.name), task.user, shared_with)
 
 
@@ -77,8 +78,23 @@ class Ownership:
         name = str(TaskName(task.project, task.group or task.id))
         await self._trail.record_access(access.name.title(), str(caller), name, task.user)
 
-    async def check_checkpoint(self, task: Task) -> None:
+    async def checkpoint_refusal(self, task: Task, consumer: str) -> IntertieError | None:
+        """Return why the caller may not read a checkpoint. A region names its task, `consumer`."""
+        if not task.has_home:
+            return None
+        name = str(task.name)
+        if current_caller().role is not Role.SCHEDULER or consumer in ("", name, *COPY_CONSUMERS):
+            return self.refusal(AccessKind.HOME, task)
+        # Any member can use the task's outputs as an input, in a region of their choice.
+        origin = (await self._tasks.get(TaskName.parse(consumer, "consumer"))).resumed_from
+        if origin is not None and origin.task == name:
+            return None
+        return denied(f"{consumer} does not resume from the home of {name}.")
+
+    async def check_checkpoint(self, task: Task, consumer: str = "") -> None:
         """Like `check`. A checkpoint is a result like any other, unless it is a home."""
+        if refusal := await self.checkpoint_refusal(task, consumer):
+            raise refusal
         await self.check(AccessKind.HOME if task.has_home else AccessKind.READ, task)
 
     async def check_spec(self, project: str, spec: TaskSpec) -> None:

@@ -3,9 +3,7 @@
 import re
 
 from federation.domain.events import ChangeService
-from federation.server.ownership import (
-    require_owner,
-)
+from federation.server.ownership import require_owner
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import serving_service_pb2 as pb
 from intertie.api.federation.v1.serving_service_pb2_grpc import ServingServiceServicer

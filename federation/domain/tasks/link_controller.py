@@ -77,7 +77,9 @@ class LinkController:
             self._results[after.id] = after
         if before is None or after.is_final or is_up(before) != is_up(after):
             self._changed_ns[after.id] = self._effects.now.boot_ns
-        elif (before.state, before.region) == (after.state, after.region):
+        elif (before.state, before.region) == (after.state, after.region) and (
+            before.shared_with == after.shared_with
+        ):
             return
         self._stale |= sources
 
@@ -113,6 +115,10 @@ class LinkController:
                 self._fail(source, target_id)
         elif target is None:
             self._end(source, target_id, age_s)
+        elif not self._links.may_connect(source, target):
+            # A region connects two of its own runs without asking the federation.
+            reason = f"{target.user} no longer shares {name_of(target)}, which it connects to"
+            self._cancel(source.id, reason, False)
         elif not is_up(target):
             if age_s >= MAX_ABSENCE_S and not keeps_running:
                 self._evict(source, f"{name_of(target)}, which it connects to, is not running")

@@ -8,6 +8,7 @@ from collections.abc import Hashable, Iterator
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
+from federation.domain.ownership import shared_users
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.links import LinkPeer, failed_latency, failed_residency
 from federation.domain.routing.router import Router
@@ -69,6 +70,10 @@ class TaskLinks:
         task = find_live(self._tasks.live, task_id)
         return task if task and task.project == project and not task.is_final else None
 
+    def may_connect(self, source: Task, target: Task) -> bool:
+        """Return whether the source's user owns the target, or it is still shared with them."""
+        return source.user == target.user or source.user in shared_users(self._tasks.live, target)
+
     def admission_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         """Return why the links of a new or retried task can never work, or None."""
         for field, task_id in link_references(spec):
@@ -105,7 +110,7 @@ class TaskLinks:
             target = self.target(task.project, link.task)
             if target is None and link.keep_running and has_run(task):
                 continue
-            if target is None or not is_up(target):
+            if target is None or not is_up(target) or not self.may_connect(task, target):
                 named = f"{name_of(target)} ({target.state})" if target else f"{link.task} (ended)"
                 return Wait(
                     reason=WaitReason.DEPENDENCY,

@@ -63,7 +63,7 @@ class Capabilities:
         if capability.scope is Scope.TASK:
             name = TaskName.parse(request.name)
             task = await self._tasks.get_for(name, caller, request.consumer)
-            if task.has_home and self._ownership.refusal(AccessKind.HOME, task):
+            if await self._ownership.checkpoint_refusal(task, request.consumer):
                 capability = changed(capability, hides_checkpoint=True)
                 await self._ownership.check(AccessKind.READ, task)
             else:

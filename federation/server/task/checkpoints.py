@@ -6,9 +6,7 @@ from contextlib import aclosing
 from federation.domain.copies.holdings import holdings_of
 from federation.domain.tasks.lifecycle import MAX_CHECKPOINT_STEP
 from federation.domain.tasks.resume import check_residency, matching_variant
-from federation.server.ownership import (
-    Ownership,
-)
+from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.files import CHUNK, RegionReader, read_to_end
 from federation.server.task.lists import run_of
@@ -44,7 +42,7 @@ class CheckpointReader:
         name, identity = TaskName.parse(request.name), caller()
         check_digests([request.sha256])
         task = await self._tasks.get_for(name, identity, request.consumer)
-        await self._ownership.check_checkpoint(task)
+        await self._ownership.check_checkpoint(task, request.consumer)
         if request.run and task.checkpoint is None:  # The task may have given its checkpoint up.
             run = run_of(task, request.run)
             task = changed(task, checkpoint=run.passed_over or run.checkpoint)

@@ -12,9 +12,7 @@ from federation.domain.events import DeleteTasks
 from federation.domain.rows import SPEC, scope_of
 from federation.domain.tasks.blobs import digests_of
 from federation.server.blob_access import FederationBlobAccess
-from federation.server.ownership import (
-    require_owner,
-)
+from federation.server.ownership import require_owner
 from federation.server.secrets import Secrets
 from federation.server.task.reader import TaskReader, not_found, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb

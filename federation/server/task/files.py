@@ -9,9 +9,7 @@ from contextlib import aclosing
 from typing import Protocol
 
 from federation.domain.ownership import AccessKind
-from federation.server.ownership import (
-    Ownership,
-)
+from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import outputs_of, run_of

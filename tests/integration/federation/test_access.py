@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import json
 import re
+from base64 import b64decode
 from collections.abc import Awaitable, Callable, Mapping
 from itertools import count
 from pathlib import Path
@@ -58,7 +59,7 @@ class Scene:
         self.harness = harness
         self._numbers = count(1)
         self._tasks = harness.tasks(address)
-        people = PEOPLE | {"admin": "admin/ann"}
+        people = PEOPLE | {"admin": "admin/ann", "eu": "eu:scheduler"}
         self._channels = {who: harness.channel(address, id_) for who, id_ in people.items()}
         nodes = changed(LARGE_POOL, tags={"task_isolation": "sandbox"})
         gateway = Gateway(address="eu:1", trust_pem="-", service_address="eu:2")
@@ -297,3 +298,22 @@ async def test_a_leaver_loses_their_keys_and_reading_their_files_is_audited(scen
     entries = (await scene.call("admin", "AuditService/ListAuditEntries")).entries
     accesses = [(e.actor.split("/")[-1], e.action) for e in entries if e.subject == home["name"]]
     assert sorted(accesses) == [("bob", "Access/Read"), ("mia", "Access/Home")]
+
+
+async def test_a_region_gets_a_home_to_resume_from_but_not_with_an_input(scene: Scene) -> None:
+    home = await scene.workspace()
+    export = await scene.submit(resume_from=home)
+    await scene.eu.run_of(export)
+    read = "TaskService/ReadTaskCheckpoint"
+    assert await scene.outcome("eu", read, name=home, sha256=DIGEST, consumer=export) == "OK"
+
+    data = [{"name": "d", "uri": f"task:{export.rpartition('/')[2]}/f"}]
+    consumer = await scene.submit("colleague", data=data)
+    await scene.eu.report(export, state=RunState.ENDED, outcome=Outcome.SUCCEEDED)
+    await scene.eu.run_of(consumer)
+    request = {"name": export, "consumer": consumer}
+    assert await scene.outcome("eu", read, sha256=DIGEST, **request) == "PERMISSION_DENIED"
+    access = await scene.call(
+        "eu", "TaskService/IssueCapability", region="eu", scope="task", **request
+    )
+    assert json.loads(b64decode(json.loads(access.capability)["payload"]))["hides_checkpoint"]

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from federation.domain.events import ShareTask
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.tasks.link_controller import END_GRACE_S, MAX_ABSENCE_S, REVIEW_S
 from intertie.billing.metering.intervals import split_run_time
@@ -258,3 +259,36 @@ def test_links_that_can_never_work_are_refused(fleet: ThreeRegions) -> None:
 def test_invalid_links(fields: dict[str, Any], message: str) -> None:
     with pytest.raises(CallerError, match=message):
         validate(make_spec(**{"connect": (Link(task="a", port=1),), **fields}))
+
+
+def test_the_workers_of_a_colleague_end_when_the_hub_becomes_private(fleet: ThreeRegions) -> None:
+    def share(*users: str) -> None:
+        fleet.handle(
+            ShareTask(
+                correlation_id=0,
+                id=hub.id,
+                project=PROJECT,
+                reason="",
+                actor="ann",
+                request_id="",
+                request_digest="",
+                users=users,
+            )
+        )
+
+    hub = fleet.start(make_spec(), "eu")
+    share("bob", "chen")
+    running = fleet.submit(worker_of(hub, keep=True), actor="bob")
+    failed = fleet.submit(worker_of(hub), actor="bob")
+    still_allowed = fleet.submit(worker_of(hub), actor="chen")
+    fleet.route("eu")
+    fleet.end(failed, Outcome.FAILED, FailureClass.USER)
+    share("chen")
+    fleet.retry(failed)
+    fleet.route("eu")
+    fleet.advance(REVIEW_S)
+    assert fleet.state(running) is TaskState.CANCELLING
+    assert fleet.state(failed) is TaskState.CANCELLED
+    assert len(fleet.task(failed).runs) == 1
+    assert fleet.state(still_allowed) is TaskState.RUNNING
+    fleet.check_invariants()
