@@ -113,7 +113,9 @@ class Enqueuer:
         """Requeue the tasks of the users that a region has just banned."""
         if banned := self._router.classes.set_bans(summary.region, summary.lending):
             for task in [each for each in self._tasks.live.values() if each.principal in banned]:
-                self.reclassify(task.id)
+                # Only once: a region could restart their backoff forever by repeating the ban.
+                if task.id in self._queue and not self._queue.class_of(task.id).principal:
+                    self.reclassify(task.id)
 
     def on_policy_change(self) -> None:
         """Requeue the tasks whose checkpoints may now enter other regions."""

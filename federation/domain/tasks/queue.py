@@ -215,13 +215,15 @@ class TaskQueue:
                 del self._delayed[task]
                 self.add(task, delayed.scheduling_class, now_ns, first=True)
 
+    def class_of(self, task: str) -> SchedulingClass:
+        """Return the class under which a task is queued."""
+        if task in self._delayed:
+            return self._delayed[task].scheduling_class
+        return self._class_of[task].scheduling_class
+
     def pop(self, task: str) -> SchedulingClass:
         """Remove a queued task and return its class."""
-        scheduling_class = (
-            self._delayed[task].scheduling_class
-            if task in self._delayed
-            else self._class_of[task].scheduling_class
-        )
+        scheduling_class = self.class_of(task)
         self.remove(task)
         return scheduling_class
 
