@@ -86,7 +86,11 @@ def _send(scheme: str, url: str, title: str, body: str) -> bool:
             raise _RefusedError(f"the option {option[:40]!r} is not permitted, only: {permitted}")
     asset = AppriseAsset(app_id="Intertie", app_desc="Intertie", http_redirects=False)
     fixed = {"asset": asset, "format": "text", "overflow": "split"}
-    return bool(plugin(**arguments | fixed).notify(title=title, body=body))
+    target = plugin(**arguments | fixed)
+    # If one of several recipients failed, each retry would repeat the message to the others.
+    if len(target) > 1:
+        raise _RefusedError("it may have only one recipient; use a mailing list or a channel")
+    return bool(target.notify(title=title, body=body))
 
 
 def main() -> None:

@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -28,9 +29,11 @@ from serverlib.store.sweeper import Sweeper
 
 REVIEW_S = 5.0
 PAUSE_S = 10.0
-"""The least time between two messages to a user. It doubles after each failure."""
+"""The minimum time between two messages to a user. It doubles after each failure."""
 MAX_PAUSE_S = 900.0
 TIMEOUT_S = 15
+_TESTS_PER_MINUTE = 5
+"""Per user. Each test starts a process, and sends to an address that the user chooses."""
 
 _log = logger(__name__)
 
@@ -71,6 +74,7 @@ class Notifier(NotificationServiceServicer):
         self._sweeper = Sweeper("notifications", self._review, REVIEW_S)
         self._deliveries: dict[str, asyncio.Task[None]] = {}
         self._testing: set[str] = set()
+        self._recent_tests: Counter[str] = Counter()
         # Separate limits, so that targets that hang do not delay those that work.
         self._working_slots = asyncio.Semaphore(4)
         self._failing_slots = asyncio.Semaphore(2)
@@ -111,6 +115,11 @@ class Notifier(NotificationServiceServicer):
         if own.key in self._testing:
             message = "Your previous test message is still being sent."
             raise error(Reason.RATE_LIMITED, message, remedy="Try again in a moment.")
+        if self._recent_tests[own.key] >= _TESTS_PER_MINUTE:
+            message = f"You have sent {_TESTS_PER_MINUTE} test messages in the last minute."
+            raise error(Reason.RATE_LIMITED, message, remedy="Try again in a minute.")
+        self._recent_tests[own.key] += 1
+        asyncio.get_running_loop().call_later(60, self._recent_tests.subtract, [own.key])
         self._testing.add(own.key)
         try:
             async with self._test_slots:

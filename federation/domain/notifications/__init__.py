@@ -1,1 +1,1 @@
-"""What users are told about their work, and the outbox that holds it until it is delivered."""
+"""Notifications for users, and the outbox that stores them until they are delivered."""

@@ -46,7 +46,7 @@ class Subscription(Value, frozen=True, kw_only=True):
 
 
 class ReportedProblems(Value, frozen=True):
-    """The codes of what the owner of a live task or array was already told."""
+    """The problems of a live task or array that were already reported to its owner."""
 
     task: str
     codes: tuple[str, ...]
@@ -54,7 +54,7 @@ class ReportedProblems(Value, frozen=True):
 
 @dataclass(eq=False)
 class NotificationOutbox:
-    """Decides who is told what. `federation.server.notifications` delivers it."""
+    """Queues the messages that `federation.server.notifications` delivers."""
 
     effects: EffectBuffer
     tasks: TaskStore
@@ -133,7 +133,9 @@ class NotificationOutbox:
     def _report_once(self, task: Task, code: str, text: str) -> None:
         root = task.group or task.id
         codes = self._reported.get(root, ())
-        if code not in codes and (owner := self._owner_of(task)):
+        owner = self._owner_of(task)
+        # If the outbox is full, a later review reports the problem.
+        if code not in codes and owner is not None and len(owner.pending) < MAX_LINES:
             self._reported[root] = codes = (*codes, code)
             self.effects.write_with_task(root, REPORTED, root, ReportedProblems(root, codes))
             self._append(owner, line_about(task, text))
@@ -156,6 +158,8 @@ class NotificationOutbox:
     def _review_funds(self) -> None:
         for each in list(self._subscriptions.values()):
             low = dict(self._low_funds(self.project_of(each.project)))
+            if len(each.pending) + len(low) > MAX_LINES:
+                continue  # A later review reports it.
             self._save(changed(each, low_funds=tuple(low)))
             for code, line in low.items():
                 if code not in each.low_funds:

@@ -15,13 +15,13 @@ from intertie.model.workspaces import Workspace
 
 _CONDITIONS = {
     ConditionKind.CHECKPOINT_FAILING: "is not saving its checkpoint",
-    ConditionKind.POSSIBLE_HANG: "may hang",
+    ConditionKind.POSSIBLE_HANG: "may be stuck",
 }
 _LASTING_WAITS = {
-    WaitReason.BUDGET: "waits because a budget is too low",
-    WaitReason.STORAGE: "waits because the project's storage is full",
-    WaitReason.RESIDENCY: "waits because no region satisfies its residency",
-    WaitReason.NO_MATCHING_REGION: "waits because no region can run it",
+    WaitReason.BUDGET: "is waiting because a budget is too low",
+    WaitReason.STORAGE: "is waiting because the project's storage is full",
+    WaitReason.RESIDENCY: "is waiting because no region satisfies its residency",
+    WaitReason.NO_MATCHING_REGION: "is waiting because no region can run it",
 }
 
 
@@ -64,7 +64,7 @@ def problems_of(task: Task, now_ms: int) -> Iterator[tuple[str, str]]:
 def lasting_wait(task: Task, wait: Wait) -> str:
     """Describe a wait that may never end by itself. Return "" for any other."""
     if wait.reason is WaitReason.STALE and task.live_run and not wait.next_ms:
-        return "is unreachable, and does not move by itself"
+        return "is unreachable, and will not be rescheduled automatically"
     if wait.reason is WaitReason.CHECKPOINT and not task.live_run and not wait.next_ms:
-        return "waits because its checkpoint is unavailable"
+        return "is waiting because its checkpoint is unavailable"
     return _LASTING_WAITS.get(wait.reason, "")

@@ -75,6 +75,24 @@ async def test_a_failure_reaches_mail_and_a_webhook_despite_a_restart(
 
 
 @pytest.mark.heavy
+async def test_a_user_cannot_flood_a_server_with_test_messages(
+    inboxes: Inboxes, harness: FederationHarness
+) -> None:
+    harness.overrides["notifications.internal_hosts"] = json.dumps([inboxes.http])
+    replica = await harness.start()
+    eve = NotificationServiceStub(harness.channel(replica.address, "project/demo/eve"))
+    ann = NotificationServiceStub(harness.channel(replica.address, "project/demo/ann"))
+    request = pb.SetNotificationTargetRequest(url=f"json://{inboxes.http}/")
+    for _ in range(5):
+        await eve.SetNotificationTarget(request)
+        await eve.SetNotificationTarget(pb.SetNotificationTargetRequest())
+
+    assert "5 test messages" in str(await refusal_of(eve.SetNotificationTarget(request)))
+    await ann.SetNotificationTarget(request)
+    assert len(inboxes.posts) == 6
+
+
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("url", "expected"),
     [
@@ -90,6 +108,8 @@ async def test_a_failure_reaches_mail_and_a_webhook_despite_a_restart(
         ("json://{http}/flood", "too large"),
         ("slack://T1/B2/c3?template=/etc/passwd", "'template' is not permitted"),
         ("mailto://{smtp}?from=a@example.org&pgppub=/etc/passwd", "'pgppub' is not permitted"),
+        ("mailto://{smtp}/b@example.org?from=a@example.org&to=c@example.org", "one recipient"),
+        ("slack://T1/B2/c3/#ml/#ops", "one recipient"),
         ("syslog://", "must start with"),
         ("json://", "not a valid URL"),
         ("feishu://!", "not a valid URL"),

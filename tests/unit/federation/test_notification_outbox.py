@@ -1,4 +1,4 @@
-"""Who is told what, and how often."""
+"""Who is notified of what, and how often."""
 
 import pytest
 
@@ -84,7 +84,7 @@ def test_a_workspace_warns_before_it_expires(harness: CoreHarness) -> None:
     assert "Workspace dev expires with its home in 2 hours" in line
 
 
-def test_every_member_is_told_each_time_that_funds_become_low(harness: CoreHarness) -> None:
+def test_every_member_is_notified_each_time_that_funds_become_low(harness: CoreHarness) -> None:
     settings = ProjectSettings(monthly_budget=Money.of_nanos("EUR", 100 * NANOS))
     harness.handle(events.SetProject(correlation_id=0, id=PROJECT, create=True, settings=settings))
     package = Package(id="a", unit="EUR", amount=100 * NANOS)
@@ -113,3 +113,21 @@ def test_a_removed_member_leaves_no_target(harness: CoreHarness) -> None:
     for event in (events.SetMember(member=leaver), late):
         harness.handle(event)
         assert [key for kind, key in harness.rows if kind == SUBSCRIPTION] == [f"{PROJECT}/bob"]
+
+
+def test_a_problem_waits_for_space_in_a_full_outbox(harness: CoreHarness) -> None:
+    task = harness.run_task()
+    for _ in range(MAX_LINES):
+        harness.end(harness.run_task(), Outcome.FAILED, FailureClass.USER)
+    condition = RunCondition(kind=ConditionKind.CHECKPOINT_FAILING)
+    harness.update(task, RunState.RUNNING, conditions=(condition,))
+    settings = ProjectSettings(monthly_budget=Money.of_nanos("EUR", NANOS))
+    harness.handle(events.SetProject(correlation_id=0, id=PROJECT, create=False, settings=settings))
+    month = f"{PROJECT}/{month_of(harness.clock.now().utc_ms)}/EUR"
+    spending = Spending(by_project={month: NANOS})
+    harness.handle(events.UsageRated(correlation_id=0, spending=spending, rated_ms={}))
+
+    assert len(deliver(harness)) == MAX_LINES
+    budget, checkpoint = deliver(harness)
+    assert "monthly budget" in budget
+    assert "not saving its checkpoint" in checkpoint

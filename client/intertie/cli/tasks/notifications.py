@@ -1,4 +1,4 @@
-"""`intertie task notify ...`: choose where you are told about your tasks."""
+"""`intertie task notify ...`: choose where notifications about your tasks are sent."""
 
 import getpass
 import sys
