@@ -93,6 +93,7 @@ nav:
           - Browsers and stock clients: tasks/web-apps.md
           - Serve language models: tasks/models.md
           - Call Python functions: tasks/functions.md
+          - Choose trusted regions: tasks/trust.md
           - Keep data in a jurisdiction: tasks/residency.md
           - Stay close to your users: tasks/latency.md
           - Limit the cost of a task: tasks/budgets.md

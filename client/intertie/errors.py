@@ -33,6 +33,7 @@ class Reason(StrEnum):
     ETAG_MISMATCH = "ETAG_MISMATCH"
     REHEARSAL_REFUSED = "REHEARSAL_REFUSED"
     RESIDENCY_VIOLATION = "RESIDENCY_VIOLATION"
+    CONSENT_REQUIRED = "CONSENT_REQUIRED"
     STALE_TOKEN = "STALE_TOKEN"  # noqa: S105 - the name of a reason, not a secret
     GRANT_INVALID = "GRANT_INVALID"
     PAYLOAD_INVALID = "PAYLOAD_INVALID"
@@ -145,6 +146,9 @@ CATALOGUE: Mapping[Reason, CatalogueEntry] = {
     Reason.ETAG_MISMATCH: CatalogueEntry("ABORTED", Exit.CONFLICT, _C, "The resource has changed."),
     Reason.REHEARSAL_REFUSED: CatalogueEntry(
         _PRE, Exit.REFUSED, _C, "The change gate refused a change."
+    ),
+    Reason.CONSENT_REQUIRED: CatalogueEntry(
+        _PRE, Exit.REFUSED, _C, "A less trusted region has written the checkpoint or home."
     ),
     Reason.RESIDENCY_VIOLATION: CatalogueEntry(
         _PRE, Exit.REFUSED, _C, "A residency policy forbids this."

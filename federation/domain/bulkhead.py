@@ -37,6 +37,8 @@ def _owner_and_subject(event: events.Event | Tick) -> tuple[str, object] | None:
             return event.project, event.id
         case events.SetMember():
             return event.member.project, event.member
+        case events.SetProjectTrust():
+            return event.id, event.trust
         case events.RetainBlob():
             return event.project, event.sha256
         case events.ChangeService():

@@ -84,6 +84,7 @@ from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
+from federation.domain.tasks.trust import TrustController
 from federation.domain.tasks.workspaces import WorkspaceTracker
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
@@ -174,6 +175,7 @@ class FederationCore:
         router.latencies = latencies
         router.policy = policy
         router.classes.order = order
+        router.classes.trust_of = self.projects.trust
         if place:
             router.places[FEDERATION] = place
 
@@ -377,7 +379,7 @@ class FederationCore:
         def cancel(task_id: str, reason: str) -> None:
             self._requests.cancel_as("service controller", task_id, reason)
 
-        self._routes = routes = Routes(effects, self.registry, router, tasks)
+        self.routes = routes = Routes(effects, self.registry, router, tasks)
         self.catalog = Catalog(effects, routes, cancel)
         self.services = ServiceController(
             effects, self.catalog, routes, tasks, self.arrays, self.fleet, router, cancel, step_ms
@@ -438,6 +440,7 @@ class FederationCore:
             self.arrays,
             self._dependencies,
         )
+        self.trust = TrustController(effects, tasks, router, self._resync.blocks)
         self._blob_owners = BlobOwners(effects, tasks, self.blob_usage, self.quotas)
         self._tariffs = Tariffs(
             effects,
@@ -474,12 +477,14 @@ class FederationCore:
         tasks.watch(enqueuer.on_task_change)
         tasks.watch(self.services.on_task_change)
         tasks.watch(self._workspaces.on_task_change)
+        tasks.watch(self.trust.on_task_change)
         tasks.watch(self.copies.on_task_change)
         tasks.watch(self.savings.on_task_change)
         tasks.watch(self._notifications.on_task_change)
         registry.watch(self.copies.on_region_change)
-        registry.watch(self._routes.on_region_change)
+        registry.watch(self.routes.on_region_change)
         registry.watch(enqueuer.on_region_change)
+        registry.watch(self.trust.on_region_change)
         registry.watch(self.drains.on_region_change)
 
     def _load(self, rows: Sequence[LoadedRow]) -> None:  # noqa: C901 - one case per type
@@ -548,6 +553,7 @@ class FederationCore:
             self._history_writer.deadline,
             self._deadlines.deadline,
             self._workspaces.deadline,
+            self.trust.deadline,
             self.checkpoints.deadline,
             self.arrays.deadline,
             self._link_controller.deadline,
@@ -566,6 +572,7 @@ class FederationCore:
         if self._tariffs.is_pending:
             self._tariffs.announce()
         self._dispatch(event)
+        self.trust.reconcile()
         self.copies.reconcile()  # A task that can use a copy does not wait for its checkpoint.
         for task_id in self.checkpoints.reconcile():
             self._enqueuer.reclassify(task_id)
@@ -642,6 +649,8 @@ class FederationCore:
                 self._change_limits(event)
             case events.SetMember():
                 self._set_member(event)
+            case events.SetProjectTrust():
+                self._change_trust(event)
             case events.PublishTariff():
                 self._tariffs.publish(event)
             case events.PlannedStop():
@@ -682,6 +691,25 @@ class FederationCore:
 
     def _change_policy(self, event: events.PolicyChanged) -> None:
         self.router.policy = event.policy
+        self._review_destinations()
+
+    def _change_trust(self, event: events.SetProjectTrust) -> None:
+        try:
+            if not event.stop_runs:
+                self.trust.check_no_run_stops(event.id, event.trust)
+            self.projects.set_trust(event.id, event.trust)
+        except IntertieError as rejection:
+            self.effects.fail(event.correlation_id, rejection)
+            return
+        for task in list(self.tasks.live.values()):
+            if task.project == event.id:
+                self._enqueuer.reclassify(task.id)
+        self._review_destinations()
+        self.effects.reply(event.correlation_id, None)
+
+    def _review_destinations(self) -> None:
+        """Apply a change of the regions that may have data."""
+        self.trust.review()
         self.services.on_policy_change()
         self.preparations.review()
         self._enqueuer.on_policy_change()

@@ -12,7 +12,7 @@ from intertie.billing.pricing.prices import SignedPrices
 from intertie.model.account import AccountSettings, Package, Spending
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 from intertie.model.members import ProjectMember
-from intertie.model.project import ProjectSettings
+from intertie.model.project import ProjectSettings, ProjectTrust
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import StoredSecret
 from intertie.model.services import ServiceKey
@@ -93,6 +93,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
     limits: RetryLimits = RetryLimits()
     previous_checkpoint: bool = False
     from_start: bool = False
+    accept_writers: tuple[str, ...] = ()
     workspace: WorkspaceChanges = WorkspaceChanges()
 
 
@@ -363,6 +364,15 @@ class SetMember(Value, frozen=True, kw_only=True):
     force: bool = False
 
 
+class SetProjectTrust(Value, frozen=True, kw_only=True):
+    """Set a project's trust. Without `stop_runs`, fail if runs would stop. The reply is None."""
+
+    correlation_id: int
+    id: str
+    trust: ProjectTrust
+    stop_runs: bool = False
+
+
 class SetAccount(Value, frozen=True, kw_only=True):
     """Create or update a billing account, or add a package to it. The reply is None."""
 
@@ -457,6 +467,7 @@ Event = (
     | PublishTariff
     | SetProject
     | SetMember
+    | SetProjectTrust
     | SetAccount
     | UsageRated
 )

@@ -76,7 +76,8 @@ class FederationBlobAccess:
             return frozenset(digests) - await self.missing(identity.project, digests)
         if identity.role is Role.SCHEDULER:
             assert identity.region is not None, "a scheduler's identity names its region"
-            return frozenset(d for d in digests if self._may_fetch(identity.region, d))
+            needed = frozenset(d for d in digests if self._may_fetch(identity.region, d))
+            return needed - self._tasks.core.trust.withheld_blobs(identity.region)
         return frozenset()
 
     def _may_fetch(self, region: str, sha256: str) -> bool:

@@ -63,6 +63,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
                 raise denied(f"Only project {name.project} may run commands in its tasks.")
             await self._ownership.check(AccessKind.ENTER, task)
             self._egress.check(task, run.region, identity)
+            self._tasks.check_trusted(task.project, run.region)
             await self._trail.record_exec(start.actor, str(name), details | port_details(start))
         async with aclosing(self._tunnels.open(run.region, start, request_iterator)) as responses:
             async for response in responses:

@@ -18,7 +18,7 @@ from intertie.model.debug import not_running_error
 from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
 from intertie.model.links import declares
 from intertie.model.names import TaskName
-from intertie.model.states import RunState
+from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from intertie.rules.residency import Hop, constraints_of, day_of
 from intertie.rules.residency.links import LinkEnd, link_violation
@@ -100,6 +100,9 @@ class LinkBroker:
             raise denied("The target is no longer shared with the user of this task.")
         if target.run is None or not target.region:
             raise not_running_error("The target", target.state)
+        self._tasks.check_trusted(source.project, region)
+        if self._tasks.core.router.refusal(target.project, target.region):
+            raise not_running_error("The target", TaskState.PENDING)  # It is being moved.
         if problem := self._violation(source, region, target, ()):
             raise error(Reason.RESIDENCY_VIOLATION, f"Residency forbids the link: {problem}.")
         relays = self._egress.relays()

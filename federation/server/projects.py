@@ -1,6 +1,6 @@
 """ProjectService: read and change the settings and quotas of projects."""
 
-from federation.domain.events import SetProject
+from federation.domain.events import SetProject, SetProjectTrust
 from federation.server.ownership import require_manager
 from federation.server.spending import SpendingReader
 from federation.server.task.lists import page_size
@@ -14,8 +14,12 @@ from intertie.identity.location import check_location
 from intertie.identity.spiffe import Role
 from intertie.model.money import Money
 from intertie.model.names import PROJECT as PROJECT_ID
-from intertie.model.project import MAX_WEIGHT, ProjectSettings, Quotas
-from intertie.wire.projects import ACTIVITY, PROJECT, PROJECT_SETTINGS
+from intertie.model.project import MAX_WEIGHT, ProjectSettings, ProjectTrust, Quotas
+from intertie.model.spec import RunSpec, TaskSpec
+from intertie.model.tags import suggestion
+from intertie.model.validate import validate
+from intertie.rules.residency.spec_checks import check_against
+from intertie.wire.projects import ACTIVITY, PROJECT, PROJECT_SETTINGS, PROJECT_TRUST
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import denied
 from serverlib.runtime.commit_loop import CommitLoop
@@ -48,6 +52,37 @@ class ProjectServicer(ProjectServiceServicer):
             raise projects.not_found(id_)
         await self._spending.refresh()
         return self._read(id_)
+
+    async def GetProjectTrust(
+        self, request: pb.GetProjectTrustRequest, context: Context
+    ) -> pb.ProjectTrust:
+        return PROJECT_TRUST.to_pb(self._tasks.core.projects.trust(resource_id(request.name)))
+
+    async def SetProjectTrust(
+        self, request: pb.SetProjectTrustRequest, context: Context
+    ) -> pb.ProjectTrust:
+        id_, trust = resource_id(request.name), PROJECT_TRUST.from_pb(request.trust)
+        require_manager(self._tasks, caller(), id_, "choose the trusted regions")
+        self._tasks.check_project(id_, caller())
+        trust = changed(trust, regions=tuple(sorted(set(trust.regions))))
+        self._validate_trust(trust)
+        await self._commit_loop.call(
+            lambda n: SetProjectTrust(
+                correlation_id=n, id=id_, trust=trust, stop_runs=request.stop_runs
+            )
+        )
+        return PROJECT_TRUST.to_pb(trust)
+
+    def _validate_trust(self, trust: ProjectTrust) -> None:
+        core = self._tasks.core
+        known = core.registry.records
+        # Whoever joined under a misspelt name would be trusted.
+        if unknown := [region[:60] for region in trust.regions if region not in known]:
+            message = f"there is no region {unknown[0]!r}{suggestion(unknown[0], known)}"
+            raise invalid("trust.regions", message, remedy="See: intertie region list")
+        spec = TaskSpec(run=RunSpec(command=("-",)), residency=trust.residency)
+        validate(spec)
+        check_against(core.router.policy, spec)
 
     async def ListProjects(
         self, request: pb.ListProjectsRequest, context: Context

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from federation.domain.deletions import SECRET, TASK_SECRETS
 from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.events import ChangeSecrets
+from federation.domain.tasks.provenance import consent_error
 from federation.server.ownership import (
     member_name,
     require_owner,
@@ -23,13 +24,15 @@ from intertie.model import secrets as rules
 from intertie.model.names import TaskName
 from intertie.model.preparations import is_staging_secret
 from intertie.model.secrets import Secret, StoredSecret, secret_key, secret_names
-from intertie.model.spec import Residency, RunSpec, TaskSpec
+from intertie.model.spec import Placement, Residency, RunSpec, TaskSpec
 from intertie.model.states import RegionState, RunState
+from intertie.model.task import Task
 from intertie.model.validate import limits, validate
 from intertie.model.validate.run import secret_name_error
-from intertie.rules.residency import constraints_of, day_of, decide
+from intertie.rules.residency import build_constraints, day_of, decide
 from intertie.rules.residency.spec_checks import check_against
-from intertie.wire.secrets import RESIDENCY, SECRET_INFO
+from intertie.rules.residency.trust import ANYWHERE
+from intertie.wire.secrets import PLACEMENT, RESIDENCY, SECRET_INFO
 from serverlib.rpc.call import Context, caller
 from serverlib.runtime.commit_loop import CommitLoop
 
@@ -69,7 +72,7 @@ class Secrets(pb_grpc.SecretServiceServicer):
         spec = self._bounds(Residency(within=tuple(request.within)))
         if not request.regions:
             await self._ingress.check(project, spec)
-        elif outside := set(request.regions) - set(self._eligible(spec.residency)):
+        elif outside := set(request.regions) - set(self._eligible(project, spec.residency)):
             raise invalid("regions", f"{min(outside)[:60]!r} is not an eligible region")
         secret = Secret(
             name=request.secret,
@@ -134,17 +137,17 @@ class Secrets(pb_grpc.SecretServiceServicer):
         self, request: pb.LocateSecretRequest, context: Context
     ) -> pb.LocateSecretResponse:
         spec, core = self._bounds(RESIDENCY.from_pb(request.residency)), self._tasks.core
-        regions = [
-            id_ for id_ in self._eligible(spec.residency) if core.registry.records[id_].gateway
-        ]
+        project, placement = parse_project(request.parent), PLACEMENT.from_pb(request.placement)
+        eligible = self._eligible(project, spec.residency, placement)
+        regions = [id_ for id_ in eligible if core.registry.records[id_].gateway]
         if not regions:
             try:
-                await self._ingress.check(parse_project(request.parent), spec)
+                await self._ingress.check(project, spec)
             except IntertieError as exc:
                 raise error(
                     Reason.RESIDENCY_VIOLATION,
-                    "The secret cannot be stored: no region in its area has a gateway, and the "
-                    "federation is not known to be in that area.",
+                    "The secret cannot be stored: no permitted region in its area has a gateway, "
+                    "and the federation is not known to be in that area.",
                     remedy="Ask an operator there to set `gateway.listen`, or allow a larger area.",
                 ) from exc
         regions.sort(key=lambda id_: not core.fleet.session_of(id_))
@@ -160,13 +163,17 @@ class Secrets(pb_grpc.SecretServiceServicer):
         is_preparation = 0 < request.run == self._tasks.core.preparations.number_at(task.id, region)
         if not (is_run or is_preparation) or task.spec is None:
             raise not_found(name)
+        self._tasks.check_trusted(task.project, region)
+        secrets = await self._of_task(task.project, task.user, task.spec)
+        if run is not None and is_run:  # A preparation executes nothing from the checkpoint.
+            self._check_writers(task.spec, secrets, run.inherited_writers, task.id)
         response = pb.GetRunSecretsResponse()
-        for stored in await self._of_task(task.project, task.user, task.spec):
+        for stored in secrets:
             secret = stored.secret
             if is_preparation and not is_staging_secret(secret.name, task.spec):
                 continue
             # The secret or the policy may have changed since the task was submitted.
-            if secret.within and region not in self._eligible(Residency(within=secret.within)):
+            if secret.within and not self._is_within(Residency(within=secret.within), region):
                 raise _outside_error(secret, f"{region} is not")
             value = unseal(self._key, stored.sealed, stored.key)
             if value is None:
@@ -190,13 +197,11 @@ class Secrets(pb_grpc.SecretServiceServicer):
         for stored in await self._of_task(project, member_name(caller()) or "", spec):
             if not stored.secret.within:
                 continue
-            placement, allowed = spec.placement, set(self._eligible(spec.residency))
+            placement, bounds = spec.placement, Residency(within=stored.secret.within)
             only = [
                 id_
-                for id_ in self._eligible(Residency(within=stored.secret.within))
-                if id_ in allowed
-                and id_ in (placement.only or allowed)
-                and id_ not in placement.never
+                for id_ in self._eligible(project, spec.residency, placement)
+                if self._is_within(bounds, id_)
             ][: limits.MAX_LIST]
             if not only:
                 raise _outside_error(stored.secret, "no region that the task may use is")
@@ -205,6 +210,26 @@ class Secrets(pb_grpc.SecretServiceServicer):
             narrowed = changed(placement, only=tuple(only), prefer=prefer, spill_after=spill_after)
             spec = changed(spec, placement=narrowed)
         return spec
+
+    async def check_writers(self, task: Task) -> None:
+        """Raise CONSENT_REQUIRED if a writer of a task's checkpoint may not have its secrets."""
+        if task.spec is not None and task.writers:
+            secrets = await self._of_task(task.project, task.user, task.spec)
+            self._check_writers(task.spec, secrets, task.writers, task.id)
+
+    def _check_writers(
+        self, spec: TaskSpec, secrets: Sequence[StoredSecret], writers: Sequence[str], task_id: str
+    ) -> None:
+        def refusal(region: str) -> str:
+            for stored in secrets:
+                # A value that was submitted with a task has that task's residency.
+                bounds = spec.residency if stored.scope else Residency(within=stored.secret.within)
+                if not self._is_within(bounds, region):
+                    return f"{region} may not receive the secret {stored.secret.name}"
+            return ""
+
+        if problem := consent_error(spec, writers, refusal, task_id):
+            raise problem
 
     async def of_scope(self, project: str, user: str, scope: str) -> list[StoredSecret]:
         """Return the secrets that were submitted with a task."""
@@ -239,19 +264,25 @@ class Secrets(pb_grpc.SecretServiceServicer):
         check_against(self._ingress.policy(), spec)
         return spec
 
-    def _eligible(self, residency: Residency) -> list[str]:
-        constraints = constraints_of(TaskSpec(run=RunSpec(), residency=residency))
-        policy, day = self._ingress.policy(), day_of(self._clock.now().utc_ms)
+    def _eligible(
+        self, project: str, residency: Residency, placement: Placement = ANYWHERE
+    ) -> list[str]:
+        core = self._tasks.core
         return sorted(
             record.id
-            for record in self._tasks.core.registry.records.values()
+            for record in core.registry.records.values()
             if record.state is not RegionState.REMOVED
-            and decide(policy, constraints, record.jurisdiction, day).allowed
+            and not core.router.refusal(project, record.id, placement)
+            and self._is_within(residency, record.id)
         )
 
     def _require_owner(self, stored: StoredSecret) -> None:
         name = f"projects/{stored.project}/secrets/{stored.secret.name}"
         require_owner(self._tasks, caller(), name, stored.user)
+
+    def _is_within(self, residency: Residency, region: str) -> bool:
+        path, day = self._ingress.regions().get(region, ""), day_of(self._clock.now().utc_ms)
+        return decide(self._ingress.policy(), build_constraints(residency), path, day).allowed
 
     async def _of_task(self, project: str, user: str, spec: TaskSpec) -> list[StoredSecret]:
         scope = spec.run.secret_scope

@@ -114,6 +114,8 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "AuditService/ExportLogs": _ADMIN,
     _FEDERATION + "AuditService/ExchangeHeads": _SCHEDULER,
     _FEDERATION + "ProjectService/GetProject": _PEOPLE | _ACCOUNTANTS,
+    _FEDERATION + "ProjectService/GetProjectTrust": _PEOPLE,
+    _FEDERATION + "ProjectService/SetProjectTrust": _PEOPLE,
     _FEDERATION + "ProjectService/ListProjects": _PEOPLE | _ACCOUNTANTS,
     _FEDERATION + "ProjectService/GetActivity": _PEOPLE,
     _FEDERATION + "ProjectService/CreateProject": _ADMIN,

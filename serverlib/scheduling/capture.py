@@ -78,6 +78,7 @@ def for_snapshot(spec: TaskSpec) -> TaskSpec:
     spec = changed(spec, data=unnamed(spec.data, "data"), resume_from="", project="")
     return changed(
         spec,
+        accept_writers=(),
         name="service" if spec.service else "",
         service=spec.service and ServiceSpec(),
         run=changed(spec.run, files=(), secrets=(), secret_scope="", image_pull_secret=""),

@@ -113,6 +113,19 @@ async def cli(cluster: RealCluster, *arguments: str | Path) -> str:
     return result.stdout + result.stderr
 
 
+async def lend_east(cluster: RealCluster, user: User, *, takes_runs: bool) -> None:
+    """Keep the tests' new runs out of east, or let them in. A cordon would also keep copies out."""
+    policy = cluster.layout.root / "lending.yaml"
+    policy.write_text("kinds: []" if takes_runs else "kinds: [workspace]")
+    await cli(cluster, "--context", "east", "pool", "lend", policy, "--reason", "a test")
+
+    async def is_known() -> bool:
+        plan = await user.client.plan_task(user.spec("true"))
+        return any(v.region == "east" and v.feasible == takes_runs for v in plan.verdicts)
+
+    await eventually(is_known, what="the new lending policy")
+
+
 async def wait_for_event(cluster: RealCluster, task: Task, text: str) -> None:
     async def check() -> bool:
         events = await cli(cluster, "task", "events", task.id, "-o", "json")
@@ -151,7 +164,7 @@ async def test_leaving_region_hands_over_checkpoints_and_results(
         only_one = changed(OFTEN, copies=1)
         moving = await user.submit(SAVE_ONCE, "8", move=True, checkpoint=only_one, **common)
         await user.wait_until(moving, lambda t: t.checkpoint is not None, "a checkpoint")
-        await cli(cluster, "region", "cordon", "east", "--reason", "as if it were busy")
+        await lend_east(cluster, user, takes_runs=False)
 
         await cli(cluster, "region", "drain", "west", "--leave", "--reason", "end of the lease")
         await asyncio.to_thread(destroy, cluster, "west")
@@ -163,7 +176,7 @@ async def test_leaving_region_hands_over_checkpoints_and_results(
         await cli(cluster, "task", "checkpoint", moving.id, "--download", tmp_path / "checkpoint")
         assert (tmp_path / "checkpoint/state").read_text() == "8\n"
 
-        await cli(cluster, "region", "uncordon", "east", "--reason", "free again")
+        await lend_east(cluster, user, takes_runs=True)
         assert (await user.wait(moving, 120)).state is TaskState.SUCCEEDED
         assert await user.logs(moving) == b"resumed 8\n"
         assert await user.logs(moving, run=1) == b"first run\n"
@@ -189,7 +202,8 @@ async def test_full_holder_keeps_its_copy_and_a_forced_departure_is_reported(
     save 9000000; sleep 600"""
     async with federation(WEST, EAST, east_space="5MB") as (cluster, user):
         grow = cluster.layout.root / "grow"
-        fields = {"move": True, "placement": Placement(only=("west",)), "checkpoint": OFTEN}
+        await lend_east(cluster, user, takes_runs=False)
+        fields = {"move": True, "checkpoint": OFTEN}
         task = await user.submit(script, str(grow), **fields)
         await user.wait_until(task, lambda t: held(t).get("east", 0) >= 5, "the fifth snapshot")
         stored = [path for path in cluster.layout.process("east").rglob("*") if path.is_file()]
@@ -220,15 +234,16 @@ async def test_last_snapshot_and_a_pending_resume_survive_until_all_copies_are_g
         script = "echo 9 > $INTERTIE_CHECKPOINT_DIR/state"
         first = await user.wait(await user.submit(script, placement=IN_WEST))
         await user.wait_until(first, lambda t: held(t) == {"east": 1}, "a copy after the end")
-        for region in ("west", "east"):
-            await cli(cluster, "region", "cordon", region, "--reason", "as if it were busy")
+        await cli(cluster, "region", "cordon", "west", "--reason", "as if it were busy")
+        await lend_east(cluster, user, takes_runs=False)
         resuming = await user.submit(SAVE_ONCE, resume_from=first.id)
-        stuck = await user.submit("true", resume_from=first.id, placement=Placement(only=("west",)))
+        too_large = changed(user.spec("true"), resources=changed(LARGE, cpu=512_000))
+        stuck = await user.create(changed(too_large, resume_from=first.id))
         for task in (resuming, stuck):
             await user.wait_until(task, lambda t: held(t) == {"east": 1}, "a copy")
 
         await asyncio.to_thread(destroy, cluster, "west")
-        await cli(cluster, "region", "uncordon", "east", "--reason", "free again")
+        await lend_east(cluster, user, takes_runs=True)
         assert (await user.wait(resuming, 120)).state is TaskState.SUCCEEDED
         assert await user.logs(resuming) == b"resumed 9\n"
         await cli(cluster, "task", "checkpoint", first.id, "--download", tmp_path / "checkpoint")
@@ -389,8 +404,8 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
         await user.wait_running(blocker)
         queued = await user.submit("cat model", data=reading(uncopied), **in_east)
         await user.wait_until(queued, lambda t: t.state is TaskState.ASSIGNED, "a queued run")
-        for region in ("west", "east"):
-            await cli(cluster, "region", "cordon", region, "--reason", "as if it were busy")
+        await cli(cluster, "region", "cordon", "west", "--reason", "as if it were busy")
+        await lend_east(cluster, user, takes_runs=False)
         serve = "grep weights model && exec /usr/bin/python3 -m http.server $PORT"
         fields = {"kind": Kind.SERVICE, "service": ServiceSpec(), "residency": IN_GERMANY}
         service = await user.submit(serve, name="api", model_weights=reading(source), **fields)
@@ -399,10 +414,10 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
             await user.wait_until(producer, lambda t: t.runs[0].copied_to == ("east",), "a copy")
 
         await asyncio.to_thread(destroy, cluster, "west")
-        await cli(cluster, "region", "uncordon", "east", "--reason", "free again")
+        await lend_east(cluster, user, takes_runs=True)
         await user.client.cancel_task(str(blocker.name), "done")
         stuck = await user.submit("cat model", data=reading(uncopied))
-        assert (await user.wait(reader, 120)).state is TaskState.SUCCEEDED
+        assert (await user.wait_all([reader], 120))[0].state is TaskState.SUCCEEDED
         assert await user.logs(reader) == b"member\n"
         await user.client.wait_for_service("api", service.id)
         await cli(cluster, "task", "outputs", source.id, "--download", tmp_path / "outputs")

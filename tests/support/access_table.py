@@ -156,7 +156,8 @@ RPCS = [
     *_rows("CredentialService", "GetLoginSettings Login Refresh", NOBODY),
     *_rows("ConsoleService", "CreateConsoleLink", ANYONE),
     *_rows("AuditService", "ListAuditEntries ExportLogs ExchangeHeads", NOBODY),
-    *_rows("ProjectService", "GetProject GetActivity", MEMBERS, name=DEMO),
+    *_rows("ProjectService", "GetProject GetProjectTrust GetActivity", MEMBERS, name=DEMO),
+    *_rows("ProjectService", "SetProjectTrust", MANAGER, name=DEMO),
     *_rows("ProjectService", "ListProjects", ANYONE),
     *_rows(
         "ProjectService",

@@ -65,6 +65,14 @@ PropagateExitCode = Annotated[
 
 NoWait = Annotated[bool, typer.Option("--no-wait", help="Return without waiting.")]
 
+AcceptWriters = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--accept-writer",
+        metavar="REGION",
+        help="Resume although this less trusted region has written the saved files. Repeatable.",
+    ),
+]
 Yes = Annotated[bool, typer.Option("-y", "--yes", help="Do not ask for confirmation.")]
 
 TrustFile = Annotated[

@@ -16,6 +16,7 @@ from intertie.formats.text import format_money, format_time
 from intertie.model.project import MAX_WEIGHT, Project, ProjectSettings
 from intertie.model.spec import Priority
 from intertie.model.units import format_milli, format_size
+from intertie.sdk.projects import ProjectClient
 from intertie.sdk.protojson import json_of
 
 app = typer.Typer(no_args_is_help=True, help="Show and configure projects.")
@@ -60,6 +61,11 @@ def _spent(project: Project) -> str:
     return (spent or "0") + (f" of {project.monthly_budget}" if project.monthly_budget else "")
 
 
+def _residency(project: Project) -> str:
+    text = project.trust.residency_text
+    return f"{text} (relay allowed)" if text and project.trust.allow_relay else text
+
+
 PROJECTS: View[Project] = View(
     "projects",
     [
@@ -72,6 +78,8 @@ PROJECTS: View[Project] = View(
         Column("QUEUED TASKS", _used("queued_tasks")),
         Column("DEVICES PER USER", _user_limit, wide=True),
         Column("LOCATION", lambda project: project.location, wide=True),
+        Column("TRUSTED REGIONS", lambda p: ", ".join(p.trust.regions) or "all", wide=True),
+        Column("RESIDENCY", _residency, wide=True),
         Column("SPECS", _used("spec_bytes", format_size), wide=True),
         Column("STORED FILES", _used("stored_bytes", format_size), wide=True),
         Column("REQUEST RATE", lambda p: f"up to {p.quotas.requests_per_second}/s", wide=True),
@@ -99,6 +107,62 @@ def show(ctx: typer.Context, project: Id, output: Output = Format.TABLE) -> None
     Example: intertie project show vision
     """
     PROJECTS.print_one(call_api(open_projects(ctx), lambda client: client.get(project)), output)
+
+
+@app.command()
+def trust(
+    ctx: typer.Context,
+    project: Id,
+    regions: Annotated[
+        str | None, typer.Option(help="The trusted regions, separated by commas, or 'all'.")
+    ] = None,
+    within: Annotated[
+        str | None, typer.Option(help="Areas that all tasks stay in, such as DE,FR, or 'any'.")
+    ] = None,
+    not_within: Annotated[
+        str | None, typer.Option(help="Areas that no task may enter, or 'none'.")
+    ] = None,
+    allow_relay: Annotated[
+        bool | None, typer.Option(help="Let data pass through a federation outside these areas.")
+    ] = None,
+    stop_runs: Annotated[
+        bool, typer.Option("--stop-runs", help="Stop the runs in regions that lose the trust.")
+    ] = False,
+    reason: Why = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Choose the regions that may get a project's code and data. For managers and administrators.
+
+    A task can only narrow these settings. Options that you omit keep their value.
+
+    Example: intertie project trust vision --regions north,east --within DE
+    """
+    options = {
+        "regions": _names("--regions", regions, "all"),
+        "within": _names("--within", within, "any"),
+        "not_within": _names("--not-within", not_within, "none"),
+        "allow_relay": allow_relay,
+    }
+    changes = {name: value for name, value in options.items() if value is not None}
+    if not changes:
+        raise invalid("options", "name no change", remedy="See: intertie project trust --help")
+
+    async def call(client: ProjectClient) -> Project:
+        current = await client.get(project)
+        new = changed(current.trust, **changes)
+        new = await client.set_trust(project, new, stop_runs=stop_runs, reason=reason)
+        return changed(current, trust=new)
+
+    PROJECTS.print_one(call_api(open_projects(ctx), call), output)
+
+
+def _names(option: str, text: str | None, no_limit: str) -> tuple[str, ...] | None:
+    if text is None:
+        return None
+    names = tuple(name.strip() for name in text.split(","))
+    if not all(names):
+        raise invalid(option, "has an empty name", remedy=f"To lift the limit, use '{no_limit}'.")
+    return () if text == no_limit else names
 
 
 @app.command(

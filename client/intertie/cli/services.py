@@ -120,6 +120,8 @@ def deploy(
         spec = await client.attach_secrets(loaded.spec, secrets)
         with transfer_progress("uploading") as on_progress:
             task = await client.create_task(spec, base=base, on_progress=on_progress)
+        if callers := (await client.explain_task(str(task.name))).callers:
+            print_notice(callers)
         # Create the key before waiting, so that regions have it when the command returns.
         service = await client.get_service(name)
         is_first = all(

@@ -13,7 +13,7 @@ import typer
 
 from intertie.base.values import changed
 from intertie.cli.clients import call_api, open_client
-from intertie.cli.options import Format, Output, Project, WaitTimeout, Yes, confirm
+from intertie.cli.options import AcceptWriters, Format, Output, Project, WaitTimeout, Yes, confirm
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.specs import Changes, parse_changes, read_task
@@ -130,6 +130,7 @@ def create(
         spec = await client.attach_secrets(loaded.spec, secrets)
         await _list(client)
         workspace = await client.create_workspace(spec, base=loaded.base)
+        await _print_copies(client, workspace)
         if wait:
             workspace = await _wait_until_running(client, workspace, timeout)
         if wait and workspace.settings.jupyter:
@@ -150,6 +151,7 @@ def start(
     disk: Disk = "",
     region: Region = "",
     idle_timeout: IdleTimeout = "",
+    accept_writers: AcceptWriters = None,
     changes: Changes = None,
     wait: Wait = True,
     timeout: WaitTimeout = None,
@@ -168,10 +170,14 @@ def start(
         new = _changes_of(workspace.spec, parse_changes(fields)) if fields else None
         try:
             async with asyncio.timeout(timeout):
-                workspace = await client.start_workspace(target, new)
+                workspace = await client.start_workspace(
+                    target, new, accept_writers=accept_writers or ()
+                )
         except TimeoutError:
             print_notice(f"{target} may still be stopping. Start it again later.")
             raise typer.Exit(Exit.TASK_TIMED_OUT) from None
+        if new is not None:
+            await _print_copies(client, workspace)
         return await _wait_until_running(client, workspace, timeout) if wait else workspace
 
     _print(call_api(open_client(ctx, project), call), output)
@@ -274,6 +280,11 @@ def delete(
     print_result({"deleted": name, "pending_regions": pending}, output, [f"deleted {name}"])
     for region in pending:
         print_notice(f"notice: {region} has not confirmed yet; it deletes its copy when it can")
+
+
+async def _print_copies(client: Client, workspace: Workspace) -> None:
+    if copies := (await client.explain_task(str(workspace.task.name))).copies:
+        print_notice(copies)
 
 
 async def _default_gpu_sizes(client: Client, fields: Sequence[str]) -> Sequence[str]:

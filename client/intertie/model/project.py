@@ -2,7 +2,7 @@
 
 from intertie.base.values import Value, changed
 from intertie.model.money import Money
-from intertie.model.spec import Priority
+from intertie.model.spec import Priority, Residency
 
 MAX_WEIGHT = 10_000
 
@@ -37,6 +37,40 @@ DEFAULT_QUOTAS = Quotas(
 )
 
 
+class ProjectTrust(Value, frozen=True, kw_only=True):
+    """Where a project's data may go. A task can only narrow this (docs/tasks/trust.md).
+
+    `regions` has the IDs of the trusted regions, or is empty if all are trusted. The other fields
+    are the default `Residency` of its tasks.
+    """
+
+    regions: tuple[str, ...] = ()
+    within: tuple[str, ...] = ()
+    not_within: tuple[str, ...] = ()
+    allow_relay: bool = False
+
+    @property
+    def has_residency(self) -> bool:
+        """Whether the project has a default residency."""
+        return bool(self.within or self.not_within)
+
+    @property
+    def residency(self) -> Residency:
+        """The residency of a task that sets none."""
+        return Residency(
+            within=self.within, not_within=self.not_within, allow_relay=self.allow_relay
+        )
+
+    @property
+    def residency_text(self) -> str:
+        """The areas for display, as in `within EU and not within FR`."""
+        bounds = {"within": self.within, "not within": self.not_within}
+        return " and ".join(f"{name} {', '.join(areas)}" for name, areas in bounds.items() if areas)
+
+
+TRUST_ALL = ProjectTrust()
+
+
 class Project(Value, frozen=True, kw_only=True):
     """The settings and the recent usage of a project. Times are UTC milliseconds.
 
@@ -48,6 +82,7 @@ class Project(Value, frozen=True, kw_only=True):
         monthly_budget: The most that it may spend in one UTC month.
         location: The jurisdiction path of members whose certificates have none.
         quotas: Its own quotas. The API also fills in the federation's defaults.
+        trust: Its trusted regions and default residency.
         created_ms: When an administrator created the project, or it submitted its first task.
         usage_ms: Decayed usage in device-milliseconds, as of `updated_ms`.
         updated_ms: When `usage_ms` was computed.
@@ -62,6 +97,7 @@ class Project(Value, frozen=True, kw_only=True):
     monthly_budget: Money | None = None
     location: str = ""
     quotas: Quotas = Quotas()
+    trust: ProjectTrust = TRUST_ALL
     created_ms: int = 0
     usage_ms: int = 0
     updated_ms: int = 0

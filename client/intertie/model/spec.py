@@ -485,6 +485,7 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     model_weights: tuple[DataItem, ...] = ()
     checkpoint: CheckpointSpec | None = None
     resume_from: str = ""
+    accept_writers: tuple[str, ...] = ()
     outputs: tuple[OutputSpec, ...] = ()
     residency: Residency = Residency()
     tolerance: Tolerance = Tolerance()

@@ -163,7 +163,7 @@ TASK_FINAL = frozenset({_T.SUCCEEDED, _T.FAILED, _T.CANCELLED})
 """States that a task never leaves automatically."""
 
 TASK_TRANSITIONS: Mapping[TaskState, frozenset[TaskState]] = {
-    _T.PENDING: frozenset({_T.ASSIGNED, _T.FAILED, _T.CANCELLED}),
+    _T.PENDING: frozenset({_T.ASSIGNED, _T.HELD, _T.FAILED, _T.CANCELLED}),
     _T.ASSIGNED: frozenset(
         {_T.PENDING, _T.RUNNING, _T.UNKNOWN, _T.CANCELLING, _T.HELD, _T.SUCCEEDED, _T.FAILED}
     ),

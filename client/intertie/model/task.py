@@ -225,6 +225,8 @@ class Run(Value, frozen=True, kw_only=True):
     holders: tuple[str, ...] = ()
     checkpoint_from: str = ""
     """The region that had to deliver the checkpoint with which the run was assigned."""
+    inherited_writers: tuple[str, ...] = ()
+    """The regions that had written the checkpoint that the run was given."""
     copied_to: tuple[str, ...] = ()
     """The regions that got a copy of the logs and outputs, because another task reads them."""
     may_be_alive: bool = False
@@ -358,6 +360,7 @@ class Task(Value, frozen=True, kw_only=True):
     retried_run: int = 0
     relays: tuple[str, ...] = ()
     resumed_from: CheckpointOrigin | None = None
+    inherited_writers: tuple[str, ...] = ()
     members: ArrayStatus | None = None
     waits_for: tuple[str, ...] = ()
     producers: tuple[Producer, ...] = ()
@@ -444,6 +447,21 @@ class Task(Value, frozen=True, kw_only=True):
                 )
         return None
 
+    @property
+    def writers(self) -> tuple[str, ...]:
+        """The regions that have written the checkpoint, or one that it descends from, sorted.
+
+        The federation derives them from its own assignments, so a region cannot remove itself.
+        """
+        ref = self.checkpoint
+        if ref is None:
+            return ()
+        if ref.is_inherited:
+            return self.inherited_writers
+        # If its run is no longer listed, the later runs have inherited its writers.
+        runs = [run for run in self.runs if run.n == ref.token.epoch.n] or self.runs
+        return tuple(sorted({w for run in runs for w in (run.region, *run.inherited_writers)}))
+
     def run_at(self, region: str) -> Run | None:
         """Return the run that may be active in `region`, or None."""
         if region == self.region:
@@ -527,6 +545,7 @@ class CheckReason(StrEnum):
     ESTIMATED = "ESTIMATED"
     LINK = "LINK"
     LINK_UNMEASURED = "LINK_UNMEASURED"
+    UNTRUSTED = "UNTRUSTED"
 
 
 class Check(Value, frozen=True):
@@ -554,6 +573,7 @@ class Plan(Value, frozen=True, kw_only=True):
     `changed_inputs` lists the inputs that have changed since. `refusal` explains why submission
     would fail regardless of the verdicts. `progress` compares a running task with its estimate, or
     describes how it ended. `copies` says where snapshots would be copied to, and what that costs.
+    `callers` says which regions can call a private service without a key.
     """
 
     verdicts: tuple[Verdict, ...]
@@ -571,4 +591,5 @@ class Plan(Value, frozen=True, kw_only=True):
     on_disconnect: str = ""
     sizes: tuple[str, ...] = ()
     copies: str = ""
+    callers: str = ""
     moves: tuple[str, ...] = ()

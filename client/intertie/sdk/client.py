@@ -74,6 +74,7 @@ from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
 from intertie.sdk.calls.payloads import PayloadSender, with_details
 from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, with_ids
+from intertie.sdk.calls.project_residency import ProjectResidency
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.services import ServiceCalls
@@ -149,6 +150,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         super().__init__(endpoint, ids=ids, timeouts=timeouts, on_retry=on_retry)
         self._project = project
         self._beacons = dict(beacons or {})
+        self._residency = ProjectResidency(self.connection, self._get_policy)
 
     @classmethod
     def from_context(
@@ -225,6 +227,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             IntertieError: RESIDENCY_VIOLATION, before anything is sent, if neither a gateway nor
                 the federation may store the task's payload.
         """
+        packed = Packed(await self._residency.apply(self._parent, packed.spec), packed.blobs)
         return await PayloadSender(self.connection, self._parent).upload(packed, on_progress)
 
     async def measure_latency(self, spec: TaskSpec) -> TaskSpec:
@@ -240,7 +243,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         return with_measurements(spec, await self.measure_rtts())
 
     async def _resolve(self, spec: TaskSpec) -> TaskSpec:
-        """Fill in what needs the network: upstream tasks and measured latency."""
+        """Fill in what needs the network: residency, upstream tasks and measured latency."""
         if upstreams_of(spec) or spec.connect:
             (spec,) = await link(
                 self,
@@ -249,7 +252,7 @@ class Client(WorkspaceCalls, ServiceCalls):
                 must_be_viable=False,
                 check_paths=not self.connection.is_in_server,
             )
-        return await self.measure_latency(spec)
+        return await self.measure_latency(await self._residency.apply(self._parent, spec))
 
     async def _get_policy(self) -> Policy:
         from intertie.sdk.policy.client import current_policy  # slow to import
@@ -269,13 +272,15 @@ class Client(WorkspaceCalls, ServiceCalls):
             IntertieError: INVALID_FIELD for a cycle; NOT_FOUND for an unknown upstream task;
                 WRONG_STATE if it has failed or was cancelled; RESIDENCY_VIOLATION.
         """
-        return await link(
+        linked = await link(
             self,
             specs,
             self._get_policy,
             must_be_viable=True,
             check_paths=not self.connection.is_in_server,
         )
+        restrict = await self._residency.read(self._parent)
+        return [restrict(spec) for spec in linked] if restrict else linked
 
     async def create_pipeline(
         self,
@@ -391,7 +396,8 @@ class Client(WorkspaceCalls, ServiceCalls):
         """
         spec_list = list(specs)
         ids = list(request_ids) or [self._ids.uuid7() for _ in spec_list]
-        prepared = await PayloadSender(self.connection, self._parent).send_all(spec_list)
+        restrict = await self._residency.read(self._parent)
+        prepared = await PayloadSender(self.connection, self._parent).send_all(spec_list, restrict)
         refused = {i: exc for i, exc in enumerate(prepared) if isinstance(exc, IntertieError)}
         encoded = [encode_spec(spec) for spec in prepared if isinstance(spec, TaskSpec)]
         ids = [id_ for i, id_ in enumerate(ids) if i not in refused]
@@ -543,6 +549,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         limits: RetryLimits | None = None,
         previous_checkpoint: bool = False,
         from_start: bool = False,
+        accept_writers: Sequence[str] = (),
     ) -> Task:
         """Restart a FAILED or HELD task from its checkpoint, reset its attempts and return it.
 
@@ -556,6 +563,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             limits: New, higher limits.
             previous_checkpoint: Discard the newest snapshot and use the one before it.
             from_start: Start without the checkpoint, also if the task is waiting for it.
+            accept_writers: Resume although these less trusted regions wrote the checkpoint.
         """
         request = pb.RetryTaskRequest(
             name=name,
@@ -565,6 +573,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             limits=RETRY_LIMITS.to_pb(limits or RetryLimits()),
             previous_checkpoint=previous_checkpoint,
             from_start=from_start,
+            accept_writers=accept_writers,
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "RetryTask", request))
 
@@ -1005,6 +1014,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         if not values:
             return spec
         request_id = request_id or self._ids.uuid7()
+        spec = await self._residency.apply(self._parent, spec)
         return await attach_secrets(self.connection, self._parent, spec, values, request_id)
 
     # --- debugging -------------------------------------------------------------------------------

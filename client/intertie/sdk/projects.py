@@ -14,7 +14,7 @@ from intertie.model.account import AccountSettings, AccountStatus, Package
 from intertie.model.activity import Activity
 from intertie.model.names import full_name
 from intertie.model.notifications import NotificationTarget
-from intertie.model.project import Project, ProjectSettings
+from intertie.model.project import Project, ProjectSettings, ProjectTrust
 from intertie.sdk.calls.client import ServiceClient
 from intertie.wire.projects import (
     ACCOUNT_SETTINGS,
@@ -24,6 +24,7 @@ from intertie.wire.projects import (
     PACKAGE,
     PROJECT,
     PROJECT_SETTINGS,
+    PROJECT_TRUST,
 )
 
 
@@ -43,6 +44,23 @@ class ProjectClient(ServiceClient):
         async for page in self.connection.pages(ProjectServiceStub, "ListProjects", request):
             for project in page.projects:
                 yield PROJECT.from_pb(project)
+
+    async def set_trust(
+        self, project: str, trust: ProjectTrust, *, stop_runs: bool = False, reason: str = ""
+    ) -> ProjectTrust:
+        """Replace a project's trusted regions and default residency, and return them.
+
+        Raises:
+            IntertieError: WRONG_STATE if that would stop runs, unless `stop_runs` is set.
+        """
+        request = pb.SetProjectTrustRequest(
+            name=full_name("projects", project),
+            trust=PROJECT_TRUST.to_pb(trust),
+            stop_runs=stop_runs,
+            reason=reason,
+        )
+        response = await self.connection.unary(ProjectServiceStub, "SetProjectTrust", request)
+        return PROJECT_TRUST.from_pb(response)
 
     async def activity(self, project: str = "") -> Activity:
         """Return where the unfinished tasks of a project are, by default of all readable ones."""

@@ -189,6 +189,7 @@ class SyncMethods:
         limits: RetryLimits | None = None,
         previous_checkpoint: bool = False,
         from_start: bool = False,
+        accept_writers: Sequence[str] = (),
     ) -> Task:
         """Restart a FAILED or HELD task from its checkpoint, reset its attempts and return it."""
         return self._loop.run(
@@ -199,6 +200,7 @@ class SyncMethods:
                 limits=limits,
                 previous_checkpoint=previous_checkpoint,
                 from_start=from_start,
+                accept_writers=accept_writers,
             )
         )
 
@@ -517,9 +519,17 @@ class SyncMethods:
         """Begin to stop a workspace and to save its home, unless it is stopped."""
         return self._loop.run(self._client.stop_workspace(name, force=force))
 
-    def start_workspace(self, name: str, changes: WorkspaceChanges | None = None) -> Workspace:
+    def start_workspace(
+        self,
+        name: str,
+        changes: WorkspaceChanges | None = None,
+        *,
+        accept_writers: Sequence[str] = (),
+    ) -> Workspace:
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way."""
-        return self._loop.run(self._client.start_workspace(name, changes))
+        return self._loop.run(
+            self._client.start_workspace(name, changes, accept_writers=accept_writers)
+        )
 
     def delete_workspace(self, name: str) -> list[str]:
         """Stop a workspace, and permanently delete it and its home. Returns as `delete_tasks`."""

@@ -10,10 +10,11 @@ from intertie.model.account import AccountSettings, AccountStatus, Package
 from intertie.model.activity import Activity
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.notifications import NotificationTarget
-from intertie.model.project import Project, ProjectSettings
+from intertie.model.project import Project, ProjectSettings, ProjectTrust
 from intertie.wire.mapping import mapper
 
 PROJECT = mapper(Project, project_service_pb2.Project)
+PROJECT_TRUST = mapper(ProjectTrust, project_service_pb2.ProjectTrust)
 ACTIVITY = mapper(Activity, project_service_pb2.Activity)
 PROJECT_SETTINGS = mapper(ProjectSettings, project_service_pb2.ProjectSettings)
 ACCOUNT_STATUS = mapper(AccountStatus, account_service_pb2.AccountStatus)

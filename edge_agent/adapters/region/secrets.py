@@ -13,6 +13,7 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 TIMEOUT_S = 60.0
 
 _PERMANENT = {
+    Reason.CONSENT_REQUIRED,
     Reason.INVALID_FIELD,
     Reason.NOT_FOUND,
     Reason.RESIDENCY_VIOLATION,
@@ -26,7 +27,7 @@ async def fetch_secrets(
     """Return the values by name. Wait while they are unreachable, because the run was accepted.
 
     Raises:
-        IntertieError: A secret was deleted, or may no longer go to this region.
+        IntertieError: A secret was deleted, may no longer go to this region, or needs consent.
     """
     request = GetRunSecretsRequest(task=command.task, run=command.run)
     backoff = Backoff()

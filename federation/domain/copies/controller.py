@@ -249,7 +249,9 @@ class CopyController:
             request = transfer.request
             source = request.source.region if isinstance(request, CopyRequest) else transfer.holder
             has_source = source in self.holders.leaving or self._is_safe(task, source)
-            if not has_source or not self._is_safe(task, transfer.holder):
+            is_copy = isinstance(request, CopyRequest)
+            is_refused = is_copy and not self.holders.may_hold(task, transfer.holder)
+            if is_refused or not has_source or not self._is_safe(task, transfer.holder):
                 self._cancel(transfer)
             elif now_ns >= transfer.progress_ns + MAX_STALL_NS:
                 self._cancel(transfer)
@@ -278,7 +280,7 @@ class CopyController:
             wanted = 1
             holdings = successors(task, left)
         have = {h.region for h in holdings if h.position >= source.position}
-        have = {region for region in have if self._is_safe(task, region)}
+        have = {region for region in have if self._counts_as_holder(task, region)}
         busy = {t.holder for t in self.transfers.of_task(task.id) if t.source is not None}
         if len(have | busy) >= wanted:
             return
@@ -368,7 +370,7 @@ class CopyController:
             origin = CheckpointOrigin(task=str(task.name), run=run.n, region=source)
             return changed(self._request(task, origin, task.ended_ms), run=run.n)
 
-        have = {r for r in (run.stored_at, *run.copied_to) if self._is_safe(task, r)}
+        have = {r for r in (run.stored_at, *run.copied_to) if self._counts_as_holder(task, r)}
         confirmed = self._states[task.id].confirmed_results
         for region in filter(self.holders.is_connected, run.copied_to):
             incarnation = self._fleet.members[region].hello.incarnation
@@ -404,6 +406,8 @@ class CopyController:
                 continue
             if held is None:
                 self.transfers.start(task.id, region, ReleaseCopy(task=str(task.name)))
+            elif not self.holders.may_hold(task, region):
+                continue  # It is released when a permitted region has the snapshot.
             elif state.confirmed.get(region) != self._fleet.members[region].hello.incarnation:
                 request = self._request(task, copy.origin, self._effects.now.utc_ms)
                 self.transfers.start(task.id, region, changed(request, keep=held.snapshots[0]))
@@ -421,9 +425,13 @@ class CopyController:
             if holding.origin != copy.origin
             and holding.position >= position
             and self.holders.is_safe(holding.region)
+            and self.holders.may_hold(task, holding.region)
             and self.holders.is_connected(holding.region)
         }
-        needed = 1 if self.holders.is_gone(copy.region) else max(1, wanted_copies(spec_of(task)))
+        is_unwanted = self.holders.is_gone(copy.region) or not self.holders.may_hold(
+            task, copy.region
+        )
+        needed = 1 if is_unwanted else max(1, wanted_copies(spec_of(task)))
         return len(regions) >= needed
 
     def _choose(self, task: Task, source: str, size: int, skip: set[str], run: int = 0) -> str:
@@ -568,6 +576,9 @@ class CopyController:
         if is_safe and since_ns is not None:
             self._wake_at(task.id, since_ns + GRACE_NS)
         return is_safe
+
+    def _counts_as_holder(self, task: Task, region: str) -> bool:
+        return self._is_safe(task, region) and self.holders.may_hold(task, region)
 
     def _is_backing_off(self, task: Task, region: str) -> bool:
         until_ns = self._states[task.id].backoff_ns.get(region, 0)

@@ -7,11 +7,12 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.router import Router
+from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RegionState
-from intertie.model.task import Plan, Run
+from intertie.model.task import Plan, Run, Task
 from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.rules.residency import Hop, check_egress, constraints_of, day_of
@@ -68,6 +69,24 @@ class CopyHolders:
         """Return a region's jurisdiction path, or "" if it is unknown."""
         return self._router.places.get(region, "")
 
+    def may_hold(self, task: Task, region: str) -> bool:
+        """Return whether the project's trust and the task's placement allow a copy in a region."""
+        return not self._router.refusal(task.project, region, spec_of(task).placement)
+
+    def _eligible(self, project: str, spec: TaskSpec, source: str) -> list[str]:
+        """Return the regions that may get a copy from `source`, whether or not they can now."""
+        router, day = self._router, day_of(self._effects.now.utc_ms)
+        constraints = constraints_of(spec)
+
+        def is_eligible(region: str) -> bool:
+            if self.is_gone(region) or router.refusal(project, region, spec.placement):
+                return False
+            origin = self.jurisdiction_of(source or region)
+            hops = (Hop("region", self.jurisdiction_of(region)),)
+            return check_egress(router.policy, constraints, origin, hops, day).allowed
+
+        return [r for r in sorted(self._registry.records) if r != source and is_eligible(r)]
+
     def permitted(self, project: str, spec: TaskSpec, source: str, size: int = 0) -> list[str]:
         """Return the regions that may copy data of a task from `source`, best first.
 
@@ -76,17 +95,9 @@ class CopyHolders:
         Among equals, a hash spreads the load. The offered space does not count, because a region
         could claim any amount to attract everyone's data.
         """
-        members, now = self._fleet.members, self._effects.now
-        regions = [r for r in members if r != source and self._accepts(r, project, spec)]
-        constraints, origin = constraints_of(spec), self.jurisdiction_of(source)
-        policy, day = self._router.policy, day_of(now.utc_ms)
-        regions = [
-            region
-            for region in regions
-            if check_egress(
-                policy, constraints, origin, (Hop("region", self.jurisdiction_of(region)),), day
-            ).allowed
-        ]
+        now = self._effects.now
+        eligible = self._eligible(project, spec, source)
+        regions = [region for region in eligible if self._accepts(region, project, spec)]
         if len(regions) < 2:
             return regions
         scheduling_class = self._router.classes.of(spec, (), project)
@@ -105,8 +116,10 @@ class CopyHolders:
         return self._fleet.members[region].hello.copy_bytes or 0
 
     def _accepts(self, region: str, project: str, spec: TaskSpec) -> bool:
-        member = self._fleet.members[region]
-        if not member.session or member.summary is None or region in spec.placement.never:
+        member = self._fleet.members.get(region)
+        if member is None or not member.session or member.summary is None:
+            return False
+        if member.state is not RegionState.ACTIVE:
             return False
         if not self.is_safe(region) or not member.hello.copy_bytes:
             return False
@@ -120,13 +133,26 @@ class CopyHolders:
     def describe(self, project: str, spec: TaskSpec, plan: Plan) -> str:
         """Say where the snapshots of a planned task would be copied to, and what that costs."""
         source = plan.chosen or next((v.region for v in plan.verdicts if v.feasible), "")
-        checkpoint = spec.checkpoint or CheckpointSpec()
-        extra = wanted_copies(spec) - 1
-        if extra < 1 or not source:
+        if not wanted_copies(spec):
             return ""
         if spec.checkpoint is None and (spec.service is not None or len(plan.verdicts) == 1):
             return ""  # Nobody expects a copy for a service, or in a federation of one region.
         subject = "Snapshots" if spec.checkpoint else "Checkpoints, if the task saves any,"
+        if spec.workspace is not None:
+            subject = "The files of the home"
+        eligible = self._eligible(project, spec, source)
+        if not source:
+            return f"{subject} may be stored in {', '.join(eligible)}." if eligible else ""
+        if not eligible:
+            return f"{subject} stay only in {source}: no other region may get a copy."
+        current = self._describe_current(project, spec, source, subject)
+        return f"{current} Regions that may get a copy: {', '.join(eligible)}."
+
+    def _describe_current(self, project: str, spec: TaskSpec, source: str, subject: str) -> str:
+        checkpoint = spec.checkpoint or CheckpointSpec()
+        extra = wanted_copies(spec) - 1
+        if not extra:
+            return f"{subject} stay only in {source}, unless the task moves or the region leaves."
         permitted = self.permitted(project, spec, source, checkpoint.size)
         regions = [region for region in permitted if self._offers(region, checkpoint.size)][:extra]
         if permitted and not regions:

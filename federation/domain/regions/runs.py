@@ -238,6 +238,8 @@ class RunTracker:
         task = current[0]
         if task.state is TaskState.CANCELLING and lifecycle.spec_of(task).service is None:
             return  # A cancelled replica still finishes its requests, and pays for that.
+        if self._router.refusal(task.project, region):
+            return  # A region that ignores the eviction must not be paid for it.
         reservation = self._ledger.find(region, task.id, request.epoch)
         if reservation is not None:
             prices, now = self._router.prices.of(region, task.price_epoch), self._effects.now

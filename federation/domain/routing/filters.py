@@ -27,6 +27,7 @@ from intertie.model.texts import shortened
 from intertie.model.units import format_millis
 from intertie.rules.residency import day_of, decide
 from intertie.rules.residency.links import LinkEnd
+from intertie.rules.residency.trust import destination_refusal
 
 
 class FilterInput(Value, frozen=True):
@@ -115,6 +116,9 @@ def _residency(s: FilterInput) -> tuple[str, str, bool] | Check:
             "a transfer rule for " + ", ".join(i.name for i in s.scheduling_class.residency.sources)
         )
     path = s.member.hello.jurisdiction
+    if refusal := destination_refusal(s.facts.policy, s.scheduling_class.trust, s.region, path):
+        have = f"{path} ({refusal})"
+        return Check("residency", "a trusted region", have, False, CheckReason.UNTRUSTED)
     ruling = decide(s.facts.policy, s.scheduling_class.residency, path, day_of(s.facts.now.utc_ms))
     if ruling.allowed and (failed := link_residency(s.scheduling_class, s.region, path, s.facts)):
         return failed

@@ -19,6 +19,7 @@ from intertie.model.spec import Latency
 from intertie.model.states import RegionState
 from intertie.model.task import Check, CheckReason, Verdict
 from intertie.model.units import format_bytes, format_millis
+from intertie.rules.residency.trust import TRUST_REMEDY
 
 _WHEN_FREED = "the task starts when a run there ends or is preempted for it"
 _GONE = (RegionState.LEFT, RegionState.REMOVED)
@@ -84,6 +85,8 @@ def _difficulty(v: Verdict, member: FleetMember) -> tuple[int, ...]:
 def _residency(scheduling_class: SchedulingClass, check: Check) -> str:
     if check.reason is CheckReason.LINK:
         return link_remedy(check)
+    if check.reason is CheckReason.UNTRUSTED:
+        return f"The project trusts no connected region that may run the task. {TRUST_REMEDY}"
     remedy = f"No connected region satisfies the task's residency ({check.need}): it waits for one."
     if scheduling_class.residency.sources:
         remedy += (

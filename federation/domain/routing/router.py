@@ -45,13 +45,14 @@ from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of
 from intertie.model.pool import NodeClass
-from intertie.model.spec import Objective, TaskSpec
+from intertie.model.spec import Objective, Placement, TaskSpec
 from intertie.model.states import WaitReason
 from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.model.units import HOUR_MS
 from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
 from intertie.rules.residency import EMPTY_POLICY, Hop, Policy, check_egress, constraints_of, day_of
+from intertie.rules.residency.trust import ANYWHERE, destination_refusal
 from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS
 
 _MAX_EXPLAINED_REGIONS = 8
@@ -159,6 +160,11 @@ class Router:
         locations = [place for _, item in items_of(task.spec) for place in (*item.at, FEDERATION)]
         locations += task.spec.payload.regions if task.spec.payload else ()
         return {name: self.places[name] for name in locations if name in self.places}
+
+    def refusal(self, project: str, region: str, placement: Placement = ANYWHERE) -> str:
+        """Return why a region may receive no data now, or "". See `destination_refusal`."""
+        trust, path = self.classes.trust_of(project), self.places.get(region, "")
+        return destination_refusal(self.policy, trust, region, path, placement)
 
     def checkpoint_for(self, task: Task, region: str, now: Now) -> CheckpointRef | None:
         """Return the task's checkpoint if the residency policy allows it in the region."""

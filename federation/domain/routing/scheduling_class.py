@@ -17,6 +17,7 @@ from intertie.model.dependencies import with_input_locations
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.money import Money
 from intertie.model.pool import WHOLE, LendingTerms, ResourceRequest
+from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.spec import (
     CheckpointSpec,
     Gang,
@@ -105,6 +106,7 @@ class SchedulingClass:
 
     requests: tuple[ResourceRequest, ...]
     residency: Constraints = _NO_CONSTRAINTS
+    trust: ProjectTrust = TRUST_ALL
     only: tuple[str, ...] = ()
     never: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
@@ -209,6 +211,8 @@ class SchedulingClasses:
     ) -> None:
         self._cached = cached or CacheDirectory()
         self.order = OrderPolicy()
+        self.trust_of: Callable[[str], ProjectTrust] = lambda _: TRUST_ALL
+        """Returns the current settings of a project."""
         self.forbidden_regions: Callable[[Task], tuple[str, ...]] = lambda _: ()
         """Returns the regions that a task's checkpoint may not enter."""
         self.link_peers: Callable[[str, TaskSpec, str], tuple[LinkPeer, ...]] = lambda *_: ()
@@ -332,6 +336,7 @@ class SchedulingClasses:
             inputs = _with_cached(inputs, spec, project, source_digests, self._cached)
         links = self.link_peers(project, spec, task_id)
         key = (
+            self.trust_of(project),
             _spec_key(spec),
             links,
             spec.run.variants and _variants_key(spec, pinned),
@@ -361,8 +366,7 @@ class SchedulingClasses:
                 price_epoch,
                 pinned,
             )
-            if links:
-                scheduling_class = replace(scheduling_class, links=links)
+            scheduling_class = replace(scheduling_class, links=links, trust=self.trust_of(project))
             self._interned.put(key, scheduling_class)
             self.created += 1
         self._last = key, scheduling_class

@@ -65,10 +65,10 @@ class Catalog:
             return error(Reason.QUOTA_EXCEEDED, message, remedy="Delete a service.")
         if conflict := self._model_conflict(project, spec.name, spec.service.models):
             return conflict
-        allowed = self._routes.allowed_regions(spec, spec.service.replicas)
+        allowed = self._routes.allowed_regions(project, spec, spec.service.replicas)
         refused = [each.name for each in spec.service.replicas.regions if each.name not in allowed]
         private = changed(spec, service=changed(spec.service, public=False))
-        with_keys = self._routes.allowed_regions(private, spec.service.replicas)
+        with_keys = self._routes.allowed_regions(project, private, spec.service.replicas)
         if refused or not allowed:
             if closed := [region for region in with_keys if region not in allowed]:
                 return error(
@@ -80,8 +80,8 @@ class Catalog:
             return error(
                 Reason.NO_MATCHING_REGION,
                 f"{spec.name} cannot be served in {', '.join(refused) or 'any region'}.",
-                remedy="A region must exist, be allowed by residency and placement, and accept "
-                "requests for services (docs/tasks/services.md). "
+                remedy="A region must exist, be trusted by the project, be allowed by residency "
+                "and placement, and accept requests for services (docs/tasks/services.md). "
                 "`intertie plan` shows each region.",
             )
         return None

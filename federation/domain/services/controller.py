@@ -156,7 +156,7 @@ class ServiceController:
         """Store which regions accept requests, given the `regions` that may have replicas."""
         spec = spec_of(self._tasks.live[current.task])
         related = self._catalog.of_project(service.project) if current.models else []
-        entries = self._routes.entry_regions(spec, related) if related else set()
+        entries = self._routes.entry_regions(service.project, spec, related) if related else set()
         previous = {site.region: site.peers for site in service.regions}
         sites = self._routes.with_peers(spec, regions, previous, entries)
         self._catalog.store(changed(service, regions=sites))
@@ -219,7 +219,9 @@ class ServiceController:
         for revision in service.revisions:
             revision_task = self._tasks.live.get(revision.task)
             if revision_task is not None and revision_task.state is not TaskState.CANCELLING:
-                allowed = self._routes.allowed_regions(spec_of(revision_task), revision.replicas)
+                allowed = self._routes.allowed_regions(
+                    service.project, spec_of(revision_task), revision.replicas
+                )
                 for member in self._arrays.live_members(revision_task):
                     if member.pinned_region not in allowed:
                         self._cancel(member.id, "its region may no longer serve the service")
@@ -299,7 +301,7 @@ class ServiceController:
         placed = Counter(r.region for r in active if r.state is not ReplicaState.PENDING)
         previous = observed.desired.get(revision.number) or Counter(r.region for r in active)
         listed = {region.name: region.bounds for region in revision.replicas.regions}
-        regions = self._routes.allowed_regions(spec, revision.replicas)
+        regions = self._routes.allowed_regions(task.project, spec, revision.replicas)
         scheduling_class = self._router.classes.of_task(task)
         feasible = {
             region

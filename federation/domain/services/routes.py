@@ -38,8 +38,8 @@ class Routes:
         self._sent: dict[str, ServiceRoutes] = {}
         self.is_outdated = False
 
-    def allowed_regions(self, spec: TaskSpec, replicas: Replicas) -> list[str]:
-        """Return the regions that accept requests and that residency and placement allow."""
+    def allowed_regions(self, project: str, spec: TaskSpec, replicas: Replicas) -> list[str]:
+        """Return the regions that accept requests and may have the data of a service."""
         router, placement = self._router, spec.placement
         constraints, day = constraints_of(spec, router.places), day_of(self._effects.now.utc_ms)
         is_public = spec.service is not None and spec.service.public
@@ -47,12 +47,11 @@ class Routes:
             region
             for region in [listed.name for listed in replicas.regions] or sorted(self._records)
             if _accepts_requests(self._records.get(region), is_public=is_public)
-            and region in (placement.only or (region,))
-            and region not in placement.never
+            and not router.refusal(project, region, placement)
             and decide(router.policy, constraints, router.places[region], day).allowed
         ]
 
-    def entry_regions(self, spec: TaskSpec, services: Iterable[Service]) -> set[str]:
+    def entry_regions(self, project: str, spec: TaskSpec, services: Iterable[Service]) -> set[str]:
         """Return the regions whose `/v1` offers the models of `spec`, even without replicas.
 
         These are the regions that may run a model of the project's `services`, as far as the
@@ -62,9 +61,24 @@ class Routes:
         for service in services:
             current = service.current
             if current and current.models and (task := self._tasks.live.get(current.task)):
-                allowed = self.allowed_regions(spec_of(task), current.replicas)
+                allowed = self.allowed_regions(project, spec_of(task), current.replicas)
                 regions.update(site.region for site in service.regions if site.region in allowed)
-        return regions.intersection(self.allowed_regions(spec, Replicas()))
+        return regions.intersection(self.allowed_regions(project, spec, Replicas()))
+
+    def describe_callers(self, project: str, spec: TaskSpec) -> str:
+        """Say which regions can call a private service without a key, or "" for any other spec."""
+        service = spec.service
+        if service is None or service.public:
+            return ""
+        replicas = Replicas() if service.models else service.replicas  # See `entry_regions`.
+        regions = self.allowed_regions(project, spec, replicas)
+        if len(regions) < 2:
+            return ""
+        return (
+            f"The gateways of {', '.join(regions)} may check keys and pass requests on, so their "
+            "operators can call the service without a key. To exclude a region, use `placement` "
+            "or `intertie project trust`."
+        )
 
     def with_peers(
         self,

@@ -20,6 +20,7 @@ from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.model.units import format_size
+from intertie.rules.residency.trust import TRUST_REMEDY
 
 
 class Admission:
@@ -63,6 +64,7 @@ class Admission:
         rejection = (
             project_name_error(project, records)
             or origin_error(spec, records)
+            or self._untrusted_error(project, spec)
             or self._projects.entitlement_error(project, spec)
             or (self._check_service(project, spec) if spec.service else None)
             or self._workspaces.name_error(project, spec)
@@ -89,6 +91,7 @@ class Admission:
         spec = spec_of(workspace)
         project = workspace.project
         rejection = self._projects.entitlement_error(project, spec)
+        rejection = rejection or self._untrusted_error(project, spec)
         if rejection := rejection or self._quotas.submit_error(project, spec, 0):
             raise rejection
         home = workspace.checkpoint
@@ -99,6 +102,13 @@ class Admission:
                 f"is {format_size(disk)}, but the home has {format_size(home.size)}",
                 remedy=f"Run: intertie workspace start {spec.name} --disk SIZE",
             )
+
+    def _untrusted_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
+        refusals = [self._router.refusal(project, region) for region in spec.placement.only]
+        if not refusals or not all(refusals):
+            return None
+        remedy = f"Choose another region. {TRUST_REMEDY}"
+        return error(Reason.RESIDENCY_VIOLATION, f"placement.only: {refusals[0]}.", remedy=remedy)
 
     def _unmatched_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         router, now = self._router, self._effects.now

@@ -26,6 +26,7 @@ from federation.domain.tasks.deadlines import remaining_ms
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.queue import DelayedTask, TaskQueue
 from federation.domain.tasks.store import TaskStore
+from federation.domain.tasks.trust import eviction_reason
 from federation.domain.timing import MAX_GRANT_MS
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
@@ -227,7 +228,11 @@ class Assigner:
         run = next((r for r in runs if r is not None and r.token.epoch == event.epoch), None)
         if run is None:
             return
-        if self._is_resyncing(run.region) or task.state is not TaskState.CANCELLING:
+        if reason := eviction_reason(task, run, self._router):
+            # The region may never have received the assignment, which holds the task's payload.
+            cancel = CancelRun(task=str(task.name), epoch=event.epoch, reason=reason)
+            self._effects.send(run.region, changed(cancel, evict=True))
+        elif self._is_resyncing(run.region) or task.state is not TaskState.CANCELLING:
             primary, payer = lifecycle.with_primary_run(task, run), parse_grant(event.grant).payer
             self._send(primary, "", event.grant, payer, last_seen_run(run))
 

@@ -22,6 +22,7 @@ from federation.domain.tasks.checkpoint_waits import CheckpointWaits
 from federation.domain.tasks.deadlines import Deadlines, is_past_deadline
 from federation.domain.tasks.duplicates import duplicate_class
 from federation.domain.tasks.links import TaskLinks
+from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.domain.tasks.queue import NEVER, DelayedTask, TaskQueue
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
@@ -123,8 +124,10 @@ class Enqueuer:
             self.reclassify(task_id)
 
     def may_assign(self, task: Task, region: str) -> bool:
-        """Return whether a region may get the task's checkpoint. If not, requeue the task."""
-        if self._checkpoints.may_assign(task, region):
+        """Return whether a region may get the task and its checkpoint. If not, requeue it."""
+        router = self._router
+        refusal = router.refusal(task.project, region) or untrusted_writer_error(task, router)
+        if not refusal and self._checkpoints.may_assign(task, region):
             return True
         self.reclassify(task.id)
         return False
@@ -163,6 +166,9 @@ class Enqueuer:
         if self._resync.blocks(task):
             self._queue.add_delayed(task.id, self._resync.block(task, scheduling_class))
         elif (wait := self._links.wait_of(task) or self._inputs.wait_of(task)) is not None:
+            self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
+        elif problem := untrusted_writer_error(task, self._router):
+            wait = Wait(reason=WaitReason.CHECKPOINT, detail=problem.message)
             self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
         elif (waiting := self._checkpoints.on_enqueue(task)) is not None:
             delayed = DelayedTask(scheduling_class, waiting.route_ns, waiting.wait)

@@ -96,7 +96,7 @@ def transition(task: Task, state: TaskState, now_ms: int, **changes: object) -> 
         changes |= {"held": held, "region": "", "message": held.reason, "cancel_reason": ""}
         state = TaskState.HELD
     ended_ms = now_ms if state.name in {"SUCCEEDED", "FAILED", "CANCELLED"} else task.ended_ms
-    return changed(
+    after = changed(
         task,
         state=state,
         updated_ms=now_ms,
@@ -104,6 +104,18 @@ def transition(task: Task, state: TaskState, now_ms: int, **changes: object) -> 
         version=task.version + 1,
         **changes,
     )
+    return after if after.checkpoint is task.checkpoint else _with_late_writers(after)
+
+
+def _with_late_writers(task: Task) -> Task:
+    """Record that a live run may get another run's new checkpoint, if it is assigned again."""
+    ref = task.checkpoint
+    runs = list(task.runs)
+    for i, run in enumerate(runs):
+        if ref is not None and run.state is not RunState.ENDED and run.n != ref.token.epoch.n:
+            writers = sorted({*run.inherited_writers, *task.writers})
+            runs[i] = changed(run, inherited_writers=tuple(writers))
+    return changed(task, runs=tuple(runs))
 
 
 def assign(
@@ -128,6 +140,7 @@ def assign(
         variant=variant,
         assigned_ms=now_ms,
         checkpoint_from=origin.region if origin is not None else "",
+        inherited_writers=task.writers,
     )
     return transition(
         task,
@@ -145,6 +158,7 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
     assert run.token.epoch > task.epoch, "epochs must increase (I5)"
     if task.state is TaskState.HELD:
         task = retry(task, now_ms)
+    run = changed(run, inherited_writers=tuple(sorted({*task.writers, *task.regions})))
     superseded = {
         "state": RunState.ENDED,
         "outcome": Outcome.SUPERSEDED,

@@ -23,6 +23,7 @@ from federation.domain.tasks.assignment import send_cancel
 from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.fence import RunFences
+from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import apply_retry, retry_array, retry_member
 from federation.domain.tasks.store import TaskStore
@@ -151,6 +152,8 @@ class TaskRequests:
 
     def _retry(self, task: Task, event: RetryTask) -> Task:
         after = apply_retry(task, event, self._effects.now.utc_ms)
+        if problem := untrusted_writer_error(after, self._router):
+            raise problem
         if task.is_workspace:
             self._admission.check_start(after)
         if task.is_final:
@@ -178,6 +181,9 @@ class TaskRequests:
         if array.is_final:
             after = self._dependencies.link(after, event.upstream, must_not_fail=True)
         retried = [(m, retry_member(m, after, event, now_ms)) for m in (*members, *held)]
+        for _, member in retried:
+            if problem := untrusted_writer_error(member, self._router):
+                raise problem
         if after.spec != array.spec:
             after = self._tasks.share_spec(after)
         self._store_retry(array, after, event)

@@ -75,7 +75,9 @@ def resume_from(task: Task, source: Task, router: Router, now: Now) -> Task:
     origin = source.checkpoint_origin
     if origin is not None:
         origin = changed(origin, variant=matching_variant(source, spec_of(task)))
-    task = changed(task, checkpoint=checkpoint, resumed_from=origin)
+    task = changed(
+        task, checkpoint=checkpoint, resumed_from=origin, inherited_writers=source.writers
+    )
     regions = router.places.keys() - {FEDERATION}
     forbidden = sorted(r for r in regions if not router.checkpoint_for(task, r, now))
     return changed(task, excluded=tuple(forbidden))

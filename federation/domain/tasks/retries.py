@@ -12,10 +12,17 @@ from federation.domain.tasks.fence import fence_advice, is_run_unreachable
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.validate import validate
 from intertie.model.workspaces import WorkspaceChanges
+
+
+def _retried_spec(spec: TaskSpec, event: RetryTask) -> TaskSpec:
+    """Return a spec with the request's new limits and consent."""
+    accepted = tuple(dict.fromkeys((*spec.accept_writers, *event.accept_writers)))
+    return changed(event.limits.applied_to(spec), accept_writers=accepted)
 
 
 def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
@@ -34,7 +41,7 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
     else:
         raise _not_retryable(task)
     assert task.spec is not None, "the server resolves shared specs"
-    spec = event.limits.applied_to(task.spec)
+    spec = _retried_spec(task.spec, event)
     if event.workspace != WorkspaceChanges():
         if not task.is_workspace or task.state is not TaskState.HELD:
             raise invalid("workspace", "applies only to a stopped workspace")
@@ -63,7 +70,7 @@ def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool
             remedy=f"List its members: intertie task list {array.id}",
             metadata={"resource": str(array.name), "state": array.state.value},
         )
-    spec = event.limits.applied_to(lifecycle.spec_of(array))
+    spec = _retried_spec(lifecycle.spec_of(array), event)
     validate(spec)
     return changed(lifecycle.reopen_array(array, now_ms), spec=spec, failure_class=None, message="")
 

@@ -83,6 +83,8 @@ class Capabilities:
                 await self._trail.record_exec(str(caller), request.name, details)
         else:
             await self._check_project(parse_project(request.name), capability, caller)
+        if caller.project and capability.scope is not Scope.TASK:  # That scope only reads.
+            self._tasks.check_trusted(caller.project, request.region)
         return self.access(capability)
 
     def access(self, capability: Capability) -> gateway_pb2.GatewayAccess:

@@ -11,7 +11,7 @@ from intertie.model.spec import TaskSpec
 def rank_regions(
     core: FederationCore, project: str, spec: TaskSpec, now: Now
 ) -> list[RegionRecord]:
-    """Return the regions that `placement` allows, starting with the likeliest to run the task.
+    """Return the regions that trust and `placement` allow, the likeliest to run the task first.
 
     Ties are broken the same way each time, so a project does not upload its files again.
     """
@@ -27,8 +27,6 @@ def rank_regions(
     allowed = [
         record
         for record in core.registry.records.values()
-        if membership_error(record) is None
-        and record.id in (placement.only or (record.id,))
-        and record.id not in placement.never
+        if membership_error(record) is None and not router.refusal(project, record.id, placement)
     ]
     return sorted(allowed, key=rank)

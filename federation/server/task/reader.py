@@ -26,6 +26,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import TASK_FINAL, TaskState
 from intertie.model.tags import suggestion
 from intertie.model.task import Run, Task
+from intertie.rules.residency.trust import TRUST_REMEDY
 from intertie.wire.tasks import task_to_pb
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
@@ -92,6 +93,8 @@ class TaskReader:
         task = await self.get(name)
         if caller.role is not Role.SCHEDULER:
             return task
+        if self.core.router.refusal(task.project, caller.region or ""):
+            raise not_found(name)
         if consumer in COPY_CONSUMERS:
             if not self.copy_source(name, caller, consumer):
                 raise not_found(name)
@@ -102,6 +105,12 @@ class TaskReader:
         if running.is_final or not is_staging or not _reads(running, task):
             raise not_found(name)
         return task
+
+    def check_trusted(self, project: str, region: str) -> None:
+        """Raise RESIDENCY_VIOLATION unless a region may receive data of a project."""
+        if refusal := self.core.router.refusal(project, region[:80]):
+            message = f"No data may be sent there: {refusal}."
+            raise error(Reason.RESIDENCY_VIOLATION, message, remedy=TRUST_REMEDY)
 
     def copy_source(self, name: TaskName, caller: Identity, consumer: str) -> str:
         """Return the region from which the caller was asked to copy a task's data, or ""."""

@@ -4,6 +4,7 @@ This module validates the request. Checks that depend on state are in the core.
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from weakref import WeakValueDictionary
 
 from federation.domain.events import FenceRun, RetryTask
@@ -48,6 +49,7 @@ class ManualRecovery:
         ownership: Authorizes what a retry does beyond the task itself.
         uploads: Checks that the files of a failed task are still stored.
         checkpoints: Checks that its checkpoint is still stored.
+        check_writers: Checks that the writers of its checkpoint may have its secrets.
     """
 
     def __init__(
@@ -57,12 +59,14 @@ class ManualRecovery:
         ownership: Ownership,
         uploads: Uploads,
         checkpoints: CheckpointReader,
+        check_writers: Callable[[Task], Awaitable[None]],
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
         self._ownership = ownership
         self._uploads = uploads
         self._checkpoints = checkpoints
+        self._check_writers = check_writers
         self._retrying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def retry(self, request: pb.RetryTaskRequest, caller: Identity) -> Task:
@@ -92,10 +96,13 @@ class ManualRecovery:
             workspace=WORKSPACE_CHANGES.from_pb(request.workspace),
             previous_checkpoint=request.previous_checkpoint,
             from_start=request.from_start,
+            accept_writers=tuple(request.accept_writers),
         )
         task = await self._tasks.get(name)
         if event.workspace.placement not in (None, spec_of(task).placement):
             await self._ownership.check(AccessKind.HOME, task)  # It chooses who gets the home.
+        if event.accept_writers:  # It lets their code into the run, with the owner's secrets.
+            await self._ownership.check(AccessKind.ENTER, task)
         task = await self._retry(event)
         await self._retry_dependents(task, event)
         return task
@@ -105,6 +112,10 @@ class ManualRecovery:
         # The core trusts the rows that are read here, so retries must be serialized per array.
         async with self._retrying.setdefault(array_id_of(event.id), asyncio.Lock()):
             task = await self._tasks.get(TaskName(event.project, event.id))
+            if task.spec is not None and task.checkpoint is not None and not event.from_start:
+                accepted = (*task.spec.accept_writers, *event.accept_writers)
+                spec = changed(task.spec, accept_writers=accepted)
+                await self._check_writers(changed(task, spec=spec))
             first_id = event.request_id
             claim = (REQUESTS, f"{event.project}/{first_id}")
             if task.members is None or await self._commit_loop.store.claims([claim]):

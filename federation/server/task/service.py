@@ -231,7 +231,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             raise invalid("source_digests", f"each must have {KEY_LENGTH} characters")
         spec = await _valid_spec(request.spec)
         check_spec_project(spec, project)
-        spec = with_defaults(spec)
+        spec = self._submissions.with_project_residency(project, with_defaults(spec))
         try:
             await self._ownership.check_spec(project, spec)
             spec, refusal = await self._submissions.admit_secrets(project, spec), ""
@@ -270,8 +270,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 *plan.warnings,
             ),
             on_disconnect=describe_policy(spec, self._tasks.core.timing),
-            copies=self._tasks.core.copies.holders.describe(project, spec, plan),
         )
+        plan = self._with_recipients(plan, project, spec)
         return plan_to_pb(self._with_read_warnings(plan, spec))
 
     async def ExplainTask(self, request: pb.ExplainTaskRequest, context: Context) -> task_pb2.Plan:
@@ -291,8 +291,15 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             )
         else:
             plan = self._tasks.core.explainer.explain(task, self._clock.now())
+            if task.spec is not None and (task.is_workspace or task.spec.service):
+                plan = self._with_recipients(plan, task.project, task.spec)
         plan = changed(plan, moves=self._tasks.core.savings.explain(task))
         return plan_to_pb(self._with_read_warnings(plan, task.spec) if task.spec else plan)
+
+    def _with_recipients(self, plan: Plan, project: str, spec: TaskSpec) -> Plan:
+        core = self._tasks.core
+        copies = core.copies.holders.describe(project, spec, plan)
+        return changed(plan, copies=copies, callers=core.routes.describe_callers(project, spec))
 
     def _with_read_warnings(self, plan: Plan, spec: TaskSpec) -> Plan:
         records = self._tasks.core.registry.records

@@ -15,6 +15,7 @@ from federation.domain.events import CancelTask, CreateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import blobs_of, digests_of
+from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.server.ownership import (
     Ownership,
 )
@@ -36,6 +37,7 @@ from intertie.model.task import Task
 from intertie.model.validate import validation_steps, with_defaults
 from intertie.rules.residency.inheritance import inherit_residency
 from intertie.rules.residency.spec_checks import check_against
+from intertie.rules.residency.trust import with_project_residency
 from intertie.transport.status import status_of
 from intertie.wire.canonical import (
     check_request_id,
@@ -45,6 +47,7 @@ from intertie.wire.canonical import (
     request_digest,
 )
 from intertie.wire.tasks import requested_spec
+from serverlib.rpc import call
 from serverlib.rpc.shares import is_limited, wait_for_credit
 from serverlib.rpc.slices import Slices
 from serverlib.runtime.commit_loop import CommitLoop, EventFactory, RequestKey
@@ -82,6 +85,7 @@ class Submissions:
         ids: Generates task IDs.
         ingress: Checks that the replicas may store the payload.
         admit_secrets: Checks that a project has a spec's secrets, and applies their bounds.
+        check_writers: Checks that the writers of a checkpoint may have its task's secrets.
     """
 
     def __init__(
@@ -95,6 +99,7 @@ class Submissions:
         ids: IdSource,
         ingress: Ingress,
         admit_secrets: Callable[[str, TaskSpec], Awaitable[TaskSpec]],
+        check_writers: Callable[[Task], Awaitable[None]],
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
@@ -105,6 +110,7 @@ class Submissions:
         self._ids = ids
         self._ingress = ingress
         self.admit_secrets = admit_secrets
+        self._check_writers = check_writers
         self._parse_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._in_progress: Counter[str] = Counter()
         self._batch_done = asyncio.Condition()
@@ -112,6 +118,11 @@ class Submissions:
     def check_areas(self, spec: TaskSpec) -> None:
         """Reject zones and data classes that the residency policy does not define."""
         check_against(self._ingress.policy(), spec)
+
+    def with_project_residency(self, project: str, spec: TaskSpec) -> TaskSpec:
+        """Restrict a spec as the SDK does, because a client may not. Raises RESIDENCY_VIOLATION."""
+        trust = self._tasks.core.projects.trust(project)
+        return with_project_residency(spec, trust, self._ingress.policy())
 
     async def create(
         self,
@@ -243,6 +254,7 @@ class Submissions:
         spec = await _parse_spec(request, slices)
         await slices.run(validation_steps(spec))
         self.check_areas(spec)
+        spec = self.with_project_residency(project, spec)
         check_spec_project(spec, project)
         spec = with_defaults(spec)
         await self._ownership.check_spec(project, spec)
@@ -310,7 +322,12 @@ class Submissions:
         check_request_id(request_id)
         if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
             return None
-        return await self._checkpoints.source(project, spec)
+        source = await self._checkpoints.source(project, spec)
+        resumed = changed(source, id="", spec=spec, user=call.caller().name)
+        if problem := untrusted_writer_error(resumed, self._tasks.core.router):
+            raise problem
+        await self._check_writers(resumed)
+        return source
 
     async def _upstream(self, project: str, request_id: str, spec: TaskSpec) -> tuple[Task, ...]:
         """Return the tasks that a spec depends on, or none for a repeated request."""

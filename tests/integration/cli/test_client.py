@@ -74,7 +74,7 @@ async def test_create_retry_after_lost_response_returns_same_task(
         assert retried[0].entry.code == "UNAVAILABLE"
 
 
-async def test_a_submission_with_small_files_takes_one_call(
+async def test_small_files_travel_with_their_submission(
     harness: CliHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "main.py").write_text("print('one round trip')")
@@ -92,7 +92,7 @@ async def test_a_submission_with_small_files_takes_one_call(
         create = partial(client.create_task, request_id=str(UUID(int=77)))
         task = await create(task_spec, base=tmp_path, on_plan=plans.append)
 
-        assert methods == ["SubmitTask"]
+        assert methods == ["GetProjectTrust", "SubmitTask"]
         assert [verdict.region for verdict in plans[0].verdicts] == ["eu"]
         packed = pack(task_spec, tmp_path)
         assert await client.upload(packed) == 0

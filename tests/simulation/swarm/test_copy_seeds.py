@@ -34,7 +34,7 @@ def departure(seed: int) -> Plan:
         run=RunSpec(command=("true",)),
         resources=Resources(cpu=500, memory=1 << 28, disk=1 << 20),
         checkpoint=CheckpointSpec(interval=1_000, copies=3),
-        placement=Placement(only=("suzhou",)),
+        placement=Placement(prefer=("suzhou",), spill_after=600_000),
         residency=Residency(within=("CN",)),
     )
     requests = (

@@ -90,7 +90,7 @@ def _show_summary(plan: Plan) -> None:
     if plan.state is not None:
         _show_state(plan)
     elif plan.verdicts:
-        notes = filter(None, [*plan.sizes, plan.copies, plan.on_disconnect])
+        notes = filter(None, [*plan.sizes, plan.copies, plan.callers, plan.on_disconnect])
         print_text([_headline(plan), *notes, ""])
 
 

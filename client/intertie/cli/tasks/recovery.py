@@ -6,6 +6,7 @@ import typer
 
 from intertie.cli.clients import call_api, open_client, run
 from intertie.cli.options import (
+    AcceptWriters,
     Attestation,
     Format,
     Output,
@@ -50,6 +51,7 @@ def retry(
             "--from-start", help="Start without the checkpoint. All earlier work counts as lost."
         ),
     ] = False,
+    accept_writers: AcceptWriters = None,
     reason: TaskReason = "",
     wait_: Wait = False,
     timeout: WaitTimeout = None,
@@ -77,7 +79,12 @@ def retry(
         async with open_client(ctx, project) as client:
             name = str((await client.find_task(task_id)).name)
             updated = await client.retry_task(
-                name, reason, limits=limits, previous_checkpoint=previous, from_start=from_start
+                name,
+                reason,
+                limits=limits,
+                previous_checkpoint=previous,
+                from_start=from_start,
+                accept_writers=accept_writers or (),
             )
             if not wait_:
                 return updated

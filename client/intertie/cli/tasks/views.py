@@ -177,6 +177,7 @@ TASK: View[Task] = View(
         Column("checkpoint", _checkpoint),
         Column("snapshots", lambda task: "\n".join(text for _, text in snapshot_notices(task))),
         Column("checkpoint copies", _copies),
+        Column("checkpoint writers", lambda task: ", ".join(task.writers)),
         Column("results stored in", _results_holders),
         Column("created", lambda task: format_time(task.created_ms)),
         Column("updated", lambda task: format_time(task.updated_ms)),

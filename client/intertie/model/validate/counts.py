@@ -56,6 +56,7 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "run.secrets", run.secrets, MAX_SECRETS_PER_TASK
     yield from _resource_lists("resources", spec.resources)
     yield "requires", spec.requires, MAX_LIST
+    yield "accept_writers", spec.accept_writers, MAX_LIST
     yield "placement.only", spec.placement.only, MAX_LIST
     yield "placement.never", spec.placement.never, MAX_LIST
     yield "placement.prefer", spec.placement.prefer, MAX_LIST

@@ -21,6 +21,9 @@ _DEFAULT = TaskSpec(run=RunSpec())
 
 def check_places(spec: TaskSpec, violations: Violations) -> None:
     """Check `residency`, `placement` and `latency`. Zone names are checked with the policy."""
+    for i, region in enumerate(spec.accept_writers):
+        if not REGION.fullmatch(region):
+            violations.add(f"accept_writers[{i}]", f"{region[:80]!r} is not a valid region ID")
     if spec.residency is not _DEFAULT.residency:
         _check_residency(spec.residency, violations)
     if spec.placement is not _DEFAULT.placement:

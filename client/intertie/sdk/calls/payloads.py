@@ -87,16 +87,23 @@ class PayloadSender:
         await Uploader(self._connection, on_progress).upload(packed.blobs)
         return spec
 
-    async def send_all(self, specs: Sequence[TaskSpec]) -> list[TaskSpec | IntertieError]:
-        """Call `send` for specs whose files are uploaded. Copies of one object share a payload."""
-        restricted = {id(s): s for s in specs if s.payload or constraints_of(s).is_restricted}
+    async def send_all(
+        self, specs: Sequence[TaskSpec], restrict: Callable[[TaskSpec], TaskSpec] | None
+    ) -> list[TaskSpec | IntertieError]:
+        """Call `send` for specs whose files are uploaded. Copies of one object share a payload.
+
+        `restrict` applies the residency of the project, if it has one.
+        """
+        restricted = {
+            id(s): s for s in specs if restrict or s.payload or constraints_of(s).is_restricted
+        }
         results: dict[int, TaskSpec | IntertieError] = {}
         pending = iter(restricted.items())
 
         async def send_pending() -> None:
             for key, spec in pending:
                 try:
-                    results[key] = await self.send(Packed(spec, {}))
+                    results[key] = await self.send(Packed(restrict(spec) if restrict else spec, {}))
                 except IntertieError as exc:
                     if exc.entry.code not in ("INVALID_ARGUMENT", "FAILED_PRECONDITION"):
                         raise

@@ -11,12 +11,13 @@ from intertie.errors import IntertieError, invalid
 from intertie.identity.sealing import new_key, seal
 from intertie.model.gateway import Scope
 from intertie.model.secrets import Secret, secret_names, value_error
-from intertie.model.spec import Residency, TaskSpec
+from intertie.model.spec import Placement, Residency, TaskSpec
 from intertie.model.validate import validate
 from intertie.model.validate.run import secret_name_error
 from intertie.rules.residency import constraints_of
+from intertie.rules.residency.trust import ANYWHERE
 from intertie.sdk.connection import Connection
-from intertie.wire.secrets import RESIDENCY, SECRET_INFO
+from intertie.wire.secrets import PLACEMENT, RESIDENCY, SECRET_INFO
 
 COPIES = 2
 """Number of regions that store a restricted value, so that tasks survive the loss of one."""
@@ -49,8 +50,9 @@ async def attach_secrets(
     spec = changed(spec, run=changed(spec.run, secrets=names, secret_scope=scope))
     validate(spec, packed=False)
     is_restricted = constraints_of(spec).is_restricted
-    regions = await _locate(connection, parent, spec.residency) if is_restricted else ()
-    regions = sorted(regions, key=lambda id_: id_ not in spec.placement.only)
+    regions = (
+        await _locate(connection, parent, spec.residency, spec.placement) if is_restricted else ()
+    )
     for request in requests:
         request.scope = scope
         await _store(connection, request, regions)
@@ -74,8 +76,12 @@ def _request(parent: str, name: str, value: str) -> pb.SetSecretRequest:
     return pb.SetSecretRequest(parent=parent, secret=name, value=data)
 
 
-async def _locate(connection: Connection, parent: str, residency: Residency) -> Sequence[str]:
-    request = pb.LocateSecretRequest(parent=parent, residency=RESIDENCY.to_pb(residency))
+async def _locate(
+    connection: Connection, parent: str, residency: Residency, placement: Placement = ANYWHERE
+) -> Sequence[str]:
+    request = pb.LocateSecretRequest(
+        parent=parent, residency=RESIDENCY.to_pb(residency), placement=PLACEMENT.to_pb(placement)
+    )
     return list((await connection.unary(SecretServiceStub, "LocateSecret", request)).regions)
 
 

@@ -147,13 +147,18 @@ class WorkspaceCalls(ServiceClient):
         return Workspace(await self._tasks.cancel_task(str(workspace.task.name), "it was stopped"))
 
     async def start_workspace(
-        self, name: str, changes: WorkspaceChanges | None = None
+        self,
+        name: str,
+        changes: WorkspaceChanges | None = None,
+        *,
+        accept_writers: Sequence[str] = (),
     ) -> Workspace:
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way.
 
         Raises:
             IntertieError: WRONG_STATE if it is already started with other settings, or its run is
-                unreachable; INVALID_FIELD if its home is larger than its disk.
+                unreachable; INVALID_FIELD if its home is larger than its disk; CONSENT_REQUIRED if
+                a less trusted region has written its home, and is not in `accept_writers`.
         """
         changes = changes or WorkspaceChanges()
         while True:
@@ -173,6 +178,7 @@ class WorkspaceCalls(ServiceClient):
                 request_id=self._ids.uuid7(),
                 etag=str(workspace.task.version),
                 workspace=WORKSPACE_CHANGES.to_pb(changes),
+                accept_writers=accept_writers,
             )
             try:
                 response = await self.connection.unary(TaskServiceStub, "RetryTask", request)

@@ -40,7 +40,9 @@ from federation.domain.routing.vectorized.slices import (
 from federation.domain.routing.weights import Floats
 from intertie.base.values import changed
 from intertie.model.meters import CU_METER
+from intertie.model.project import TRUST_ALL
 from intertie.rules.residency import Constraints, day_of, decide
+from intertie.rules.residency.trust import destination_refusal
 from intertie.rules.scheduling.settings import RouterWeights
 
 MAX_CACHED_CELLS = 8_000_000
@@ -227,6 +229,8 @@ class Candidates:
         if scheduling_class.residency.is_restricted:
             places = self._allowed(scheduling_class.residency, facts)
             result.append(("residency", places[columns.place[rows]]))
+        if scheduling_class.trust != TRUST_ALL:
+            by_name("residency", lambda r: self._is_trusted(scheduling_class, r, facts))
         if links := scheduling_class.links:
             by_name("latency", lambda r: not failed_latency(links, r, facts.latencies))
             by_name("residency", lambda r: self._may_link(scheduling_class, r, facts))
@@ -255,6 +259,13 @@ class Candidates:
             passed = list(map(passes, part.rows.tolist(), fit.slot.tolist()))
             fit = changed(fit, fails=fit.fails | np.where(passed, PASSED, BIT[name]))
         return fit
+
+    def _is_trusted(
+        self, scheduling_class: SchedulingClass, region: str, facts: RoutingInputs
+    ) -> bool:
+        columns = self._columns
+        path = columns.places[columns.place[columns.index[region]]]
+        return not destination_refusal(facts.policy, scheduling_class.trust, region, path)
 
     def _may_link(
         self, scheduling_class: SchedulingClass, region: str, facts: RoutingInputs

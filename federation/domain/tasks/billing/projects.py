@@ -14,7 +14,7 @@ from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.project import Project, Quotas
+from intertie.model.project import TRUST_ALL, Project, ProjectTrust, Quotas
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import RunState
@@ -80,6 +80,16 @@ class Projects:
     def location(self, name: str) -> str:
         """Return the default location of a project's members, or empty."""
         return self.records[name].location if name in self.records else ""
+
+    def trust(self, name: str) -> ProjectTrust:
+        """Return where a project's data may go."""
+        return self.records[name].trust if name in self.records else TRUST_ALL
+
+    def set_trust(self, name: str, trust: ProjectTrust) -> None:
+        """Store a project's trust, also before its first task. Raises for the name of a region."""
+        if rejection := project_name_error(name, self._regions):
+            raise rejection
+        self._save(changed(self.get(name), trust=trust))
 
     def get(self, name: str) -> Project:
         """Return a project's record, or the defaults if it has none yet."""

@@ -503,7 +503,7 @@ def test_user_learns_that_all_copies_are_gone(order: tuple[str, str]) -> None:
 
 
 def test_copy_from_an_earlier_run_does_not_expire_while_the_task_relies_on_it() -> None:
-    scene = Scene("us", placement=Placement(only=("eu",)))
+    scene = Scene("us", placement=Placement(prefer=("eu",), spill_after=10 * MINUTE_MS))
     scene.save(1)
     scene.answer()
     scene.end(Outcome.EVICTED)

@@ -13,7 +13,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Project(_message.Message):
-    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer", "monthly_budget", "quotas", "quota_usage", "spent", "location")
+    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer", "monthly_budget", "quotas", "trust", "quota_usage", "spent", "location")
     ID_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
@@ -23,6 +23,7 @@ class Project(_message.Message):
     PAYER_FIELD_NUMBER: _ClassVar[int]
     MONTHLY_BUDGET_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    TRUST_FIELD_NUMBER: _ClassVar[int]
     QUOTA_USAGE_FIELD_NUMBER: _ClassVar[int]
     SPENT_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
@@ -35,10 +36,11 @@ class Project(_message.Message):
     payer: str
     monthly_budget: _money_pb2.Money
     quotas: Quotas
+    trust: ProjectTrust
     quota_usage: Quotas
     spent: _money_pb2.Money
     location: str
-    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., location: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., location: _Optional[str] = ...) -> None: ...
 
 class Quotas(_message.Message):
     __slots__ = ("device_millis", "queued_tasks", "spec_bytes", "stored_bytes", "requests_per_second", "user_device_millis")
@@ -73,6 +75,36 @@ class ProjectSettings(_message.Message):
     reset: _containers.RepeatedScalarFieldContainer[str]
     location: str
     def __init__(self, payer: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., reset: _Optional[_Iterable[str]] = ..., location: _Optional[str] = ...) -> None: ...
+
+class ProjectTrust(_message.Message):
+    __slots__ = ("regions", "within", "not_within", "allow_relay")
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    WITHIN_FIELD_NUMBER: _ClassVar[int]
+    NOT_WITHIN_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_RELAY_FIELD_NUMBER: _ClassVar[int]
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    within: _containers.RepeatedScalarFieldContainer[str]
+    not_within: _containers.RepeatedScalarFieldContainer[str]
+    allow_relay: bool
+    def __init__(self, regions: _Optional[_Iterable[str]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., allow_relay: bool = ...) -> None: ...
+
+class GetProjectTrustRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class SetProjectTrustRequest(_message.Message):
+    __slots__ = ("name", "trust", "stop_runs", "reason")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TRUST_FIELD_NUMBER: _ClassVar[int]
+    STOP_RUNS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    trust: ProjectTrust
+    stop_runs: bool
+    reason: str
+    def __init__(self, name: _Optional[str] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., stop_runs: bool = ..., reason: _Optional[str] = ...) -> None: ...
 
 class GetProjectRequest(_message.Message):
     __slots__ = ("name",)

@@ -41,6 +41,16 @@ class ProjectServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetProjectRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Project.FromString,
                 _registered_method=True)
+        self.GetProjectTrust = channel.unary_unary(
+                '/intertie.api.federation.v1.ProjectService/GetProjectTrust',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetProjectTrustRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.FromString,
+                _registered_method=True)
+        self.SetProjectTrust = channel.unary_unary(
+                '/intertie.api.federation.v1.ProjectService/SetProjectTrust',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectTrustRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.FromString,
+                _registered_method=True)
         self.ListProjects = channel.unary_unary(
                 '/intertie.api.federation.v1.ProjectService/ListProjects',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsRequest.SerializeToString,
@@ -70,6 +80,20 @@ class ProjectServiceServicer(object):
 
     def GetProject(self, request, context):
         """Returns a project.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetProjectTrust(self, request, context):
+        """Returns where a project's data may go. Call it before you send the payload of a task.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetProjectTrust(self, request, context):
+        """Replaces a project's trusted regions and default residency. For managers and administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -110,6 +134,16 @@ def add_ProjectServiceServicer_to_server(servicer, server):
                     servicer.GetProject,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetProjectRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Project.SerializeToString,
+            ),
+            'GetProjectTrust': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetProjectTrust,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetProjectTrustRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.SerializeToString,
+            ),
+            'SetProjectTrust': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetProjectTrust,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectTrustRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.SerializeToString,
             ),
             'ListProjects': grpc.unary_unary_rpc_method_handler(
                     servicer.ListProjects,
@@ -161,6 +195,60 @@ class ProjectService(object):
             '/intertie.api.federation.v1.ProjectService/GetProject',
             intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetProjectRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Project.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetProjectTrust(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.ProjectService/GetProjectTrust',
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetProjectTrustRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetProjectTrust(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.ProjectService/SetProjectTrust',
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectTrustRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.FromString,
             options,
             channel_credentials,
             insecure,

@@ -69,12 +69,14 @@ class DeleteSecretRequest(_message.Message):
     def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., shared: bool = ...) -> None: ...
 
 class LocateSecretRequest(_message.Message):
-    __slots__ = ("parent", "residency")
+    __slots__ = ("parent", "residency", "placement")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     RESIDENCY_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_FIELD_NUMBER: _ClassVar[int]
     parent: str
     residency: _task_spec_pb2.Residency
-    def __init__(self, parent: _Optional[str] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ...) -> None: ...
+    placement: _task_spec_pb2.Placement
+    def __init__(self, parent: _Optional[str] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ...) -> None: ...
 
 class LocateSecretResponse(_message.Message):
     __slots__ = ("regions",)

@@ -243,7 +243,7 @@ class CancelTaskRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., discard: bool = ...) -> None: ...
 
 class RetryTaskRequest(_message.Message):
-    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace")
+    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace", "accept_writers")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +252,7 @@ class RetryTaskRequest(_message.Message):
     PREVIOUS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     FROM_START_FIELD_NUMBER: _ClassVar[int]
     WORKSPACE_FIELD_NUMBER: _ClassVar[int]
+    ACCEPT_WRITERS_FIELD_NUMBER: _ClassVar[int]
     name: str
     reason: str
     request_id: str
@@ -260,7 +261,8 @@ class RetryTaskRequest(_message.Message):
     previous_checkpoint: bool
     from_start: bool
     workspace: WorkspaceChanges
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[WorkspaceChanges, _Mapping]] = ...) -> None: ...
+    accept_writers: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkspaceChanges(_message.Message):
     __slots__ = ("resources", "placement", "workspace")
