@@ -424,7 +424,13 @@ class FederationCore:
             effects, fleet, registry, tasks, self.arrays, self.queue, router, self.projects
         )
         self._notifications = NotificationOutbox(
-            effects, tasks, self.members, self.accounts, self.projects.get, self.explainer.wait_of
+            effects,
+            tasks,
+            router,
+            self.members,
+            self.accounts,
+            self.projects.get,
+            self.explainer.wait_of,
         )
         fences = RunFences(
             effects, timing, fleet, registry, tasks, self.ledger, self._inventory.is_missing

@@ -126,7 +126,7 @@ def trust(
         bool | None, typer.Option(help="Let data pass through a federation outside these areas.")
     ] = None,
     stop_runs: Annotated[
-        bool, typer.Option("--stop-runs", help="Stop the runs in regions that lose the trust.")
+        bool, typer.Option("--stop-runs", help="Stop the runs in regions that become untrusted.")
     ] = False,
     reason: Why = "",
     output: Output = Format.TABLE,

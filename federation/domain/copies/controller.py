@@ -485,8 +485,11 @@ class CopyController:
         state.reported = {each for each in state.reported if each[0] not in ("", holder)}
         has_both = len(request.snapshots) > 1 and not status.lacks_previous
         kept = None if request.keep == request.snapshots[0] else request.keep
-        held = changed(source.checkpoint, previous=request.snapshots[1] if has_both else kept)
         old, primary = copy_at(task, holder), task.checkpoint_origin
+        old_writers = changed(task, checkpoint=old.checkpoint).writers if old else ()
+        if not set(old_writers) <= set(changed(task, checkpoint=source.checkpoint).writers):
+            kept = None  # The task has discarded it, and the new token would hide who wrote it.
+        held = changed(source.checkpoint, previous=request.snapshots[1] if has_both else kept)
         copy = CheckpointCopy(
             origin=changed(source.origin, region=holder),
             checkpoint=held,

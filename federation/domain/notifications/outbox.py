@@ -7,7 +7,9 @@ from federation.domain import events
 from federation.domain.effects import EffectBuffer
 from federation.domain.members import ProjectMembers
 from federation.domain.notifications.texts import ending_of, lasting_wait, line_about, problems_of
+from federation.domain.routing.router import Router
 from federation.domain.tasks.billing.accounts import Accounts
+from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S, Now
 from intertie.base.values import Value, changed
@@ -58,6 +60,7 @@ class NotificationOutbox:
 
     effects: EffectBuffer
     tasks: TaskStore
+    router: Router
     members: ProjectMembers
     accounts: Accounts
     project_of: Callable[[str], Project]
@@ -129,6 +132,9 @@ class NotificationOutbox:
     def _report_problems(self, task: Task) -> None:
         for code, text in problems_of(task, self.effects.now.utc_ms):
             self._report_once(task, code, text)
+        if task.is_workspace and task.held and untrusted_writer_error(task, self.router):
+            text = "needs your consent to start, because an untrusted region has written its home"
+            self._report_once(task, "CONSENT", text)
 
     def _report_once(self, task: Task, code: str, text: str) -> None:
         root = task.group or task.id

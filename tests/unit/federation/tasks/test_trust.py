@@ -4,20 +4,39 @@ from typing import Any
 
 import pytest
 
+from federation.domain.copies.holdings import copy_at
 from federation.domain.effects import SendAssignment
-from federation.domain.events import ChangeRegion, SetProjectTrust
+from federation.domain.events import ChangeRegion, SetProjectTrust, Subscribe
+from federation.domain.notifications.outbox import SUBSCRIPTION, Subscription
 from intertie.errors import IntertieError, Reason
 from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.project import ProjectTrust
-from intertie.model.spec import FileRef, Placement, Residency, RunSpec
+from intertie.model.spec import (
+    CheckpointSpec,
+    FileRef,
+    Kind,
+    Placement,
+    Residency,
+    RunSpec,
+    WorkspaceSpec,
+)
 from intertie.model.states import Outcome, RegionState, RunState, TaskState
 from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Token
 from intertie.rules.residency import EMPTY_POLICY
 from intertie.rules.residency.trust import with_project_residency
 from serverlib.runtime.effects import Fail
-from tests.support.federation import PROJECT, CoreHarness, all_of, make_spec, messages, one, present
+from tests.support.federation import (
+    PROJECT,
+    CoreHarness,
+    all_of,
+    make_node_class,
+    make_spec,
+    messages,
+    one,
+    present,
+)
 
 
 def trust(
@@ -163,3 +182,59 @@ def test_a_task_can_only_narrow_the_residency_of_its_project() -> None:
         applied(within=("US",))
     with pytest.raises(IntertieError, match="allows no relay"):
         applied(allow_relay=True)
+
+
+def test_a_copy_does_not_hide_the_writer_of_a_discarded_snapshot() -> None:
+    harness = CoreHarness(copy_bytes=1 << 30)
+    task = harness.run_task(make_spec(checkpoint=CheckpointSpec(copies=3)), "north")
+
+    def copy_to(holder: str) -> None:
+        harness.connect(holder)
+        for _ in range(2):  # A holder that returns may first have to confirm its old copy.
+            harness.advance(1)
+            request = dict(messages(harness.effects, CopyRequest))[holder]
+            harness.receive(CopyStatus(id=request.id, done=True), holder)
+        harness.disconnect(holder)
+
+    def move_to(region: str) -> None:
+        harness.end(task, Outcome.EVICTED, region=harness.task(task).region)
+        harness.connect(region)
+
+    save(harness, task, 1)
+    copy_to("east")
+    harness.send_summary("north", accepting=False)
+    move_to("south")
+    harness.advance(1)
+    assert harness.place("south")
+    harness.disconnect("north")
+    save(harness, task, 2)
+    copy_to("west")
+    move_to("east")
+    harness.disconnect("south")
+    harness.advance(30)  # The task falls back to snapshot 1.
+    harness.send_summary("east")
+    harness.advance(1)
+    assert harness.place("east")
+    save(harness, task, 3)
+    copy_to("west")
+
+    assert harness.task(task).writers == ("east", "north")
+    copy = present(copy_at(harness.task(task), "west"))
+    assert [snapshot.step for snapshot in present(copy.checkpoint).snapshots] == [3]
+
+
+def test_the_owner_is_notified_when_a_workspace_needs_consent() -> None:
+    harness = CoreHarness()
+    harness.handle(Subscribe(project=PROJECT, user="ann", sealed_url=b"url"))
+    settings = WorkspaceSpec(retention=3_600_000)
+    spec = make_spec(
+        name="dev", kind=Kind.WORKSPACE, workspace=settings, checkpoint=CheckpointSpec()
+    )
+    harness.connect("south", classes=(make_node_class(tags={"task_isolation": "sandbox"}),))
+    task = harness.run_task(spec, "south")
+    save(harness, task, 1)
+    trust(harness, "north")
+    harness.end(task, Outcome.EVICTED, region="south")
+
+    lines = harness.row(SUBSCRIPTION, f"{PROJECT}/ann", Subscription).pending
+    assert sum("needs your consent" in line for line in lines) == 1
