@@ -445,6 +445,8 @@ class Collect(Value, frozen=True):
     evidence: Mapping[Evidence, str] = field(default_factory=dict)
     is_evicted: bool = False
     """Whether the run was stopped to free its node, so that the task continues elsewhere."""
+    is_moving: bool = False
+    """Whether its stop was scheduled, so that this node will not restore its last snapshot."""
 
 
 class PurgeRun(Value, frozen=True):

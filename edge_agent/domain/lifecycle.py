@@ -220,6 +220,7 @@ class RunLifecycle:
         exit_ = RunEnding(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
         command, snapshot = self._store.commands[run.key], self._checkpoints.next_request(run)
         request = Collect(run.key, command, run.slot, snapshot, exit_, end.succeeded)
+        request = changed(request, is_moving=bool(run.term_at_ns))
         is_evicted = run.stop is not None and run.stop.outcome in _EVICTIONS
         self._step.emit(
             changed(

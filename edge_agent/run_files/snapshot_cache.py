@@ -145,7 +145,7 @@ class SnapshotCache:
         return self._copying.get(task)
 
     def discard(self, tasks: Sequence[str]) -> None:
-        """Stop copying for deleted tasks, so that their entries do not come back."""
+        """Stop copying for some tasks. The entry of a deleted one must not come back."""
         for task in tasks:
             if copying := self._copying.get(task):
                 copying.cancel()

@@ -13,7 +13,13 @@ from intertie.model.agent_session import ScheduleStop
 from intertie.model.lending import Reclaim, ReclaimState
 from intertie.model.token import Token
 from tests.simulator.checkers.base import Checker
-from tests.simulator.engine.history import Committed, FaultEvent, NodeJoined, ProcessEvent
+from tests.simulator.engine.history import (
+    Committed,
+    FaultEvent,
+    MessageSent,
+    NodeJoined,
+    ProcessEvent,
+)
 
 SLACK_MS = 2_000
 """Time to verify the last kill and commit the result."""
@@ -46,10 +52,14 @@ class ReclaimChecker(Checker):
         return {
             NodeJoined: self._on_node_joined,
             Committed: self._on_commit,
-            ScheduleStop: lambda _: self.occurrences.update(["delayed stop"]),
+            ScheduleStop: self._on_scheduled_stop,
             FaultEvent: self._on_fault,
             ProcessEvent: self._on_process,
         }
+
+    def _on_scheduled_stop(self, entry: MessageSent) -> None:
+        assert isinstance(entry.message, ScheduleStop), "registered for ScheduleStop only"
+        self.occurrences["delayed stop"] += not entry.message.is_withdrawn
 
     def _on_node_joined(self, entry: NodeJoined) -> None:
         self._region_of[entry.node] = self._region_of[entry.region] = entry.region
