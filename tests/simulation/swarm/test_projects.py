@@ -10,6 +10,8 @@ from tests.simulator.swarm.run import simulate
 EXPECTED = {
     "budget exhausted",
     "budget raised",
+    "preparation",
+    "delayed stop",
     "grant renewed",
     "run under a monthly budget",
     "preemption for fair share",
@@ -21,7 +23,7 @@ EXPECTED = {
     "workspace started with its home",
     "workspace deleted or expired",
 }
-FIRST_SEEDS = (554, 605, 700, 702)
+FIRST_SEEDS = (2, 554, 605, 700, 702)
 """Short seeds that together show everything. If that changes, the test only gets slower."""
 
 

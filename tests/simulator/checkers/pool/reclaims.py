@@ -59,7 +59,8 @@ class ReclaimChecker(Checker):
 
     def _on_scheduled_stop(self, entry: MessageSent) -> None:
         assert isinstance(entry.message, ScheduleStop), "registered for ScheduleStop only"
-        self.occurrences["delayed stop"] += not entry.message.is_withdrawn
+        if not entry.message.is_withdrawn:
+            self.occurrences["delayed stop"] += 1
 
     def _on_node_joined(self, entry: NodeJoined) -> None:
         self._region_of[entry.node] = self._region_of[entry.region] = entry.region
