@@ -93,6 +93,7 @@ async def test_an_untrusted_region_gets_no_byte(tmp_path: Path) -> None:
         await cli(cluster, "workspace", "delete", "lab", "--yes")
 
         await trust(cluster, user, "--regions", "all", "--within", "DE")
+        assert (await user.client.set_secret("PLAIN", "a long value")).regions
         async with Client.from_context("dev", config=cluster.layout.context_file) as client:
             canary, task_id = await leave_canaries(User(client), tmp_path, Residency())
         assert not is_stored(cluster, "federation", canary)

@@ -47,7 +47,7 @@ from intertie.model.names import TaskName, full_name
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.snapshot_choice import as_of_run
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.model.validate import with_defaults
 from intertie.rules.latency import Stats
@@ -982,7 +982,9 @@ class Client(WorkspaceCalls, ServiceCalls):
         Raises:
             IntertieError: INVALID_FIELD; RESIDENCY_VIOLATION if nothing in the area can store it.
         """
-        return await set_secret(self.connection, self._parent, name, value, within, shared)
+        bounds = TaskSpec(run=RunSpec(), residency=Residency(within=tuple(within)))
+        area = (await self._residency.apply(self._parent, bounds)).residency
+        return await set_secret(self.connection, self._parent, name, value, within, shared, area)
 
     async def list_secrets(self) -> list[Secret]:
         """Return your secrets and the shared ones by name, without their values."""
