@@ -46,7 +46,7 @@ def access_error(
         remedy = f"Ask {owner} or a project manager."
     else:
         is_allowed = user in shared_with or (access is AccessKind.HOME and manages and has_left)
-        remedy = f"{owner} can let a member in with: intertie task share ID NAME"
+        remedy = f"{owner} can let a member in with `intertie task share ID NAME`."
     if is_allowed:
         return None
     return error(

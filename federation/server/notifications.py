@@ -108,7 +108,7 @@ class Notifier(NotificationServiceServicer):
 
     async def _test(self, own: Subscription, url: str) -> str:
         if not self._permitted_hosts:
-            remedy = "Ask an administrator to set notifications.hosts."
+            remedy = "Ask an administrator to set notifications.hosts or internal_hosts."
             raise error(Reason.WRONG_STATE, "This federation permits no target.", remedy=remedy)
         if len(url.encode()) > MAX_URL_BYTES:
             raise invalid("url", f"has more than {MAX_URL_BYTES} bytes")

@@ -24,7 +24,7 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ConditionKind.LINK_DOWN: "the link to port %(port)s is down",
     ConditionKind.IDLE: "the workspace is idle, and stops soon unless you use it",
     ConditionKind.DEVICE_UNUSED: "unused accelerators",
-    ConditionKind.MOVING_SOON: "it must move, and keeps running while another node prepares",
+    ConditionKind.MOVING_SOON: "it must move, and runs until its next node is prepared",
     ConditionKind.DELAYS_GANG: "the other ranks wait for it to finish staging",
     ConditionKind.HOME_NOT_SAVED: "it ended without a final save, so its last changes may be lost",
     ConditionKind.HOME_INCOMPLETE: "not everything was saved",

@@ -169,8 +169,12 @@ class Lender:
             until_ms=now_ms + request.for_ms if request.for_ms else 0,
         )
         self._add_reclaim(reclaim)
-        notice_ms = min(self.policy.notice, max(0, reclaim.deadline_ms - self.timing.kill_ms))
-        stopped = self._stop_excess_guests(request.reason, notice_ms, immediate=request.immediate)
+        left_ms = max(0, reclaim.deadline_ms - self.timing.kill_ms)
+        victims = self._excess_guests(self.lent())
+        stopped = len(victims)
+        intent = _reclaim_intent(request.reason, min(self.policy.notice, left_ms))
+        for run in victims:
+            self.stops.stop_within(run, intent, 0 if request.immediate else left_ms)
         self._save_reclaim(changed(reclaim, guests=stopped, guests_left=stopped))
         self.update_reclaims()
         self.effects.reply(request, self.reclaims[reclaim.name], result=reclaim.name)
@@ -205,7 +209,7 @@ class Lender:
         pending = [r for r in self.reclaims.values() if r.state is ReclaimState.RECLAIMING]
         if not pending:
             return
-        excess = len(select_victims(list(map(self._as_guest, self._guest_runs())), self.lent()))
+        excess = len(self._excess_guests(self.lent()))
         for reclaim in pending:
             after = changed(reclaim, guests_left=excess)
             if not excess:
@@ -217,7 +221,14 @@ class Lender:
                 self._save_reclaim(after)
 
     def _reconcile(self) -> None:
-        self._stop_excess_guests("the region lends less now", self.policy.notice)
+        by_policy = lent_quantity(self.policy, self._pool_size(), [], self.effects.now.utc_ms)
+        exceeds_policy = bool(self._excess_guests(in_thousandths(by_policy)))
+        intent = _reclaim_intent("the region lends less now", self.policy.notice)
+        for run in self._excess_guests(self.lent()):
+            delayed = run.placement.delayed_stop
+            has_deadline = delayed is not None and delayed.intent.outcome is Outcome.RECLAIMED
+            if exceeds_policy or not has_deadline:
+                self.stops.stop_within(run, intent, self.policy.notice)
         self._keep_guests_that_fit()
         self.update_reclaims()
         self._update_timer()
@@ -230,12 +241,7 @@ class Lender:
             for run in self.stops.runs.values()
             if run.is_live and not run.native and run.request.principal in banned
         }
-        request = StopIntent(
-            outcome=Outcome.RECLAIMED,
-            reason=USER_BANNED,
-            cause=Party.OWNER,
-            notice_ms=self.policy.notice,
-        )
+        request = _reclaim_intent(USER_BANNED, self.policy.notice)
         for run in one_rank_each.values():
             self.stops.controller.stop(run, request)  # A delayed stop could be withdrawn.
 
@@ -244,17 +250,11 @@ class Lender:
         if not select_victims(staying, self.lent()):
             self.stops.withdraw_reclaims()
 
-    def _stop_excess_guests(self, reason: str, notice_ms: int, *, immediate: bool = False) -> int:
-        """Stop guests until the others fit in the lent quantity, and return how many."""
+    def _excess_guests(self, lent: Quantity) -> list[RegionRun]:
+        """Return the guests that must stop, so that the others fit in a quantity."""
         placed = {run.key: run for run in self._guest_runs()}
-        victims = select_victims([self._as_guest(run) for run in placed.values()], self.lent())
-        request = StopIntent(
-            outcome=Outcome.RECLAIMED, reason=reason, cause=Party.OWNER, notice_ms=notice_ms
-        )
-        for key in victims:
-            assert not placed[key].native, "native runs are never reclaimed"
-            self.stops.stop_within(placed[key], request, 0 if immediate else notice_ms)
-        return len(victims)
+        victims = select_victims([self._as_guest(run) for run in placed.values()], lent)
+        return [placed[key] for key in victims]
 
     def _as_guest(self, run: RegionRun) -> Guest:
         resources = changed(run.resources, max_share=run.counted_resources.max_share)
@@ -295,3 +295,9 @@ class Lender:
         if self._is_warming_up:
             timers.append(self._warmup_end_ns)
         self.deadline = min(timers, default=None)
+
+
+def _reclaim_intent(reason: str, notice_ms: int) -> StopIntent:
+    return StopIntent(
+        outcome=Outcome.RECLAIMED, reason=reason, cause=Party.OWNER, notice_ms=notice_ms
+    )

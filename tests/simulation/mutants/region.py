@@ -241,9 +241,9 @@ MUTANTS = (
         ("I9",),
         (
             Cut(
-                "regional.domain.admission.lending:Lender._stop_excess_guests",
+                "regional.domain.admission.lending:Lender._excess_guests",
                 "placed = {run.key: run for run in self._guest_runs()}",
-                "return 0",
+                "return []",
             ),
         ),
     ),
