@@ -8,11 +8,14 @@
                                        if_unavailable, write_time. mode=default leaves
                                        on_disconnect and move_after unset.
     submit a output=model              Submit a task with an output. `input=a` reads it.
+    submit a prepare=8s prefer=suzhou  Submit a task whose preparation takes this long.
     submit b native=suzhou             Submit a native task to a region.
     cancel a                           Cancel a task.
     retry a                            Retry a task manually.
     fence a                            Force-fence the run of a task. Also: by=user.
     reclaim suzhou within=5s           Reclaim resources for the pool's owner.
+    give_back suzhou                   End the reclaims of a region.
+    trust suzhou berlin                Set the trusted regions of the project.
     drain suzhou                       Drain a region.
     region cordon suzhou               Change a region: cordon, open, remove, admit, drain, leave.
     quarantine suzhou-1                Quarantine a node.
@@ -33,9 +36,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from federation.domain.events import CancelTask, FenceRun, RetryTask
+from federation.domain.events import CancelTask, FenceRun, RetryTask, SetProjectTrust
 from intertie.base.values import changed
 from intertie.model.agent_session import CancelPreparation, PrepareRun
+from intertie.model.project import ProjectTrust
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
@@ -229,6 +233,12 @@ class ScenarioRunner:
     def _do_region(self, positional: list[str], _: Options) -> None:
         argument, region = positional
         self._admin_request(region_event(argument, region, dict(SITES)[region]))
+
+    def _do_trust(self, positional: list[str], _: Options) -> None:
+        trust = ProjectTrust(regions=tuple(positional))
+        self._admin_request(
+            lambda id_: SetProjectTrust(correlation_id=id_, id=PROJECT, trust=trust, stop_runs=True)
+        )
 
     def _do_quarantine(self, positional: list[str], _: Options) -> None:
         (node,) = positional

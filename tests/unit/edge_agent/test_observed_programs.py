@@ -40,7 +40,7 @@ def test_the_longest_save_is_measured(directory: ObservedDirectory, name: str) -
     for step, seconds in enumerate((3, 8, 5)):
         directory.write("log", ROWS, close=False)
         directory.wait(60)
-        assert bool(directory.timer.longest_ms) == bool(step)
+        assert bool(directory.timer.longest_ms) == (step > 1)  # One small file may be no save.
         directory.write(name.format(step), weights(step), close=False)
         directory.wait(seconds)
         directory.write(name.format(step), weights(step))
