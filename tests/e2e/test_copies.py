@@ -26,7 +26,7 @@ from intertie.model.spec import (
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
-from regional.domain.moves.planner import MAX_PER_NODE
+from regional.domain.moves.planner import MAX_PER_PROJECT
 from tests.support.cluster import (
     DEV_LEASES,
     LARGE,
@@ -403,9 +403,10 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
         in_east = {"placement": Placement(only=("east",)), "large": True}
         blocker = await user.submit("sleep 900", **in_east)
         await user.wait_running(blocker)
-        for _ in range(MAX_PER_NODE):  # Otherwise the node would fetch the next input in advance.
+        for _ in range(MAX_PER_PROJECT):  # Otherwise the next input would be fetched in advance.
             ahead = await user.submit("true", data=reading(sweep), **in_east)
             await wait_for_event(cluster, ahead, "PREPARING")
+            await user.client.cancel_task(str(ahead.name), "it has used a preparation")
         queued = await user.submit("cat model", data=reading(uncopied), **in_east)
         await user.wait_until(queued, lambda t: t.state is TaskState.ASSIGNED, "a queued run")
         await cli(cluster, "region", "cordon", "west", "--reason", "as if it were busy")
