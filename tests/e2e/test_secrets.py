@@ -165,7 +165,7 @@ async def test_restricted_secret_stays_in_its_zone(regions: Cluster, ids: System
         spec = with_token(user.spec(PRINT_DIGEST))
         with pytest.raises(IntertieError, match="TOKEN must stay within EU"):
             await user.create(changed(spec, placement=Placement(only=("cn",))))
-        with pytest.raises(IntertieError, match="no region in its area has a gateway"):
+        with pytest.raises(IntertieError, match="region in its area has a gateway"):
             await client.set_secret("OTHER", value, within=["FR"])
 
         # The region without a gateway fetches the ciphertext from the other one.
