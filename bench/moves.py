@@ -33,7 +33,7 @@ SAVE_EVERY_S = 60
 RECLAIM_EVERY_S = 300
 RECLAIMS = 2
 DEADLINE_MS = 120_000
-"""The default of `intertie pool reclaim`."""
+"""The default `--deadline` of `intertie pool reclaim`."""
 WAN_RTT_MS = 150
 TIMEOUT_S = 600
 POLL_S = 1.0

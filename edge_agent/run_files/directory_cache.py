@@ -86,7 +86,7 @@ class _Record(Value, frozen=True, kw_only=True):
     is_discarded: bool = False
     """It is damaged, or has files of a deleted task. It stays only for the runs that have it."""
     fingerprint: int | None = None
-    """The `_fingerprint_of` its content, unless that is not checked."""
+    """A hash of the sizes and times of its files, to detect damage. None turns the check off."""
     is_sealed: bool = False
 
 

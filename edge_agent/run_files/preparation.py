@@ -46,7 +46,7 @@ class Preparation:
 
     @contextmanager
     def promoted(self) -> Iterator[None]:
-        """Give its helpers normal priority while a real run waits for them."""
+        """Run this preparation's processes at normal priority while a run waits for their work."""
         self._add_waiting(1)
         try:
             yield

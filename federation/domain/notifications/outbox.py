@@ -80,7 +80,7 @@ class NotificationOutbox:
             self._reported[row.task] = row.codes
 
     def handle(self, event: events.Subscribe | events.DeliveryEnded | events.ReviewWork) -> None:
-        """Apply a request of the server, and reply."""
+        """Change a subscription, record the result of a delivery, or look for new warnings."""
         if isinstance(event, events.ReviewWork):
             self._review_funds()
             self._review_tasks()

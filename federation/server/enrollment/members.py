@@ -147,7 +147,7 @@ class MemberAdmin:
         return member
 
     async def preview(self, subject: str) -> MemberRemoval:
-        """Return the keys and the work of a member."""
+        """Return the API keys, tasks and services that removing a member would affect."""
         member = self.member_of(subject)
         services, work = self._work_of(member)
         tasks = [task.id for task in work if not task.is_workspace]

@@ -212,7 +212,7 @@ class RunBilling(Value, frozen=True, kw_only=True):
     earlier_overhead_ms: int = 0
     """The part of `earlier_run_ms` without a process."""
     earlier_staging_ms: int = 0
-    """The unbilled staging of earlier placements."""
+    """The time that this rank's earlier placements spent staging without being billed."""
     useful_ms: int = 0
     """The time of its ended processes whose work was kept."""
     lost_ms: int = 0

@@ -27,6 +27,7 @@ from intertie.model.token import Token
 from tests.support.edge_agent_harness import Agent, Site, use_store
 from tests.support.processes import alive
 from tests.support.python_builds import tiny_project
+from tests.support.registry import busybox_layer, running_registry
 from tests.support.s3_server import S3Server
 from tests.support.waiting import eventually
 
@@ -245,3 +246,17 @@ async def test_environment_is_built_while_an_input_is_downloaded(site: Site, age
     execution = changed(run.execution, python=PythonSpec(requirements=("-e .",)))
     site.region.send("n1", changed(run, execution=execution))
     await eventually(lambda: any(agent.live.directories.trees.glob("*/report.json")))
+
+
+@pytest.mark.heavy
+async def test_prepared_image_needs_no_registry(site: Site, tmp_path: Path) -> None:
+    with running_registry(tmp_path / "registry") as registry:
+        digest = registry.push("box:1", busybox_layer())
+        await site.agent(sandbox__allow_egress=[registry.address]).up()
+        await site.region.attached("n1")
+        run = site.command("echo", "started")
+        image = f"{registry.address}/box@{digest}"
+        run = changed(run, execution=changed(run.execution, image=image))
+        assert not (await result(site, prepare(site, run))).has_failed
+    site.region.send("n1", run)
+    assert await site.output(run) == b"started\n"
