@@ -8,6 +8,7 @@ programs only, and does not start their system services.
 import compileall
 import hashlib
 import importlib.util
+import json
 import os
 import shutil
 import subprocess
@@ -182,6 +183,7 @@ def main(purpose: str) -> int:
         install_gpu_software()
         install_focus_validator()
         install_axe()
+        install_node_modules()
     return 0
 
 
@@ -385,24 +387,35 @@ def buf_program() -> Path:
 def install_buf() -> None:
     """Install the buf binary from its npm package."""
     if not buf_program().exists():
-        npm_install(BUF, buf_program().parent.parent.parent)
+        npm_install([BUF], buf_program().parent.parent.parent)
 
 
 def install_axe() -> Path:
     """Install the accessibility checker if it is missing, and return the path of its script."""
     script = AXE_PREFIX / "node_modules" / "axe-core" / "axe.min.js"
     if not script.exists():
-        npm_install(AXE, AXE_PREFIX)
+        npm_install([AXE], AXE_PREFIX)
     return script
 
 
-def npm_install(package: str, prefix: Path) -> None:
-    """Install an npm package below `prefix`."""
-    progress(f"installing {package} into .tools/")
+def install_node_modules() -> Path:
+    """Install the dependencies of examples/node if they are missing, and return their directory."""
+    manifest = (ROOT / "examples" / "node" / "package.json").read_bytes()
+    stamp = TOOLS / "node" / "intertie.stamp"
+    if not stamp.exists() or stamp.read_bytes() != manifest:
+        pins = json.loads(manifest)["dependencies"]
+        npm_install([f"{name}@{version}" for name, version in pins.items()], stamp.parent)
+        stamp.write_bytes(manifest)
+    return stamp.with_name("node_modules")
+
+
+def npm_install(packages: list[str], prefix: Path) -> None:
+    """Install npm packages below `prefix`."""
+    progress(f"installing {' '.join(packages)} into .tools/")
     prefix.mkdir(parents=True, exist_ok=True)
     quiet = ["--silent", "--no-audit", "--no-fund", "--no-save", "--no-package-lock"]
     subprocess.run(
-        ["npm", "install", *quiet, "--prefix", str(prefix), package], check=True, cwd=prefix
+        ["npm", "install", *quiet, "--prefix", str(prefix), *packages], check=True, cwd=prefix
     )
 
 
