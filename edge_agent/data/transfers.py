@@ -32,6 +32,7 @@ from intertie.model.variables import expand_variables
 VARIABLES = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
     *("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"),
+    "AWS_S3_ADDRESSING_STYLE",
     *("HF_TOKEN", "HF_ENDPOINT"),
 )
 """The task's variables that the helper gets. Others, such as LD_PRELOAD, could take it over."""

@@ -12,7 +12,7 @@ from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.runtime import Sandbox, program
 from edge_agent.supervisor.container.spec import MountServer
 from intertie.model.agent_session import StartRun
-from intertie.tree.s3 import endpoint_of
+from intertie.tree.s3 import endpoint_of, is_virtual_hosted
 
 _RCLONE = "/dev/rclone"
 _HOME = "/dev/shm"  # noqa: S108 - a private mount
@@ -94,6 +94,7 @@ def _s3_variables(bucket: BucketMount, given: Mapping[str, str]) -> dict[str, st
         **{f"RCLONE_S3_{name}": given.get(f"AWS_{name}", "") for name in credentials},
         "RCLONE_S3_PROVIDER": "Other" if endpoint else "AWS",
         "RCLONE_S3_ENDPOINT": endpoint,
+        "RCLONE_S3_FORCE_PATH_STYLE": "false" if is_virtual_hosted(given) else "true",
         "RCLONE_S3_REGION": bucket.region,
         "RCLONE_S3_LIST_VERSION": "2",
     }

@@ -4,6 +4,7 @@ See docs/billing/retention.md.
 """
 
 import asyncio
+import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
@@ -11,6 +12,7 @@ from pathlib import Path
 
 from intertie.errors import Reason, error
 from intertie.identity.files import write_private
+from intertie.tree.s3 import address_config
 from serverlib.store.durable import sync_directory
 
 MAX_TRANSFERS = 16
@@ -37,6 +39,7 @@ class Archive:
             self._errors += (BaseError,)
             self._bucket = S3Store.from_url(
                 url,
+                config=address_config(url.split("/")[2], os.environ),
                 client_options={"allow_http": True},
                 retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
             )

@@ -10,8 +10,8 @@ the kernel kills it when the thread that started it exits.
 
 import json
 import subprocess
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Self
@@ -24,6 +24,7 @@ from devcluster.ports import free_ports
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 WEED = Path(__file__).parents[2] / ".tools" / "conda" / "bin" / "weed"
+DOMAIN = "s3.example.test"
 BUCKET, KEY_ID, SECRET = "bucket", "test-key-id", "test-secret-key"
 START_S = 120.0
 _PORT_FLAGS = [
@@ -86,6 +87,7 @@ class S3Server:
             "volume.max": 64,
             "volume.minFreeSpace": "100MiB",
             "s3.config": self._directory / "s3.json",
+            "s3.domainName": DOMAIN,
             "s3.port.iceberg": 0,
             **self._ports,
         }
@@ -118,6 +120,40 @@ class S3Server:
         self.kill()
         self._actions = list(actions)
         self.start()
+
+    @contextmanager
+    def virtual_hosted(self, port: int, pem: Path | None = None) -> Iterator[dict[str, str]]:
+        """Also serve on a port that refuses path style, as Alibaba OSS does. Yield its variables.
+
+        Clients must resolve `BUCKET.DOMAIN` to `host`, or use the port as their HTTP proxy.
+
+        Args:
+            port: A free port of `host`.
+            pem: A file with a certificate for `BUCKET.DOMAIN` and its key, to serve HTTPS.
+        """
+        config = self._directory / f"haproxy-{port}.cfg"
+        config.write_text(f"""
+            global
+                maxconn 256
+            listen s3
+                mode http
+                timeout connect 1m
+                timeout client 5m
+                timeout server 5m
+                bind {self._host}:{port} {f"ssl crt {pem}" if pem else ""}
+                http-request deny unless {{ hdr_beg(host) {BUCKET}.{DOMAIN} }}
+                server weed {self.address}\n""")
+        command = ["setpriv", "--pdeathsig", "KILL", "haproxy", "-db", "-f", str(config)]
+        probe = [*self._enter, "bash", "-c", f": 2>&- </dev/tcp/{self._host}/{port}"]
+        with subprocess.Popen([*self._enter, *command], stdin=subprocess.DEVNULL) as process:
+            try:
+                eventually_sync(lambda: subprocess.call(probe) == 0, what="HAProxy")
+                yield self.env | {
+                    "AWS_ENDPOINT_URL": f"{'https' if pem else 'http'}://{DOMAIN}:{port}",
+                    "AWS_S3_ADDRESSING_STYLE": "virtual",
+                }
+            finally:
+                process.kill()
 
     def uri(self, key: str = "") -> str:
         """Return the s3:// URI of a key or prefix."""

@@ -21,6 +21,16 @@ if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
 
 _LOCATION = re.compile(rb"[\w-]{1,64}/\d{1,6}")
+ADDRESSING_STYLE = "AWS_S3_ADDRESSING_STYLE"
+"""Has the values of `addressing_style` in the AWS configuration: auto, virtual or path."""
+_VIRTUAL_HOSTED_DOMAINS = (
+    ".aliyuncs.com",  # Alibaba OSS
+    *(".myhuaweicloud.com", ".myhuaweicloud.eu"),  # Huawei OBS
+    *(".myqcloud.com", ".tencentcos.cn"),  # Tencent COS
+    *(".volces.com", ".ivolces.com"),  # Volcengine TOS
+    *(".cwobject.com", ".cwlota.com"),  # CoreWeave
+)
+_BUCKET_HOST = re.compile(r"([a-z0-9-]{1,63}\.)+[a-z][a-z0-9-]*\.?")
 
 
 def endpoint_of(env: Mapping[str, str]) -> str:
@@ -34,6 +44,44 @@ def region_of(env: Mapping[str, str]) -> str:
         if not re.fullmatch(r"[\w-]*", env.get(name, ""), re.ASCII):
             raise error(Reason.INVALID_FIELD, f"{name} must be a name such as eu-west-1.")
     return env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION", "")
+
+
+def is_virtual_hosted(env: Mapping[str, str]) -> bool:
+    """Return whether a bucket is named in the host name, not in the path. Raises INVALID_FIELD."""
+    style = env.get(ADDRESSING_STYLE) or "auto"
+    if style not in ("auto", "virtual", "path"):
+        raise error(Reason.INVALID_FIELD, f"{ADDRESSING_STYLE} must be auto, virtual or path.")
+    if style != "auto":
+        return style == "virtual"
+    host = urlsplit(endpoint_of(env)).hostname or ""
+    return f".{host}".removesuffix(".").endswith(_VIRTUAL_HOSTED_DOMAINS)
+
+
+def bucket_endpoint(bucket: str, env: Mapping[str, str]) -> str:
+    """Return the URL of the host that serves a bucket, or "" at Amazon. Raises INVALID_FIELD."""
+    endpoint = endpoint_of(env).removesuffix("/")
+    if not endpoint or not is_virtual_hosted(env):
+        return endpoint
+    parts = urlsplit(endpoint)
+    host = f"{bucket}.{parts.hostname or ''}"
+    if not parts.hostname or not _BUCKET_HOST.fullmatch(host):
+        raise error(
+            Reason.INVALID_FIELD,
+            f"the bucket and AWS_ENDPOINT_URL give {host!r}, which is not a host name.",
+            remedy=f"Use an endpoint such as https://s3.example.org, or {ADDRESSING_STYLE}=path.",
+        )
+    return parts._replace(netloc=f"{bucket}.{parts.netloc}").geturl()
+
+
+def address_config(bucket: str, env: Mapping[str, str]) -> "S3Config":
+    """Return the settings with which obstore finds a bucket. Raises INVALID_FIELD."""
+    config: S3Config = {"virtual_hosted_style_request": is_virtual_hosted(env)}
+    if endpoint := bucket_endpoint(bucket, env):
+        config["endpoint"] = endpoint
+        # obstore would prefer this variable of the process, which lacks the bucket.
+        if "AWS_ENDPOINT_URL_S3" in env:
+            config["aws_endpoint_url_s3"] = endpoint  # type: ignore[typeddict-unknown-key]  # untyped
+    return config
 
 
 def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
@@ -51,9 +99,9 @@ def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
     names = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
     if sum(bool(env.get(name)) for name in names) == 1:
         raise error(Reason.INVALID_FIELD, f"set both {' and '.join(names)}, or neither.")
-    config: S3Config = {"region": region or "us-east-1", "skip_signature": not env.get(names[0])}
-    if endpoint:
-        config["endpoint"] = endpoint.removesuffix("/")
+    config = address_config(bucket, env)
+    config["region"] = region or "us-east-1"
+    config["skip_signature"] = not env.get(names[0])
     return S3Store(
         bucket,
         config=config,

@@ -16,7 +16,7 @@ from edge_agent.data.jobs import SourceVersion
 from edge_agent.data.worker.sources import TIMEOUT_S, Sources
 from intertie.base.system_trust import system_tls_context
 from intertie.errors import Reason, error
-from intertie.tree.s3 import endpoint_of, sign_again
+from intertie.tree.s3 import sign_again
 
 _LONG_AGO = datetime(1971, 1, 1, tzinfo=UTC)
 _REMEDY = "Remove `mode: mount`, so that the node downloads the input."
@@ -37,7 +37,7 @@ def check_mount(sources: Sources, uri: str) -> SourceVersion:
         raise error(Reason.NOT_FOUND, "there is no such file or directory, or it is empty.")
     _check_conditional_reads(store, key if is_file else sample)
     region = store.config["region"]
-    as_of = _server_time(endpoint_of(os.environ) or f"https://s3.{region}.amazonaws.com")
+    as_of = _server_time(store.config.get("endpoint") or f"https://s3.{region}.amazonaws.com")
     time.sleep(1)  # A change within the same second would pass the condition.
     _check_uploads(store, key if is_file else f"{prefix.rstrip('/')}/".lstrip("/"))
     return SourceVersion(id=as_of, is_file=is_file, region=region)

@@ -25,7 +25,7 @@ from intertie.model import inputs
 from intertie.model.outputs import OutputPatterns
 from intertie.model.texts import path_conflicts, relative_path_error, with_parents
 from intertie.model.uris import parse_https, parse_hub, parse_s3
-from intertie.tree.s3 import endpoint_of, open_bucket
+from intertie.tree.s3 import bucket_endpoint, endpoint_of, open_bucket
 
 if TYPE_CHECKING:
     import httpx
@@ -118,7 +118,7 @@ class Sources:
         """Return the bucket and the key of an s3:// URI."""
         bucket, key = parse_s3(uri)
         if bucket not in self._buckets:
-            if endpoint := endpoint_of(os.environ):
+            if endpoint := bucket_endpoint(bucket, os.environ):
                 self._check_egress(endpoint)
             self._buckets[bucket] = open_bucket(bucket, os.environ)
         return self._buckets[bucket], key
