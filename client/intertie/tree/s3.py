@@ -80,7 +80,7 @@ def address_config(bucket: str, env: Mapping[str, str]) -> "S3Config":
         config["endpoint"] = endpoint
         # obstore would prefer this variable of the process, which lacks the bucket.
         if "AWS_ENDPOINT_URL_S3" in env:
-            config["aws_endpoint_url_s3"] = endpoint  # type: ignore[typeddict-unknown-key]  # untyped
+            config["aws_endpoint_url_s3"] = endpoint
     return config
 
 
