@@ -181,6 +181,7 @@ class Application:
         self._watchdog: asyncio.Task[None] | None = None
         self._hang_check: asyncio.Task[None] | None = None
         self._sampling: asyncio.Task[None] | None = None
+        self._site_protection: list[asyncio.Task[None]] = []
         self._refresh: asyncio.Task[None] | None = None
         self._compaction: asyncio.Task[None] | None = None
         self._advertised_address = settings.address
@@ -232,7 +233,7 @@ class Application:
         ):
             if part is not None:
                 await part.stop()
-        await cancel_and_wait(self._refresh)
+        await cancel_and_wait(self._refresh, *self._site_protection)
         if self._blobs is not None:
             self._blobs.close()
         if self.sandbox is not None:
@@ -311,6 +312,7 @@ class Application:
         ]:
             _log.warning("sandbox.host_paths are not mounted until they exist", paths=missing)
         self._refresh = asyncio.create_task(sandbox.refresh_policy())
+        self._site_protection = sandbox.protect_site(directories, self._clock)
         node = apply_limits(
             self.monitor.devices.advertise(node),
             cpu=settings.cpu,

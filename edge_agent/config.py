@@ -5,6 +5,7 @@ Flags override `INTERTIE_AGENT_*` environment variables, which override the TOML
 """
 
 import os
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Annotated, Self
 
@@ -206,6 +207,15 @@ def _egress_rule(text: str) -> str:
     return text
 
 
+def _address_range(text: str) -> str:
+    try:
+        return str(ip_network(text.strip("[]"), strict=False))
+    except ValueError:
+        raise ValueError(
+            f"{text[:80]!r} is not an address or a range, such as 192.0.2.0/24"
+        ) from None
+
+
 def _host_path(text: str) -> str:
     path = text.removesuffix(":rw")
     if not path.startswith("/") or os.path.normpath(path) == "/":
@@ -258,6 +268,22 @@ class SandboxSection(Section):
             "`registry.corp:443` or `127.0.0.1:5000`."
         ),
     )
+    deny_egress: list[Annotated[str, AfterValidator(_address_range)]] = Field(
+        default=[],
+        description=(
+            "Ranges that tasks and staging must not reach, such as the site's public addresses. "
+            "Private ranges, the node's own subnets and port 25 are closed already."
+        ),
+    )
+    max_bandwidth: Bytes = Field(
+        default=0,
+        ge=0,
+        le=16 << 30,
+        description=(
+            "Bytes per second for all tasks and staging together, in each direction. It needs "
+            "veth. 0 means no limit."
+        ),
+    )
     host_paths: list[Annotated[str, AfterValidator(_host_path)]] = Field(
         default=[],
         description="Host paths that all tasks see. They are read-only, unless written `PATH:rw`.",
@@ -266,6 +292,12 @@ class SandboxSection(Section):
         default={},
         description="Default variables of tasks and staging, such as `https_proxy`. Not secret.",
     )
+
+    @model_validator(mode="after")
+    def _can_enforce(self) -> Self:
+        if self.network == "host" and (self.deny_egress or self.max_bandwidth):
+            raise ValueError('deny_egress and max_bandwidth need another network than "host"')
+        return self
 
     def as_settings(self) -> SandboxSettings:
         """Convert to plain values."""
@@ -279,6 +311,8 @@ class SandboxSection(Section):
             gang_host_network=self.gang_host_network,
             guests_without_sandbox=self.guests_without_sandbox,
             allow_egress=tuple(map(parse_egress_rule, self.allow_egress)),
+            deny_egress=tuple(self.deny_egress),
+            max_bandwidth=self.max_bandwidth,
             host_paths=paths,
             env=self.env,
         )

@@ -82,6 +82,8 @@ class TransferRequest(Value, frozen=True, kw_only=True):
     host_addresses: tuple[str, ...]
     resolved: dict[str, tuple[str, ...]]
     is_restricted: bool = False
+    subnets: tuple[str, ...] = ()
+    denied: tuple[str, ...] = ()
 
 
 class SourceVersion(Value, frozen=True, kw_only=True):

@@ -151,6 +151,8 @@ class Transfers:
             host_addresses=tuple(map(str, policy.host_addresses)),
             resolved=dict(policy.resolved),
             is_restricted=policy.is_restricted,
+            subnets=tuple(map(str, policy.subnets)),
+            denied=tuple(map(str, policy.denied)),
         )
         stdin = await asyncio.to_thread(msgspec.json.encode, request)
         limits = HelperLimits.of(command, field, MIN_TRANSFER_BYTES)

@@ -22,6 +22,8 @@ class SandboxSettings(Value, frozen=True, kw_only=True):
     gang_host_network: bool = False
     guests_without_sandbox: bool = False
     allow_egress: tuple[EgressRule, ...] = ()
+    deny_egress: tuple[str, ...] = ()
+    max_bandwidth: int = 0
     host_paths: Mapping[str, bool] = field(default_factory=dict)
     env: Mapping[str, str] = field(default_factory=dict)
 

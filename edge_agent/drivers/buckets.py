@@ -6,6 +6,7 @@ import sys
 from collections.abc import Mapping
 
 from edge_agent.data.transfers import transfer_variables
+from edge_agent.drivers.translate import run_name
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.steps import BucketMount, Mount, Prepared
 from edge_agent.sandbox.host import SYSTEM_PATH
@@ -66,7 +67,9 @@ def mount_servers(
         if not sandbox.has_bucket_mounts:
             raise OSError(errno.ENOTSUP, "it can no longer mount buckets")
         rclone = Mount(source=program("rclone"), target=_RCLONE)
-        container = sandbox.describe_sidecar(f"{directories.sandbox}/bucket-{number}", uid, rclone)
+        state_dir = f"{directories.sandbox}/bucket-{number}"
+        run = run_name(command.task, command.run)
+        container = sandbox.describe_sidecar(state_dir, uid, rclone, run)
         container.config["linux"]["seccomp"]["syscalls"].append(_KEEP_SIGTERM_IGNORED)
         operator = sandbox.settings.env
         env = {

@@ -11,6 +11,7 @@ from pathlib import Path
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.environment import entrypoint_of
 from edge_agent.drivers.peers import gang_of
+from edge_agent.drivers.translate import run_name
 from edge_agent.run_files.directories import (
     INSIDE,
     LOGS,
@@ -189,6 +190,7 @@ def describe_run(
         has_range=has_range,
         network=network,
         gang=gang_of(command),
+        run=run_name(command.task, command.run),
         shm_bytes=command.shm or command.memory or SHM_BYTES,
         mounts=[
             oci.bind(directories.root, INSIDE.root, writable=True),

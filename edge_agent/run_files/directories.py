@@ -7,6 +7,7 @@
       supervisor/     0700   the supervisor's journal and socket
       cache/          0700   blob cache
       trees/          0711   directory cache: images, environments, remote inputs
+      connections/    0700   which run contacted which address
       spare/          0700   empty run directories, ready for reuse
       sandbox/        0711   a mount point for sandboxes, and the files of staging helpers
       selftest/       0711   a state directory for trial tasks, while the self-test runs
@@ -31,6 +32,7 @@ from edge_agent.domain.events import RunKey
 from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error
 from intertie.model.names import TaskName
+from serverlib.telemetry import connection_log
 
 TRAVERSABLE = 0o711
 PRIVATE = 0o700
@@ -151,6 +153,7 @@ class Directories:
         self.supervisor = state / "supervisor"
         self.cache = state / "cache"
         self.trees = state / "trees"
+        self.connections = state / connection_log.DIRECTORY
         self.spare = state / "spare"
         self.runs = state / "runs"
         self.sandbox = state / "sandbox"

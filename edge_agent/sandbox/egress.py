@@ -1,19 +1,30 @@
 """The operator's egress policy: which addresses tasks and staging may connect to. No I/O.
 
 Public addresses are allowed. The host, loopback, private, link-local and metadata addresses are
-denied, unless an allow rule names them. Documentation ranges (RFC 5737) count as public. A
-restricted policy denies public addresses too, and DNS, through which data could leave.
+denied, unless an allow rule names them. So are the host's subnets, the operator's denied ranges
+and port 25. Documentation ranges (RFC 5737) count as public. A restricted policy denies public
+addresses too, and DNS, through which data could leave.
 """
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import (
+    IPv4Address,
+    IPv4Network,
+    IPv6Address,
+    IPv6Network,
+    collapse_addresses,
+    ip_address,
+    ip_network,
+)
 
 from edge_agent.supervisor.container import veth
 from intertie.model.egress import EgressRule
 
 Address = IPv4Address | IPv6Address
+IpNetwork = IPv4Network | IPv6Network
 
+SMTP_PORT = 25
 DENIED = tuple(
     ip_network(text)
     for text in (
@@ -30,6 +41,7 @@ SUBNET = IPv4Network("169.254.200.0/24")
 GATEWAY, NAMESERVER = SUBNET[2], SUBNET[3]
 """slirp4netns forwards these to the host's 127.0.0.1 and to its name server."""
 TCP_UDP = "meta l4proto { tcp, udp }"
+_TABLE = "inet intertie"
 _LOCALHOST = IPv4Address("127.0.0.1")
 _NAT64 = IPv6Network("64:ff9b::/96")
 
@@ -42,6 +54,10 @@ class EgressPolicy:
     host_addresses: frozenset[Address] = frozenset()
     resolved: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     is_restricted: bool = False
+    subnets: frozenset[IpNetwork] = frozenset()
+    """The public networks to which the host is directly connected."""
+    denied: tuple[IpNetwork, ...] = ()
+    """The operator's ranges. An allow rule for a wider range does not open them."""
 
     def allows(self, address: str, port: int, host: str = "") -> bool:
         """Return whether a connection is allowed. `host` is the name that resolved to `address`.
@@ -52,14 +68,28 @@ class EgressPolicy:
         if isinstance(target, IPv6Address):
             nat64 = IPv4Address(target.packed[-4:]) if target in _NAT64 else None
             target = target.ipv4_mapped or target.sixtofour or nat64 or target
-        is_private = target in self.host_addresses or any(target in each for each in DENIED)
-        if not is_private and not self.is_restricted:
+        is_private = any(target in each for each in self._closed())
+        if not is_private and not self.is_restricted and port != SMTP_PORT:
             return True
         return any(
-            rule.first_port <= port <= rule.last_port
-            and (rule.host == host.lower() or any(target in net for net in self.networks(rule)))
+            rule.host == host.lower() or self._opens(rule, target)
             for rule in self.rules
+            if rule.first_port <= port <= rule.last_port
+            if port != SMTP_PORT or rule.first_port
         )
+
+    def _closed(self) -> list[IpNetwork]:
+        return [*DENIED, *map(ip_network, self.host_addresses), *self.subnets, *self.denied]
+
+    def _opens(self, rule: EgressRule, target: Address) -> bool:
+        return any(
+            target in network and not any(target in each for each in self._denied_in(network))
+            for network in self.networks(rule)
+        )
+
+    def _denied_in(self, network: IpNetwork) -> list[IpNetwork]:
+        narrower = (each for each in self.denied if each.prefixlen > network.prefixlen)
+        return [each for each in narrower if each[0] in network]
 
     def restricted_to(self, servers: "EgressPolicy") -> "EgressPolicy":
         """Return a policy for only those of some servers that this one allows.
@@ -93,17 +123,22 @@ class EgressPolicy:
         forwarded, allowed = [], []
         for rule in self.rules:
             ports = f"{TCP_UDP} th dport {rule.first_port}-{rule.last_port}"
+            if not rule.first_port:
+                ports += f" th dport != {SMTP_PORT}"
             for network in self.networks(rule):
                 if network == IPv4Network(_LOCALHOST):
                     forwarded.append(ports)
                 elif network.version == 4:
-                    allowed.append(f"ip daddr {network} {ports} accept")
-        denied = [str(each) for each in (*DENIED, *self.host_addresses) if each.version == 4]
+                    but = "".join(f"ip daddr != {each} " for each in self._denied_in(network))
+                    allowed.append(f"ip daddr {network} {but}{ports} accept")
         dns = f"ip daddr {NAMESERVER} {TCP_UDP} th dport 53 accept"
-        internet = f"ip daddr != {{ {', '.join(denied)} }} accept"
+        internet = (
+            f"{TCP_UDP} th dport {SMTP_PORT} return",
+            f"ip daddr != {_ipv4_set(self._closed())} accept",
+        )
         rules = (
             *first,
-            *(() if self.is_restricted else (internet,)),
+            *(() if self.is_restricted else ("jump internet",)),
             f"ip daddr {{ 127.0.0.0/8, {veth.NETWORK} }} oif lo accept",
             "ip6 daddr ::1 accept",
             f"ip daddr {SUBNET[100]} accept",
@@ -114,17 +149,30 @@ class EgressPolicy:
             "goto deny",
         )
         deny = ("meta l4proto tcp reject with tcp reset", "reject")
-        chains = [chain("deny", "", deny), chain("egress", "filter hook output", rules)]
+        chains = [
+            chain("deny", "", deny),
+            chain("internet", "", internet),
+            chain("egress", "filter hook output", rules),
+        ]
         if forwarded:
             dnat = (f"ip daddr {_LOCALHOST} {ports} dnat ip to {GATEWAY}" for ports in forwarded)
             chains.append(chain("host", "nat hook output", dnat, priority=-100))
             chains.append(chain("source", "nat hook postrouting", ['oifname "tap0" masquerade']))
-        return f"table inet intertie {{\n{''.join(chains)}}}"
+        return f"table {_TABLE} {{\n{''.join(chains)}}}"
 
-    def networks(self, rule: EgressRule) -> list[IPv4Network | IPv6Network]:
+    def nftables_update(self) -> str:
+        """Return the command that closes the current subnets to a sandbox that already runs."""
+        return f"insert rule {_TABLE} internet ip daddr {_ipv4_set(self._closed())} return"
+
+    def networks(self, rule: EgressRule) -> list[IpNetwork]:
         """Return the networks that a rule names."""
         texts = (rule.network,) if rule.network else self.resolved.get(rule.host or "", ())
         return [ip_network(text) for text in texts]
+
+
+def _ipv4_set(networks: Iterable[IpNetwork]) -> str:
+    merged = collapse_addresses(each for each in networks if isinstance(each, IPv4Network))
+    return f"{{ {', '.join(map(str, merged))} }}"
 
 
 def chain(name: str, hook: str, rules: Iterable[str], priority: int = 0) -> str:

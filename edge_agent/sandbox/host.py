@@ -6,10 +6,10 @@ import socket
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from ipaddress import IPv6Address, ip_address
+from ipaddress import IPv6Address, IPv6Network, ip_address, ip_network
 from pathlib import Path
 
-from edge_agent.sandbox.egress import NAMESERVER, EgressPolicy
+from edge_agent.sandbox.egress import DENIED, NAMESERVER, EgressPolicy, IpNetwork
 from intertie.model.egress import EgressRule
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -22,6 +22,8 @@ _ETC = (
     "openmpi/openmpi-mca-params.conf",
 )
 """The files of /etc that programs need and that hold no secrets."""
+_MIN_SUBNET_PREFIX = 8
+"""A wider route without a gateway leads to the internet, as those of a VPN do."""
 _PREFIX = ("pyvenv.cfg", "bin", "lib", "lib64", "include", "ssl", "share/zoneinfo")
 
 
@@ -87,7 +89,24 @@ def load_policy(rules: tuple[EgressRule, ...], *, is_restricted: bool = False) -
             if rule.host is not None:
                 found = socket.getaddrinfo(rule.host, None, type=socket.SOCK_STREAM)
                 resolved[rule.host] = tuple(str(each[4][0]).partition("%")[0] for each in found)
-    return EgressPolicy(rules, frozenset(addresses), resolved, is_restricted)
+    return EgressPolicy(rules, frozenset(addresses), resolved, is_restricted, connected_subnets())
+
+
+def connected_subnets() -> frozenset[IpNetwork]:
+    """Return the public networks that any routing table reaches without a gateway. Blocks."""
+    found: list[IpNetwork] = []
+    for leaf in read_text("/proc/thread-self/net/fib_trie").split("|-- ")[1:]:
+        lengths = re.findall(r"/(\d+) (?:link UNICAST|host LOCAL)", leaf)
+        found += [ip_network(f"{leaf.split()[0]}/{length}") for length in lengths]
+    routes = read_text("/proc/thread-self/net/ipv6_route")
+    for address, length in re.findall(r"^(\w{32}) (\w\w) \w+ \w+ 0{32} ", routes, re.MULTILINE):
+        found.append(IPv6Network((int(address, 16), int(length, 16))))
+    return frozenset(
+        subnet
+        for subnet in found
+        if subnet.prefixlen >= _MIN_SUBNET_PREFIX
+        if not any(subnet[0] in each and subnet[-1] in each for each in DENIED)
+    )
 
 
 def name_files(

@@ -26,12 +26,15 @@ class HelperLimits(Value, frozen=True, kw_only=True):
     cpu_millis: int = MIN_CPU_MILLIS
     disk_bytes: int | None = None
     """For deleted files that are still open, which a scan of the helper's directory misses."""
+    run: str = ""
+    """The name of the run that the helper works for, for the connection log."""
 
     @classmethod
     def of(cls, command: StartRun, field: str, min_bytes: int) -> "HelperLimits":
         """Return the limits of a helper that works for a run."""
         return cls(
             field=field,
+            run=f"{command.task}/runs/{command.run}",
             memory_bytes=max(command.memory, min_bytes),
             cpu_millis=max(command.cpu, MIN_CPU_MILLIS),
         )

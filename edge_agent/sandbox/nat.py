@@ -20,6 +20,8 @@ from intertie.model.egress import GANG_PORTS, RankEndpoint
 MAX_CONNECTIONS = 16_384
 MAX_NEW_PER_S = 500
 """These keep one sandbox from filling the host's connection tracking table."""
+_BURST_BYTES = 128 << 10
+"""With segmentation offload, one packet has up to 64 KiB."""
 _INTERFACE, _GANG_INTERFACE = "eth0", "gang0"
 """The supervisor meters only the first, because traffic between ranks is not egress."""
 _SOURCE_PORTS = f"32768-{GANG_PORTS.start - 1}"
@@ -97,6 +99,28 @@ def with_overlay(spec: VethSpec, overlay: Overlay, bridge: str) -> VethSpec:
         rules=f"{spec.rules}\ntable ip veth {{\n{_source_nat(spec.interface)}}}",
         overlay=overlay.describe(bridge),
     )
+
+
+def with_bandwidth_limit(spec: VethSpec, bytes_per_s: int) -> VethSpec:
+    """Limit the traffic of all sandboxes together, in each direction.
+
+    The table of each sandbox counts the packets of all. Equal limits in series act as one, so
+    there is no shared table that would need an owner.
+    """
+    limit = f"limit rate over {bytes_per_s} bytes/second burst {_BURST_BYTES} bytes drop"
+    rules = [
+        f'iifname "{PREFIX}*" oifname != "{PREFIX}*" {limit}',
+        f'oifname "{PREFIX}*" iifname != "{PREFIX}*" {limit}',
+    ]
+    added = chain("bandwidth", "filter hook forward", rules)
+    return spec._replace(host_chains=spec.host_chains + added)
+
+
+def with_connection_log(spec: VethSpec, group: int) -> VethSpec:
+    """Send the headers of each new connection that the guard passes to a netlink log group."""
+    rule = f'iifname "$link" log group {group} snaplen 64 queue-threshold 1'
+    added = chain("connections", "nat hook prerouting", [rule], priority=-115)
+    return spec._replace(host_chains=spec.host_chains + added)
 
 
 def _source_nat(interface: str) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import glob
 import hashlib
 import json
 import os
@@ -14,22 +15,31 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
-from dataclasses import dataclass
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
+from ipaddress import ip_network
 from pathlib import Path
 
 import edge_agent
 import intertie
 import serverlib
 from edge_agent.domain.settings import SandboxSettings
+from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import Mount
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox import host, image, oci
-from edge_agent.sandbox.egress import SUBNET, EgressPolicy
+from edge_agent.sandbox.connections import ConnectionLog
+from edge_agent.sandbox.egress import SUBNET, EgressPolicy, IpNetwork
 from edge_agent.sandbox.image import SandboxUser
 from edge_agent.sandbox.limits import MIN_PIDS, HelperLimits
-from edge_agent.sandbox.nat import MixedGang, describe_veth, with_overlay
+from edge_agent.sandbox.nat import (
+    MixedGang,
+    describe_veth,
+    with_bandwidth_limit,
+    with_connection_log,
+    with_overlay,
+)
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.supervisor import container
 from edge_agent.supervisor.container import id_ranges, sockets, veth
@@ -41,6 +51,7 @@ from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import remove_helper_groups
 from edge_agent.supervisor.machine.linux import memory_file
 from edge_agent.supervisor.spec import Limits
+from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
 from intertie.model.egress import EgressRule
@@ -50,6 +61,7 @@ TMP = "/tmp"  # noqa: S108 - a private mount point
 HOSTNAME = "intertie"
 MAX_OUTPUT_BYTES = 4 << 20
 REFRESH_S = 30
+SUBNET_POLL_S = 2
 _LAUNCHER = (sys.executable, "-I", "-S", str(Path(container.__file__).with_name("__main__.py")))
 _SLIRP = ("--configure", "--mtu=65520", f"--cidr={SUBNET}", "--enable-sandbox", "--enable-seccomp")
 _SYSCTL = {
@@ -109,6 +121,10 @@ class Sandbox:
         self.policy: EgressPolicy = self._load_policy()
         """The current egress policy. Code that connects from the agent itself must obey it."""
         self._directory = directory
+        self._connections: ConnectionLog | None = None
+        self._helper_states: set[str] = set()
+        self._closed_subnets: dict[str, frozenset[IpNetwork]] = {}
+        """What each container is known to deny, by its state directory."""
         self._entering = asyncio.Lock()
         self._cgroup = "none"
         self._pids = MIN_PIDS
@@ -166,7 +182,43 @@ class Sandbox:
 
     def _load_policy(self) -> EgressPolicy:
         settings = self.settings
-        return host.load_policy(settings.allow_egress, is_restricted=settings.is_restricted)
+        policy = host.load_policy(settings.allow_egress, is_restricted=settings.is_restricted)
+        return replace(policy, denied=tuple(map(ip_network, settings.deny_egress)))
+
+    def protect_site(self, directories: Directories, clock: Clock) -> list[asyncio.Task[None]]:
+        """Start to follow the host's subnets and to log connections. Return the tasks to cancel."""
+        tasks = [asyncio.create_task(self._follow_subnets(directories.runs))]
+        is_filtered = not self.unavailable and self.network != HOST_NETWORK
+        remedy = "Run intertie server agent doctor."
+        if self.settings.deny_egress and not is_filtered:
+            _log.warning("sandbox.deny_egress does not bind unfiltered tasks", remedy=remedy)
+        if is_filtered and self.has_veth:
+            try:
+                self._connections = ConnectionLog(directories.connections, clock)
+                tasks.append(asyncio.create_task(self._connections.run()))
+            except OSError as exc:
+                _log.warning("the connections of tasks are not logged", error=str(exc))
+        elif self.settings.max_bandwidth:
+            _log.warning("sandbox.max_bandwidth has no effect without veth", remedy=remedy)
+        return tasks
+
+    async def _follow_subnets(self, runs: Path) -> None:
+        """Close new subnets to all containers, also to those that an earlier agent has started."""
+        while True:
+            await asyncio.sleep(SUBNET_POLL_S)
+            subnets = await asyncio.to_thread(host.connected_subnets)
+            policy = self.policy = replace(self.policy, subnets=subnets)
+            states = await asyncio.to_thread(_container_states, runs) | self._helper_states
+            closed = {each: self._closed_subnets.get(each, frozenset()) for each in states}
+            self._closed_subnets = closed
+            for state in states:
+                if subnets <= closed[state] or not sockets.is_filtered(state):
+                    continue
+                try:
+                    await _call_launcher("firewall", state, policy.nftables_update())
+                    closed[state] |= subnets
+                except OSError as exc:
+                    _log.warning("cannot close a subnet yet", sandbox=state, error=str(exc))
 
     async def policy_for(self, servers: Iterable[EgressRule]) -> EgressPolicy:
         """Return a policy that allows only some servers, as far as the operator's policy does."""
@@ -214,6 +266,7 @@ class Sandbox:
         policy: EgressPolicy | None = None,
         gang: GangNetwork | None = None,
         has_range: bool = False,
+        run: str = "",
     ) -> ContainerSpec:
         """Return the description of a container. The caller may still edit its `config`.
 
@@ -228,8 +281,10 @@ class Sandbox:
             policy: Replaces the operator's egress policy.
             gang: The ranks that it may also reach. Needs `has_veth`.
             has_range: Whether it has other users than `user`. Needs `has_image_users`.
+            run: The name of the run that its connections are logged for.
         """
         policy = policy or self.policy
+        self._closed_subnets[state_dir] = policy.subnets
         config = oci.base_config(
             root=f"{self._mount_dir}/rootfs",
             user=(user.uid, user.gid),
@@ -247,18 +302,15 @@ class Sandbox:
             *mounts,
         ]
         if self._init_files:
-            inside = {path: f"{_INIT_DIRECTORY}/{Path(path).name}" for path in self._init_files}
-            binds += [oci.bind(path, target) for path, target in inside.items()]
-            shell, *_, loader = inside.values()
-            arguments = [loader, "--library-path", _INIT_DIRECTORY, shell, "--norc", "-c", _INIT]
-            config["process"]["args"] = arguments
+            binds += self._use_shell_as_init(config)
         binds += self._hide_private(binds)
         # A parent must be mounted before the mounts below it.
         config["mounts"] += sorted(binds, key=lambda each: each["destination"].count("/"))
         config["root"]["readonly"] = rootfs is None
         if network != HOST_NETWORK:
             config["hostname"] = f"rank-{gang.rank}" if gang else HOSTNAME
-        slirp, firewall = self._connect(config, policy, gang) if network == FILTERED else ([], [])
+        is_filtered = network == FILTERED
+        slirp, firewall = self._connect(config, policy, gang, run) if is_filtered else ([], [])
         names = host.name_files(policy, config.get("hostname"), gang.hosts if gang else ())
         return ContainerSpec(
             runtime=program("crun"),
@@ -272,7 +324,17 @@ class Sandbox:
             firewall=firewall,
         )
 
-    def describe_sidecar(self, state_dir: str, uid: int | None, mount: Mount) -> ContainerSpec:
+    def _use_shell_as_init(self, config: oci.Config) -> list[oci.Config]:
+        """Change the init process of `config`, and return the mounts that it needs."""
+        inside = {path: f"{_INIT_DIRECTORY}/{Path(path).name}" for path in self._init_files}
+        shell, *_, loader = inside.values()
+        arguments = [loader, "--library-path", _INIT_DIRECTORY, shell, "--norc", "-c", _INIT]
+        config["process"]["args"] = arguments
+        return [oci.bind(path, target) for path, target in inside.items()]
+
+    def describe_sidecar(
+        self, state_dir: str, uid: int | None, mount: Mount, run: str
+    ) -> ContainerSpec:
         """Describe a helper that runs beside a task. It can write only to a small /dev/shm."""
         return self.describe(
             state_dir=state_dir,
@@ -281,11 +343,12 @@ class Sandbox:
             rootfs=None,
             network=self.network,
             shm_bytes=1 << 20,
+            run=run,
             mounts=[*self._agent_files, *self.host_mounts(writable=False), bind(mount)],
         )
 
     def _connect(
-        self, config: oci.Config, policy: EgressPolicy, gang: GangNetwork | None
+        self, config: oci.Config, policy: EgressPolicy, gang: GangNetwork | None, run: str
     ) -> tuple[list[str], list[str]]:
         """Add the filtered network to `config`. Return the commands of slirp4netns and nft."""
         sysctl = {k: v for k, v in _SYSCTL.items() if Path("/proc/sys", *k.split(".")).exists()}
@@ -295,7 +358,14 @@ class Sandbox:
                 spec = with_overlay(describe_veth(program("ip"), policy), gang, program("bridge"))
             else:
                 spec = describe_veth(program("ip"), policy, gang)
-            config["annotations"] = {veth.ANNOTATION: json.dumps(spec)}
+            annotations = config["annotations"] = {}
+            if self.settings.max_bandwidth:
+                spec = with_bandwidth_limit(spec, self.settings.max_bandwidth)
+            if self._connections is not None:
+                spec = with_connection_log(spec, self._connections.group)
+                owner = (str(self._connections.owners), run or "agent")
+                annotations[veth.OWNER_ANNOTATION] = json.dumps(owner)
+            annotations[veth.ANNOTATION] = json.dumps(spec)
         rules = policy.nftables(gang.egress if gang else ())
         return [program("slirp4netns"), *_SLIRP], [program("nft"), rules]
 
@@ -397,7 +467,6 @@ class Sandbox:
         directory = tempfile.mkdtemp(prefix="helper-", dir=parent or self._directory)
         try:
             mounts = _prepare_helper_mounts(directory, mounts, uid)
-            own = [] if rootfs else self._agent_files
             spec = self.describe(
                 state_dir=f"{directory}/state",
                 uid=uid,
@@ -407,13 +476,18 @@ class Sandbox:
                 network=self.network if network else NO_NETWORK,
                 policy=policy,
                 shm_bytes=64 << 20,
-                mounts=[*own, *self.host_mounts(writable=False), *map(bind, mounts)],
+                run=limits.run,
+                mounts=self._helper_binds(mounts, has_image=bool(rootfs)),
             )
             defaults = {"PATH": host.SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
             command = ContainerCommand(argv, {**defaults, **self.settings.env, **(env or {})}, cwd)
             return await self._run(command, spec, uid, limits, stdin, on_line)
         finally:
             await asyncio.to_thread(remove_tree, directory)
+
+    def _helper_binds(self, mounts: Sequence[Mount], *, has_image: bool) -> list[oci.Config]:
+        own = [] if has_image else self._agent_files
+        return [*own, *self.host_mounts(writable=False), *map(bind, mounts)]
 
     async def run_process(
         self,
@@ -451,7 +525,11 @@ class Sandbox:
             "name": name,
         }
         preparation = current_preparation.get()
-        with preparation.helper() if preparation else nullcontext() as control_fd:
+        with ExitStack() as stack:
+            control_fd = stack.enter_context(preparation.helper()) if preparation else None
+            if spec is not None:
+                self._helper_states.add(spec.state_dir)
+                stack.callback(self._helper_states.discard, spec.state_dir)
             request["control"] = control_fd
             with os.fdopen(memory_file(json.dumps(request)), "rb") as file:
                 result = await _run_monitor(file.fileno(), control_fd, stdin, on_line)
@@ -459,6 +537,12 @@ class Sandbox:
             await asyncio.to_thread(remove_helper_groups, CgroupFs(), self._cgroup, name)
         limits.check(result.code)
         return result
+
+
+def _container_states(runs: Path) -> set[str]:
+    """Return the state directories of the containers of all runs and their mounts. Blocks."""
+    pattern = RunDirectories(f"{glob.escape(str(runs))}/*").sandbox
+    return {*glob.glob(pattern), *glob.glob(f"{pattern}/bucket-*")}  # noqa: PTH207 - runs vanish
 
 
 async def _call_launcher(*arguments: str, stdin: int = subprocess.DEVNULL) -> None:

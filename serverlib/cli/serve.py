@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 
 from serverlib.cli.classify import classify
+from serverlib.cli.connections import connections
 from serverlib.cli.doctor import doctor
 from serverlib.cli.init import init
 from serverlib.cli.migrate import migrate
@@ -21,6 +22,7 @@ federation = typer.Typer(no_args_is_help=True, help="Create a federation, or run
 region = typer.Typer(no_args_is_help=True, help="Run a regional scheduler.")
 agent = typer.Typer(no_args_is_help=True, help="Run a node agent, or inspect this machine.")
 agent.command()(classify)
+agent.command()(connections)
 agent.command()(doctor)
 federation.command()(init)
 federation.command()(migrate)

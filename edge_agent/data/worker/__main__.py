@@ -3,7 +3,7 @@
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor, wait
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import msgspec
 
@@ -21,7 +21,14 @@ def main() -> None:
     os.umask(0o022)
     request: TransferRequest = msgspec.json.decode(sys.stdin.buffer.read(), type=TransferRequest)
     addresses = frozenset(map(ip_address, request.host_addresses))
-    policy = EgressPolicy(request.rules or (), addresses, request.resolved, request.is_restricted)
+    policy = EgressPolicy(
+        request.rules or (),
+        addresses,
+        request.resolved,
+        request.is_restricted,
+        subnets=frozenset(map(ip_network, request.subnets)),
+        denied=tuple(map(ip_network, request.denied)),
+    )
     sources = Sources(None if request.rules is None else policy)
     transfer = Transfer(sources, request.stall_ms, SystemClock())
     running = ThreadPoolExecutor(1).submit(transfer.run, request.job)

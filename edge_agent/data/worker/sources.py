@@ -227,7 +227,7 @@ class Sources:
                 return  # A proxy may know the name.
             found = []
         if not any(policy.allows(str(each[4][0]), port, host) for each in found):
-            kind = "an unlisted server" if policy.is_restricted else "a private address"
+            kind = "an unlisted server" if policy.is_restricted else "a private address or port"
             raise error(
                 Reason.PERMISSION_DENIED,
                 f"{host}:{port} is {kind}, which the node's egress policy denies.",

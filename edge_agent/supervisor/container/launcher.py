@@ -140,8 +140,7 @@ def launch(
         helpers = (init, slirp)
         if handles:
             _send_to_parent(lifeline, b"\0", handles)
-    if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
-        links.hand_over(annotation, init)
+    _announce_network(spec.config.get("annotations", {}), init)
     _check_command(command, init, "in the image" if spec.image else "on the node")
     _wait_for_exec(init)
     for pid in (*helpers, 0):
@@ -149,6 +148,15 @@ def launch(
     process = linux.memory_file(json.dumps(process_config(spec.config, command)))
     arguments = ("exec", "--detach", "--process", f"/proc/{os.getpid()}/fd/{process}")
     return Started(_crun(spec, arguments, {}), (*helpers, *server_pids))
+
+
+def _announce_network(annotations: Mapping[str, str], init: int) -> None:
+    """Give the agent what it needs of a container's network, before the command can use it."""
+    if owner := annotations.get(veth.OWNER_ANNOTATION):
+        with open(f"/proc/{init}/ns/net", "rb") as file, reusable_network.entered(file.fileno()):
+            veth.record_owner(*json.loads(owner))
+    if annotation := annotations.get(links.ANNOTATION):
+        links.hand_over(annotation, init)
 
 
 def _start_server(

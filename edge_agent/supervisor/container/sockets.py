@@ -25,17 +25,30 @@ def init_pid(state_dir: str) -> int:
     raise OSError(errno.ESRCH, "the run's sandbox is not running")
 
 
+def is_filtered(state_dir: str) -> bool:
+    """Return whether a container runs and has a filtered network."""
+    with contextlib.suppress(OSError):
+        init = init_pid(state_dir)
+        return not _shares_host_network(init) and b"tap0:" in procfs.read(f"/proc/{init}/net/dev")
+    return False
+
+
+def enter_network(state_dir: str) -> None:
+    """Move the calling thread into a container's network. See `create`."""
+    init = init_pid(state_dir)
+    if not _shares_host_network(init):
+        if os.geteuid() != 0:
+            linux.enter_namespace(f"/proc/{init}/ns/user")
+        linux.enter_namespace(f"/proc/{init}/ns/net")
+
+
 def create(state_dir: str) -> list[socket.socket]:
     """Return a TCP socket for IPv4 and, if the host has it, one for IPv6.
 
     The calling thread stays in the container's network, so it must end afterwards. Unless it is
     root, it must be the only thread of its process (setns(2)).
     """
-    init = init_pid(state_dir)
-    if not _shares_host_network(init):
-        if os.geteuid() != 0:
-            linux.enter_namespace(f"/proc/{init}/ns/user")
-        linux.enter_namespace(f"/proc/{init}/ns/net")
+    enter_network(state_dir)
     created = [socket.socket(socket.AF_INET)]
     with contextlib.suppress(OSError):
         created.append(socket.socket(socket.AF_INET6))

@@ -48,6 +48,10 @@ def main(arguments: list[str]) -> int:
         if arguments[0] == "restore":
             veth.restore_forwarding(arguments[1])
             return 0
+        if arguments[0] == "firewall":
+            sockets.enter_network(arguments[1])
+            veth.nft(arguments[2])
+            return 0
         if arguments[0] == "sockets":
             created = sockets.create(arguments[1])
             socket.send_fds(socket.socket(fileno=0), [b"\0"], [each.fileno() for each in created])

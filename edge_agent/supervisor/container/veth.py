@@ -23,6 +23,8 @@ from edge_agent.supervisor.machine import linux, procfs
 
 ANNOTATION: Final = "intertie.veth"
 """The OCI annotation with a `VethSpec` as JSON."""
+OWNER_ANNOTATION: Final = "intertie.veth-owner"
+"""The OCI annotation with the arguments of `record_owner` as JSON."""
 PREFIX: Final = "itie"
 """The start of the names of the host's interfaces and tables."""
 NETWORK: Final = "169.254.208.0/20"
@@ -110,11 +112,21 @@ def create(spec: VethSpec, namespace: str) -> VethPair:
 
 def configure(spec: VethSpec, link: VethPair) -> None:
     """Send the sandbox's traffic through the link. Call it in the sandbox's namespace."""
-    _nft(link.fill(spec.rules))
+    nft(link.fill(spec.rules))
     if spec.overlay:
         _ip(spec.ip, spec.overlay.setup)
         _ip(spec.overlay.bridge, link.fill(spec.overlay.peers))
     _ip(spec.ip, link.fill(spec.setup))
+
+
+def record_owner(directory: str, run: str) -> None:
+    """Link the sandbox's address to the name of its run. Call it in the sandbox's namespace."""
+    with socket.socket(type=socket.SOCK_DGRAM) as unused:
+        unused.connect((HOST_ADDRESS, 9))
+        path = f"{directory}/{unused.getsockname()[0]}"
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(path)
+    os.symlink(run, path)
 
 
 def probe(spec: VethSpec) -> None:
@@ -254,10 +266,11 @@ def _ip(program: str, *commands: str) -> str:
 
 
 def _tables() -> set[str]:
-    return {word for word in _nft("list tables ip").split() if word.startswith(PREFIX)}
+    return {word for word in nft("list tables ip").split() if word.startswith(PREFIX)}
 
 
-def _nft(commands: str) -> str:
+def nft(commands: str) -> str:
+    """Run nftables commands in this process, and return their output. Raises OSError."""
     with _nftables(commands) as output:
         return output
 
