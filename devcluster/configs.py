@@ -51,6 +51,7 @@ def federation(
             "identity_dir": str(layout.identity(name)),
             "jurisdiction": place,
             "prices_file": str(layout.prices_file),
+            "allow_simulated_devices": True,
             **({"latencies_file": str(layout.latencies_file)} if description.is_delayed else {}),
             **_shared(layout, description),
         },

@@ -647,6 +647,7 @@ class Application(BaseApplication):
             gate=ChangeGate(self._settings.store, snapshots.capture, self.config.gate, self._clock),
             prices=prices,
             ceiling=self.config.price_ceiling.as_ceiling(),
+            allow_simulated_devices=self.config.allow_simulated_devices,
             signer=keys.statements,
             grants=grants,
             archiver=archiver,

@@ -572,6 +572,9 @@ class Config(ServiceSettings):
             "currency."
         ),
     )
+    allow_simulated_devices: bool = Field(
+        default=False, description="Let nodes with `fake_gpus` run tasks, and bill for them."
+    )
     latencies_file: Path | None = Field(
         default=None,
         description="JSON file of declared round-trip times between regions. They count as "

@@ -148,7 +148,10 @@ CATALOGUE: Mapping[Reason, CatalogueEntry] = {
         _PRE, Exit.REFUSED, _C, "The change gate refused a change."
     ),
     Reason.CONSENT_REQUIRED: CatalogueEntry(
-        _PRE, Exit.REFUSED, _C, "A less trusted region has written the checkpoint or home."
+        _PRE,
+        Exit.REFUSED,
+        _C,
+        "The caller must accept a risk: an untrusted checkpoint, or a large change of prices.",
     ),
     Reason.RESIDENCY_VIOLATION: CatalogueEntry(
         _PRE, Exit.REFUSED, _C, "A residency policy forbids this."

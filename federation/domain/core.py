@@ -172,6 +172,7 @@ class FederationCore:
         self.timing = timing
         self.router = router = Router(fleet, timing, rng)
         router.prices = prices or Prices()
+        router.price_limits.records = registry.records
         router.latencies = latencies
         router.policy = policy
         router.classes.order = order

@@ -129,6 +129,7 @@ class ServiceDeps:
     billing: Billing
     prices: dict[str, SignedPrices]
     ceiling: PriceCeiling
+    allow_simulated_devices: bool
     signer: StatementSigner
     grants: Grants
     archiver: Archiver
@@ -192,6 +193,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
             idle_timeout_s=deps.idle_timeout_s,
             grant_key=deps.signer.key,
             regions_trust_pem=lambda: server.identity.current.region_trust_pem,
+            allow_simulated_devices=deps.allow_simulated_devices,
         ),
         server,
     )

@@ -245,6 +245,7 @@ class FederationClient:
                 replica=hello.replica,
                 generation=hello.generation,
                 shard_epoch=hello.shard_epoch,
+                refuses_simulated_devices=hello.refuses_simulated_devices,
             )
         )
         try:

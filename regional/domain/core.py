@@ -427,6 +427,7 @@ class RegionCore:
             case RenewalSent():
                 self.session.on_renewal_sent(event)
             case FederationConnected():
+                self.pool.set_simulation_policy(refused=event.refuses_simulated_devices)
                 self.session.on_connect(event)
             case FederationDisconnected():
                 self.session.on_disconnect(event)

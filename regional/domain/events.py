@@ -36,6 +36,7 @@ class FederationConnected(Value, frozen=True, kw_only=True):
     replica: str
     generation: int = 1
     shard_epoch: int = 0
+    refuses_simulated_devices: bool = False
 
 
 class FederationDisconnected(Value, frozen=True, kw_only=True):

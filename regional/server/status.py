@@ -11,7 +11,7 @@ from intertie.model.providers import ProviderStatus
 from intertie.model.states import Reachability
 from regional.config import Config
 from regional.domain.core import RegionCore
-from regional.domain.nodes.pool import PoolNode
+from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
 from regional.domain.restore.status import RestoreMarker
 from serverlib.rpc.conditions import sources
 from serverlib.rpc.conditions.service import StatusServicer
@@ -199,12 +199,14 @@ def _node(node: PoolNode, now: Now) -> Condition:
     quarantined = ", quarantined" if node.quarantined else ""
     if devices := node.reliability.quarantined:
         quarantined += f", quarantined devices: {', '.join(map(str, sorted(devices)))}"
+    refused = f"; {SIMULATION_REFUSED}" if node.is_simulation_refused else ""
     unfenced = f", {len(node.pending_ends)} unfenced" if node.pending_ends else ""
     return Condition(
         subject=f"nodes/{node.id}",
         name="node",
         need="REACHABLE and schedulable",
-        have=f"{reach.value}{quarantined}{unfenced}, last seen {sources.format_age(idle_ms)} ago",
+        have=f"{reach.value}{quarantined}{unfenced}, last seen {sources.format_age(idle_ms)} ago"
+        + refused,
         passed=reach is Reachability.REACHABLE and node.is_schedulable and not devices,
         runbook=_node_runbook(node),
     )

@@ -202,7 +202,7 @@ def regions(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     cluster.changes.clear()
     try:
         cluster.up(plan=read_plan(files / "regions.toml"))
-        run(cluster, f"--context dev-admin bill tariff publish {files}/tariff.yaml --region nat")
+        run(cluster, f"--context dev-admin bill tariff publish {files}/tariff.yaml --region nat -y")
         yield cluster
     finally:
         cluster.end()

@@ -48,7 +48,7 @@ async def test_slow_staging_is_billed_until_the_timeout(
     tariff, task_file, logs = tmp_path / "tariff.yaml", tmp_path / "task.yaml", tmp_path / "logs"
     for price, text in ((51, "above the price ceiling of 50"), (36, "v36 is in force")):
         tariff.write_text(TARIFF.format(price))
-        result = cluster.cli("--context", "dev-admin", "bill", "tariff", "publish", tariff)
+        result = cluster.cli("--context", "dev-admin", "bill", "tariff", "publish", tariff, "-y")
         assert text in " ".join((result.stdout + result.stderr).split())
 
     fields = {

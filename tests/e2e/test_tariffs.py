@@ -78,7 +78,9 @@ async def test_published_tariff_prices_and_credits_a_run(
     file, config = tmp_path / "tariff.yaml", cluster.layout.context_file
     file.write_text(TARIFF.format(low=(datetime.now(UTC).hour + 3) % 24))  # noqa: TID251 - real processes
     (context,) = (name for name in load_contexts(config).by_name if name.endswith("-operator"))
-    published = cluster.cli("--context", context, "bill", "tariff", "publish", file)
+    publish = ("--context", context, "bill", "tariff", "publish", file)
+    assert "instead of 0.06 EUR" in cluster.cli(*publish).stderr
+    published = cluster.cli(*publish, "--yes")
     assert "own-1 is in force" in published.stdout, published.stderr
     async with Client.from_context(context, config=config) as operator:
         for text, region, reason in (
@@ -122,6 +124,7 @@ async def test_published_tariff_prices_and_credits_a_run(
             # The task may have started again before it was cancelled.
             records = [record for record in records if record.get("run", "").startswith("1-1.")]
             assert any(record["kind"] == "run_end" for record in records)
+            assert {r.get("hardware") for r in records if r.get("quantity")} == {"simulated"}
             usage = (Counter({r["meter"]: r["quantity"]}) for r in records if r["kind"] == "usage")
             return sum(usage, Counter[str]())
 

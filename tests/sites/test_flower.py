@@ -96,7 +96,7 @@ class Training:
 def test_flower_trains_across_vendors_and_a_reclaimed_worker_rejoins(bed: Bed) -> None:
     federation = bed.add_site("core").add_host("fed")
     laptop = federation.site.add_host("laptop", client_only=True)
-    start_federation(federation)
+    start_federation(federation, settings={"allow_simulated_devices": True})
     start_region(federation, bed.add_site("campus"), "H100:1", "--gateway")
     lab = start_region(federation, bed.add_site("lab", nat=True), "910B:1", "--no-gateway")
     join_user(federation, laptop)

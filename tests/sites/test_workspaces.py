@@ -73,7 +73,7 @@ async def open_tensorboard(page: Page, laptop: Host) -> None:
 async def test_a_workspace_behind_nat_stops_when_idle_and_moves(bed: Bed, tmp_path: Path) -> None:
     federation = bed.add_site("core").add_host("fed")
     laptop = bed.add_site("home", nat=True).add_host("laptop", client_only=True)
-    start_federation(federation)
+    start_federation(federation, settings={"allow_simulated_devices": True})
     add_region(bed, federation, "eu", "H100:1")
     east = add_region(bed, federation, "east", "A100:1")
     join_user(federation, laptop)

@@ -19,6 +19,7 @@ from intertie.cli.tasks import inline
 from intertie.cli.tasks.files import member_log
 from intertie.cli.tasks.log_tail import show_stderr_tail
 from intertie.cli.tasks.merged_logs import print_logs
+from intertie.cli.tasks.plan_view import print_price
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.errors import Exit, IntertieError, invalid
@@ -120,8 +121,10 @@ def deploy(
         spec = await client.attach_secrets(loaded.spec, secrets)
         with transfer_progress("uploading") as on_progress:
             task = await client.create_task(spec, base=base, on_progress=on_progress)
-        if callers := (await client.explain_task(str(task.name))).callers:
-            print_notice(callers)
+        plan = await client.explain_task(str(task.name))
+        print_price(plan, "each replica")
+        if plan.callers:
+            print_notice(plan.callers)
         # Create the key before waiting, so that regions have it when the command returns.
         service = await client.get_service(name)
         is_first = all(

@@ -16,6 +16,7 @@ from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import AcceptWriters, Format, Output, Project, WaitTimeout, Yes, confirm
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.cli.tasks import inline
+from intertie.cli.tasks.plan_view import print_price
 from intertie.cli.tasks.specs import Changes, parse_changes, read_task
 from intertie.cli.tasks.ssh import exec_ssh
 from intertie.errors import Exit, IntertieError, Reason, error, invalid
@@ -130,7 +131,7 @@ def create(
         spec = await client.attach_secrets(loaded.spec, secrets)
         await _list(client)
         workspace = await client.create_workspace(spec, base=loaded.base)
-        await _print_copies(client, workspace)
+        await _print_price_and_copies(client, workspace)
         if wait:
             workspace = await _wait_until_running(client, workspace, timeout)
         if wait and workspace.settings.jupyter:
@@ -177,7 +178,7 @@ def start(
             print_notice(f"{target} may still be stopping. Start it again later.")
             raise typer.Exit(Exit.TASK_TIMED_OUT) from None
         if new is not None:
-            await _print_copies(client, workspace)
+            await _print_price_and_copies(client, workspace)
         return await _wait_until_running(client, workspace, timeout) if wait else workspace
 
     _print(call_api(open_client(ctx, project), call), output)
@@ -282,9 +283,11 @@ def delete(
         print_notice(f"notice: {region} has not confirmed yet; it deletes its copy when it can")
 
 
-async def _print_copies(client: Client, workspace: Workspace) -> None:
-    if copies := (await client.explain_task(str(workspace.task.name))).copies:
-        print_notice(copies)
+async def _print_price_and_copies(client: Client, workspace: Workspace) -> None:
+    plan = await client.explain_task(str(workspace.task.name))
+    print_price(plan)
+    if plan.copies:
+        print_notice(plan.copies)
 
 
 async def _default_gpu_sizes(client: Client, fields: Sequence[str]) -> Sequence[str]:

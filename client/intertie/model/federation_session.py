@@ -278,6 +278,7 @@ class FederationHello(Value, frozen=True, kw_only=True):
     generation: int
     shard_epoch: int = 0
     regions_trust_pem: str = ""
+    refuses_simulated_devices: bool = False
 
 
 class LeaseGrant(Value, frozen=True, kw_only=True):

@@ -546,6 +546,7 @@ class CheckReason(StrEnum):
     LINK = "LINK"
     LINK_UNMEASURED = "LINK_UNMEASURED"
     UNTRUSTED = "UNTRUSTED"
+    UNUSUAL_PRICE = "UNUSUAL_PRICE"
 
 
 class Check(Value, frozen=True):

@@ -73,6 +73,8 @@ class Fleet:
     def __init__(self, started: Now, timing: Timing) -> None:
         self.members: dict[str, FleetMember] = {}
         self.cached = CacheDirectory()
+        self.hardware_revision = 0
+        """Changes when a region reports other kinds of devices."""
         self.started_ns = started.boot_ns
         self._timing = timing
         self._changed: set[str] = set()
@@ -135,6 +137,8 @@ class Fleet:
             device_pressure=summary.device_pressure.clamped(),
             grid=summary.grid and summary.grid.checked(),
         )
+        if _hardware(summary.classes) != _hardware(member.classes):
+            self.hardware_revision += 1
         self.update(member, summary=summary, summary_ns=now.boot_ns, inflight=0)
         return True
 
@@ -189,6 +193,10 @@ class Fleet:
         if member is None:
             return self.started_ns
         return None if member.session else member.unreachable_since_ns
+
+
+def _hardware(classes: tuple[NodeClass, ...]) -> set[tuple[str, int]]:
+    return {(each.model, each.max_devices) for each in classes}
 
 
 def _routing_inputs(member: FleetMember) -> object:

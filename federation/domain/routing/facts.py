@@ -5,6 +5,7 @@ from collections.abc import Callable
 from federation.domain.routing.history import RunHistory
 from federation.domain.routing.latency import UNMEASURED, Latencies
 from federation.domain.routing.prices import Prices
+from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
 from intertie.base.values import Value, field
@@ -21,6 +22,14 @@ def no_quota(_project: str, _user: str) -> tuple[int | None, int]:
     return None, 0
 
 
+PriceLimit = Callable[[SchedulingClass, Prices, Now], int | None]
+"""See `PriceLimits.of`."""
+
+
+def no_price_limit(_single: SchedulingClass, _prices: Prices, _now: Now) -> None:
+    """The `PriceLimit` that accepts every price."""
+
+
 class RoutingInputs(Value, frozen=True, kw_only=True):
     """The state that regions are checked against. `down` lists regions that a what-if disables."""
 
@@ -33,6 +42,7 @@ class RoutingInputs(Value, frozen=True, kw_only=True):
     weights: RouterWeights = DEFAULT_WEIGHTS
     down: frozenset[str] = frozenset()
     device_quota: DeviceQuota = no_quota
+    price_limit: PriceLimit = no_price_limit
     max_variants: int = MAX_VARIANTS
     """How many variants of a task are compared in each region."""
 

@@ -14,7 +14,7 @@ from federation.domain.routing.fitting import format_classes, format_domains, fo
 from federation.domain.routing.latency import Estimated, round_trip
 from federation.domain.routing.lending import lending_rejection
 from federation.domain.routing.links import failed_latency, failed_residency
-from federation.domain.routing.quote import Quote, quote
+from federation.domain.routing.quote import Quote, quote, typical_nanos
 from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
@@ -187,10 +187,24 @@ def _latency(s: FilterInput) -> tuple[str, str, bool] | Check:
     return need, f"{have} (estimated)" if is_estimated else have, rtt.p95_ms <= bound.max_rtt
 
 
-def _budget(s: FilterInput) -> tuple[str, str, bool]:
+def usual_price_check(s: FilterInput) -> Check:
+    """Check a region's price against the limit for tasks without a budget."""
+    limit = s.facts.price_limit(s.scheduling_class, s.facts.prices, s.facts.now)
+    prices = s.facts.prices.of(s.region, s.scheduling_class.price_epoch)
+    if limit is None or not prices.meters:
+        return Check("budget", "any", "-", True)
+    asked = typical_nanos(s.scheduling_class, prices, s.member.classes)
+    need = f"at most {Money.of_nanos(prices.currency, limit)} per hour unless `budget` is set"
+    have = f"{Money.of_nanos(prices.currency, asked)} per hour"
+    if asked > limit:
+        return Check("budget", need, have, False, CheckReason.UNUSUAL_PRICE)
+    return Check("budget", need, have, True)
+
+
+def _budget(s: FilterInput) -> tuple[str, str, bool] | Check:
     total, per_hour = s.scheduling_class.total, s.scheduling_class.per_hour
     if total is None and per_hour is None:
-        return "any", "-", True
+        return usual_price_check(s)
     bounds = [
         f"{m} {of}" for m, of in ((total, "in total"), (per_hour, "per hour")) if m is not None
     ]

@@ -20,6 +20,7 @@ from itertools import islice, takewhile
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.decisions import DECISION
+from federation.domain.routing.filters import FilterInput, usual_price_check
 from federation.domain.routing.moves import Moves
 from federation.domain.routing.quote import quote
 from federation.domain.routing.ranking import REROUTE_MS, drop_long_waits, rank
@@ -352,7 +353,10 @@ class OfferRounds:
     ) -> bool:
         """Check the offered variant, which may cost more than the one that routing checked."""
         if scheduling_class.per_hour is None:
-            return True
+            single = scheduling_class.of_variant(offer.variant)
+            facts = self._router.facts(self._effects.now)
+            subject = FilterInput(single, self._fleet.members[region], facts, None)
+            return usual_price_check(subject).passed
         request = scheduling_class.requests[max(offer.variant, 0)]
         classes = self._fleet.members[region].classes
         prices = self._router.prices.of(region, scheduling_class.price_epoch)
@@ -428,6 +432,8 @@ class OfferRounds:
             detail += f"; {region} expects to start it in {format_millis(round(wait_ms + 499, -3))}"
         if round_.sample.deferred:
             detail += f"; {round_.sample.deferred} more are deferred because runs often fail there"
+        if overpriced := self._router.count_overpriced(queue.scheduling_class, self._effects.now):
+            detail += f"; {overpriced} more would cost too much: set or raise `budget` to use them"
         is_full = {offer.is_storage_full for offer in round_.offers.values()} == {True}
         self._back_off(queue, WaitReason.STORAGE if is_full else WaitReason.NO_CAPACITY, detail)
         if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.

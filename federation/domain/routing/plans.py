@@ -18,7 +18,7 @@ from federation.domain.routing.loss import risk_wait_ms
 from federation.domain.routing.off_peak import StartTimes, best_regions, may_wait
 from federation.domain.routing.offers import clamp_offer, for_variants
 from federation.domain.routing.ranking import rank
-from federation.domain.routing.remedies import remedy_for
+from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.variants import waits_for_best
@@ -170,6 +170,7 @@ class Planner:
         warnings = region_warnings(pending.spec, pending.offers)
         warnings += tcp_warnings(pending.scheduling_class.requests, verdicts, self._fleet.members)
         warnings += _unused_variants(pending.scheduling_class, verdicts)
+        warnings += price_warnings(verdicts)
         if plan := self._off_peak_plan(pending, verdicts):
             self._effects.reply(
                 pending.correlation_id, changed(plan, warnings=warnings, sizes=sizes)

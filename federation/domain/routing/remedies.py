@@ -150,9 +150,32 @@ def _latency_advice(check: Check, v: Verdict, bound: Latency) -> str:
     return f"Set {' and '.join(changes)}."
 
 
+def price_warnings(verdicts: Sequence[Verdict]) -> tuple[str, ...]:
+    """Name the cheapest region that only its unusual price excludes, if the task may wait."""
+    feasible = [v for v in verdicts if v.feasible]
+    if not feasible or any(v.units_now for v in feasible):  # With none, the remedy says it.
+        return ()
+    overpriced = {
+        v.per_hour.total_nanos: v
+        for v in verdicts
+        if v.per_hour is not None
+        and [check.reason for check in v.checks if not check.passed] == [CheckReason.UNUSUAL_PRICE]
+    }
+    return (_unusual_price_advice(overpriced[min(overpriced)]),) if overpriced else ()
+
+
+def _unusual_price_advice(v: Verdict) -> str:
+    return (
+        f"{v.region} asks far more than the usual price, so the task does not run there. "
+        f"To pay that, submit it with --set 'budget.per_hour={v.per_hour}'."
+    )
+
+
 def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) -> str:
     if v.cost is None or v.per_hour is None:
         return f"{v.region} has no price list to check a budget against: remove `budget`."
+    if check.reason is CheckReason.UNUSUAL_PRICE:
+        return _unusual_price_advice(v)
     changes = []
     limits = (
         ("per_hour", scheduling_class.per_hour, v.per_hour),

@@ -23,6 +23,7 @@ from federation.domain.routing.off_peak import (
     best_regions,
     may_wait,
 )
+from federation.domain.routing.price_limit import PriceLimits
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.quote import Quote, quote, quote_class
 from federation.domain.routing.rejections import Rejections
@@ -86,6 +87,7 @@ class Router:
         self.history = RunHistory()
         self.latencies: Latencies = UNMEASURED
         self.prices = Prices()
+        self.price_limits = PriceLimits(fleet)
         self.policy: Policy = EMPTY_POLICY
         self.weights = DEFAULT_WEIGHTS
         self.device_quota: DeviceQuota = no_quota
@@ -117,6 +119,7 @@ class Router:
             weights=self.weights,
             down=what_if.regions_down,
             device_quota=self.device_quota,
+            price_limit=self.price_limits.of,
             max_variants=max(
                 _MIN_COMPARED_VARIANTS, _MAX_COMPARISONS // (len(self._fleet.members) or 1)
             ),
@@ -184,6 +187,10 @@ class Router:
     def is_feasible(self, scheduling_class: SchedulingClass, region: str, now: Now) -> bool:
         """Return whether a region passes all filters for a scheduling class."""
         return not self.candidate_set(scheduling_class, now).fails[self._columns.index[region]]
+
+    def count_overpriced(self, scheduling_class: SchedulingClass, now: Now) -> int:
+        """Return how many regions only their price keeps from running a scheduling class."""
+        return int((self.candidate_set(scheduling_class, now).fails == BIT["budget"]).sum())
 
     def may_hold(self, task: Task, region: str, now: Now) -> bool:
         """Return whether placement and residency allow a task, with its checkpoint, in a region."""

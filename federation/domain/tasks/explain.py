@@ -6,7 +6,7 @@ from federation.domain.regions.registry import RegionRegistry, membership_error
 from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.decisions import changed_inputs, replay_differences
-from federation.domain.routing.remedies import remedy_for
+from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.domain.tasks.arrays import Arrays
@@ -159,6 +159,7 @@ class Explainer:
             warnings=(
                 *unknown_region_warnings(spec_of(task), self._registry.records),
                 *checkpoint_warnings(spec_of(task)),
+                *(price_warnings(verdicts) if task.state is not TaskState.RUNNING else ()),
             ),
         )
 

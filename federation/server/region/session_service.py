@@ -65,6 +65,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         idle_timeout_s: Time without messages after which a session is closed.
         grant_key: Verifies the grants that regions return during a resync.
         regions_trust_pem: Returns the root that certifies all regions.
+        allow_simulated_devices: Whether regions may use nodes with simulated devices.
     """
 
     def __init__(
@@ -82,7 +83,9 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         idle_timeout_s: float,
         grant_key: StatementKey,
         regions_trust_pem: Callable[[], bytes],
+        allow_simulated_devices: bool,
     ) -> None:
+        self._allow_simulated_devices = allow_simulated_devices
         self._commit_loop = commit_loop
         self._sessions = sessions
         self._on_chunk = on_chunk
@@ -155,6 +158,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             protocol=protocol,
             generation=self._generation,
             regions_trust_pem=self._regions_trust_pem().decode() if hello.gateway else "",
+            refuses_simulated_devices=not self._allow_simulated_devices,
         )
 
     def _handle_batch(

@@ -15,7 +15,7 @@ from intertie.model.task import Wait
 from intertie.rules.failure.recovery import costs_no_attempt
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.leases import NodeLeases
-from regional.domain.nodes.pool import NodePool
+from regional.domain.nodes.pool import SIMULATION_REFUSED, NodePool
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
@@ -113,7 +113,9 @@ class NodeMonitor:
         """Describe what happens next to a node, and when (UTC ms, or 0 if not scheduled)."""
         node, runs = self.pool.nodes.get(node_id), self.pool.runs_on(node_id)
         is_leaving = node is not None and node.is_leaving
-        if self.pool.connected(node_id) is not None:
+        if (connected := self.pool.connected(node_id)) is not None:
+            if connected.is_simulation_refused:
+                return SIMULATION_REFUSED, 0
             return "is shutting down: its runs are preempted" if is_leaving else "", 0
         if is_leaving and not runs:
             return "was shut down: gets work again when its agent starts", 0

@@ -21,6 +21,7 @@ from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
 from intertie.rules.capability.derive import LONG_RUN_HOURS
+from intertie.rules.capability.simulated import is_simulated
 from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.admission.lending_rules import rank_quantity
 from regional.domain.effects import Alarm, EffectBuffer, ToNode
@@ -43,6 +44,10 @@ from regional.domain.scheduler.signals import NO_SIGNALS, NodeSignals
 from serverlib.runtime.effects import Erase, Write
 
 OWNER_USE = "its owner is using the hardware outside Intertie"
+SIMULATION_REFUSED = (
+    "gets no tasks, because its devices are simulated: remove its `fake_gpus`, or ask the "
+    "federation's administrator to set `allow_simulated_devices`"
+)
 
 
 class NodeRecord(Value, frozen=True, kw_only=True):
@@ -135,6 +140,8 @@ class PoolNode:
     quarantined: bool = False
     is_leaving: bool = False
     """Whether it has announced its end: it is a leaving pilot, or a host that shuts down."""
+    is_simulation_refused: bool = False
+    """Whether it has simulated devices, which the federation does not allow."""
     reliability: NodeReliability = RELIABLE
     has_unknown_runs: bool = False
     """Whether it reported runs that the restored store does not have."""
@@ -157,7 +164,7 @@ class PoolNode:
     @property
     def is_schedulable(self) -> bool:
         """Whether new runs may be placed on the node."""
-        if not self.session_id or self.is_leaving:
+        if not self.session_id or self.is_leaving or self.is_simulation_refused:
             return False
         return not (self.pending_ends or self.quarantined or self.has_unknown_runs or self.orphans)
 
@@ -218,6 +225,7 @@ class NodePool:
         self.endpoints = Counter[RankEndpoint]()
         """How many placed ranks have each endpoint."""
         self._racks = Racks()
+        self._refuses_simulation = False
         self.mix = TaskMix()
         self.locality = Locality()
         self._available = Placer(self.policy, self.mix)
@@ -267,8 +275,18 @@ class NodePool:
         self._describe(node)
         self.mark_changed(node.id)
 
+    def set_simulation_policy(self, *, refused: bool) -> None:
+        """Apply the federation's decision about nodes that have simulated devices."""
+        if refused != self._refuses_simulation:
+            self._refuses_simulation = refused
+            for node in self.nodes.values():
+                self.refresh_node(node)
+            self.on_capacity_change()
+
     def _describe(self, node: PoolNode) -> None:
         hello, location = node.hello, node.hello.capability.location
+        has_simulated = any(map(is_simulated, hello.capability.devices))
+        node.is_simulation_refused = has_simulated and self._refuses_simulation
         node.topology_error = self._racks.conflict(location)
         if node.topology_error:
             location = changed(location, rack="", block="")

@@ -27,6 +27,7 @@ from intertie.model.meters import (
 from intertie.model.names import TaskName
 from intertie.model.pool import WHOLE, NodeCapability
 from intertie.model.units import HOUR_MS, MIB
+from intertie.rules.capability.simulated import is_simulated_model
 from intertie.rules.residency import ResidencyDecision
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRun
@@ -139,6 +140,7 @@ def meter_sample(
             interval=sample.interval,
             quantity=quantity,
             model=model.get(meter, ""),
+            is_simulated=is_simulated_model(run.placement.model),
             grid_mg_per_kwh=grid_mg.get(meter),
         )
         for meter, quantity in (allocated | used).items()

@@ -59,6 +59,7 @@ def usage(
     quantity: int,
     evidence_sha256: str = "",
     model: str = "",
+    is_simulated: bool = False,
     isolation: str = "",
     class_: str = "",
     grid_mg_per_kwh: int | None = None,
@@ -68,6 +69,7 @@ def usage(
     extra = {
         "evidence_sha256": evidence_sha256,
         "model": model,
+        "hardware": "simulated" if is_simulated else "",
         "isolation": isolation,
         "class": class_,
     }

@@ -48,6 +48,7 @@ PATTERNS: Mapping[str, re.Pattern[str]] = {
     "policy_sha256": _HEX64,
     "meter": _one_of(METERS),
     "model": TEXT,
+    "hardware": _one_of(["simulated"]),
     "isolation": TEXT,
     "class": TEXT,
     "outcome": _one_of(Outcome),
@@ -93,7 +94,9 @@ _VARYING = frozenset({"salt", "evidence_sha256", "task", "run", "grant_sha256"})
 _COMMON = frozenset(("type", "kind", "region", "rid", *SEALED))
 _RUN = frozenset(["project", "payer", "principal", "task", "run", "rank", "node"])
 _SPAN_MS = frozenset(["start_ms", "end_ms", "boot_ms"])
-_USAGE_EXTRA = frozenset(["grant_sha256", "evidence_sha256", "model", "isolation", "class"])
+_USAGE_EXTRA = frozenset(
+    ["grant_sha256", "evidence_sha256", "model", "hardware", "isolation", "class"]
+)
 
 REQUIRED: Mapping[str, frozenset[str]] = {
     "usage": _COMMON | _RUN | _SPAN_MS | {"meter", "quantity"},

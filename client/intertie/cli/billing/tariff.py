@@ -12,7 +12,7 @@ from intertie.billing.metering.grant import RateTerms, resources_of
 from intertie.billing.pricing.prices import PriceList, prices_schema
 from intertie.billing.pricing.schedule import WEEK_MINUTES
 from intertie.cli.clients import call_api, open_client, run
-from intertie.cli.options import Format, Output
+from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import (
     print_fields,
     print_lines,
@@ -20,7 +20,7 @@ from intertie.cli.printing import (
     print_structured,
     print_table,
 )
-from intertie.errors import invalid
+from intertie.errors import IntertieError, Reason, invalid
 from intertie.formats.specfile import load_spec
 from intertie.formats.tariff_file import METER_NAMES, parse_tariff, week_time
 from intertie.model.meters import EGRESS_METER, METERS
@@ -63,17 +63,33 @@ def publish(
         str,
         typer.Option(help="Default: an operator's own region, or else the federation's default."),
     ] = "",
+    yes: Yes = False,
     output: Output = Format.TABLE,
 ) -> None:
     """Put a tariff in force. Earlier tasks keep their prices for 30 days, unless it is cheaper.
+
+    A price that rises or falls more than threefold needs confirmation.
 
     Example: intertie bill tariff publish frankfurt.yaml
     """
     data = file.read_bytes()
     tariff = parse_tariff(data, str(file))
-    published = call_api(
-        open_client(ctx), lambda client: client.metering.publish_tariff(data, region)
-    )
+
+    def send(*, is_confirmed: bool) -> PublishedPrices:
+        return call_api(
+            open_client(ctx),
+            lambda client: client.metering.publish_tariff(
+                data, region, allow_large_change=is_confirmed
+            ),
+        )
+
+    try:
+        published = send(is_confirmed=yes)
+    except IntertieError as exc:
+        if exc.reason is not Reason.CONSENT_REQUIRED:
+            raise
+        confirm(f"{exc.message} Publish {tariff.version}?", yes=False)
+        published = send(is_confirmed=True)
     if output.is_structured:
         print_structured(_json(tariff, published), output)
     else:

@@ -90,7 +90,8 @@ def apply_terms(terms: LendingOptions, joined: Join) -> None:
 
     async def publish() -> None:
         async with Client.from_context(operator_context(joined.region)) as client:
-            await client.metering.publish_tariff(tariff)
+            # These are the first prices of the region, so they change nothing.
+            await client.metering.publish_tariff(tariff, allow_large_change=True)
 
     run(publish())
     lending = terms.directory / LENDING_FILE

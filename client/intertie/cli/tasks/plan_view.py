@@ -1,6 +1,7 @@
 """Print plans and routing decisions: the result first, then the supporting details."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from decimal import Decimal
 
 from intertie.cli.options import Format
 from intertie.cli.printing import (
@@ -104,6 +105,23 @@ def warn_about(plan: Plan, name: str = "") -> None:
         print_notice(f"{prefix} {warning}")
     if plan.remedy and not any(verdict.feasible for verdict in plan.verdicts):
         print_notice(f"{prefix} no region can run this task now. {plan.remedy}")
+
+
+def print_price(plan: Plan, name: str = "") -> None:
+    """Print the highest hourly price of one run, or its range over the regions that may run it."""
+    # A region that is only unreachable or has no matching node now may still get the task.
+    possible = [v for v in plan.verdicts if v.feasible or v.region == plan.chosen] or [
+        v
+        for v in plan.verdicts
+        if all(check.passed or check.name in ("reachable", "capability") for check in v.checks)
+    ]
+    currency = next((v.per_hour.currency for v in possible if v.per_hour is not None), "")
+    if not currency:
+        return
+    amounts = sorted(v.per_hour.to_decimal() if v.per_hour else Decimal(0) for v in possible)
+    low, high = (format_money(amount, currency) for amount in (amounts[0], amounts[-1]))
+    rate = f"up to {high} per hour" if low == high else f"{low} to {high} per hour, by region"
+    print_notice(f"price of {name}: {rate}" if name else f"price: {rate}")
 
 
 def suggest_interruptible(specs: Iterable[TaskSpec]) -> None:

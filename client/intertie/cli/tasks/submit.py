@@ -31,7 +31,7 @@ from intertie.cli.printing import (
 )
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
-from intertie.cli.tasks.plan_view import suggest_interruptible, warn_about
+from intertie.cli.tasks.plan_view import print_price, suggest_interruptible, warn_about
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
 from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
 from intertie.cli.tasks.transfer_progress import transfer_progress
@@ -271,7 +271,10 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             names = submission.names[len(submission.plans) : len(submission.specs)]
             explained = await run_concurrently(client.explain_task(name) for name in names)
             for i, plan in enumerate((*submission.plans, *explained)):
-                warn_about(plan, created[i].display_name if len(submission.specs) > 1 else "")
+                step = created[i].display_name if len(submission.specs) > 1 else ""
+                is_many = submission.count > 1 or created[i].members is not None
+                print_price(plan, f"each {step or 'task'}" if is_many else step)
+                warn_about(plan, step)
     if not submission.wait:
         _print_submitted(created, submission, output)
         return []

@@ -164,7 +164,12 @@ def nominal_devices(text: str) -> tuple[Device, ...]:
 
 def is_simulated(device: Device) -> bool:
     """Return whether a device exists only in the advertisement."""
-    return device.model.endswith(f"({LABEL})")
+    return is_simulated_model(device.model)
+
+
+def is_simulated_model(model: str) -> bool:
+    """Return whether a model name is that of a simulated device."""
+    return model.endswith(f"({LABEL})")
 
 
 def with_simulated_host(node: NodeCapability) -> NodeCapability:

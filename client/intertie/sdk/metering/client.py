@@ -148,15 +148,20 @@ class MeteringClient:
             for each in response.lists
         ]
 
-    async def publish_tariff(self, tariff: bytes, region: str = "") -> PublishedPrices:
+    async def publish_tariff(
+        self, tariff: bytes, region: str = "", *, allow_large_change: bool = False
+    ) -> PublishedPrices:
         """Put the content of a tariff file in force for new runs.
 
         Without `region`, an operator prices their own region and an administrator sets the default.
 
         Raises:
-            IntertieError: INVALID_FIELD for a bad tariff, a reused version or another currency.
+            IntertieError: INVALID_FIELD for a bad tariff, a reused version or another currency;
+                CONSENT_REQUIRED if a price changes more than threefold, unless that is allowed.
         """
-        request = pb.PublishTariffRequest(tariff=tariff, region=region)
+        request = pb.PublishTariffRequest(
+            tariff=tariff, region=region, allow_large_change=allow_large_change
+        )
         signed = await self._unary("PublishTariff", request)
         return PublishedPrices(bytes(signed.envelope), signed.common, tuple(signed.regions))
 

@@ -18,7 +18,7 @@ from federation.domain.routing.history import CACHE_MS
 from federation.domain.routing.latency import Estimated, round_trip
 from federation.domain.routing.lending import lending_rejection
 from federation.domain.routing.links import failed_latency
-from federation.domain.routing.quote import quote
+from federation.domain.routing.quote import quote, typical_nanos
 from federation.domain.routing.scheduling_class import (
     SchedulingClass,
     bytes_to_move,
@@ -126,7 +126,11 @@ class Candidates:
             or scheduling_class.links
         )  # Latencies change often, so other classes ignore them.
         known = (facts.latencies.revision if uses_latencies else 0, facts.prices.revision)
-        revisions = (*known, facts.policy.sha256, minute, facts.weights)
+        limits = facts.prices.by_region and [
+            facts.price_limit(scheduling_class.of_variant(variant), facts.prices, facts.now)
+            for variant in scheduling_class.variants
+        ]
+        revisions = (*known, facts.policy.sha256, minute, facts.weights, limits)
         start = result.position if result.revisions == revisions else BEFORE_JOURNAL
         if start == columns.position:
             self.hits += 1
@@ -251,8 +255,9 @@ class Candidates:
             filters["lending"] = lambda row, _: (
                 row not in lending or not lending_rejection(single, lending[row])
             )
-        if single.total is not None or single.per_hour is not None:
-            filters["budget"] = _BudgetFilter(single, columns, facts).passes
+        limit = facts.price_limit(single, facts.prices, facts.now)
+        if single.total is not None or single.per_hour is not None or limit is not None:
+            filters["budget"] = _BudgetFilter(single, columns, facts, limit).passes
         if single.deadline_ms and not single.work.is_guess:
             filters["deadline"] = lambda row, slot: self._in_time(single, row, slot, facts)
         for name, passes in filters.items():
@@ -338,11 +343,19 @@ def _is_near(scheduling_class: SchedulingClass, region: str, facts: RoutingInput
 
 
 class _BudgetFilter:
-    """The budget filter of one variant, cached by price list and node kind."""
+    """The budget filter of one variant, cached by price list and node kind.
+
+    `limit` is the highest hourly price in nanos, for a class that has no budget.
+    """
 
     def __init__(
-        self, scheduling_class: SchedulingClass, columns: Columns, facts: RoutingInputs
+        self,
+        scheduling_class: SchedulingClass,
+        columns: Columns,
+        facts: RoutingInputs,
+        limit: int | None,
     ) -> None:
+        self._limit = limit
         self._scheduling_class = scheduling_class
         self._columns = columns
         self._facts = facts
@@ -355,7 +368,12 @@ class _BudgetFilter:
         prices = self._facts.prices.of(region, self._scheduling_class.price_epoch)
         # The price of compute units and of device models depends on all classes of the region.
         key = (prices.version, row if CU_METER in prices.meters or prices.models else kind)
-        if key not in self._known:
+        if key in self._known:
+            return self._known[key]
+        if self._limit is not None:
+            asked = typical_nanos(self._scheduling_class, prices, self._columns.classes[row])
+            self._known[key] = asked <= self._limit
+        else:
             node = self._columns.kinds[kind] if kind != NO_KIND else None
             run_ms = estimate_time(self._scheduling_class, region, node, self._facts).run_ms
             request = self._scheduling_class.requests[0]

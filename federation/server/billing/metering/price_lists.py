@@ -4,10 +4,11 @@ import asyncio
 from collections.abc import Callable
 
 from federation.domain.events import PublishTariff
-from federation.domain.routing.prices import Prices
+from federation.domain.routing.prices import NO_PRICES, Prices
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.pricing.ceiling import CAPPED_PREFIX, NO_CEILING, PriceCeiling
+from intertie.billing.pricing.comparison import large_change
 from intertie.billing.pricing.prices import SignedPrices, sign_prices
 from intertie.errors import Reason, error, invalid
 from intertie.formats.tariff_file import parse_tariff
@@ -49,7 +50,7 @@ class PriceLists:
         Raises:
             IntertieError: INVALID_FIELD for a bad tariff, a reused version, another currency or a
                 price above the ceiling; NOT_FOUND for an unknown region; PERMISSION_DENIED for
-                another operator's region.
+                another operator's region; CONSENT_REQUIRED for an unconfirmed large change.
         """
         region = request.region
         if caller.role is Role.OPERATOR:
@@ -62,6 +63,14 @@ class PriceLists:
         self._ceiling.check(prices)
         if prices.version.startswith(CAPPED_PREFIX):
             raise invalid("version", f"must not start with {CAPPED_PREFIX}. Choose another version")
+        before = self._current().by_region.get(region, self._current().common)
+        if (
+            before != NO_PRICES
+            and not request.allow_large_change
+            and (change := await asyncio.to_thread(large_change, before, prices))
+        ):
+            remedy = "Check the prices, or confirm them with allow_large_change."
+            raise error(Reason.CONSENT_REQUIRED, change, remedy=remedy)
         # A grant can cite the version as soon as the commit succeeds, even if this call fails.
         signed = self.all_versions.setdefault(prices.version, sign_prices(prices, self._signer))
         if not signed.prices.has_same_terms(prices):

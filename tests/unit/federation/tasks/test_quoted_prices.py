@@ -71,7 +71,7 @@ def test_an_evicted_task_keeps_its_price_also_after_a_restart(
     harness: CoreHarness, region: str, budget: Budget | None
 ) -> None:
     task = harness.run_task(make_spec(budget=budget))
-    publish(harness, tariff("raised", 1_000), region)
+    publish(harness, tariff("raised", 50), region)
     harness.end(task, Outcome.EVICTED)
     harness.restart()
     harness.connect()

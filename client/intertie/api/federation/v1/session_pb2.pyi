@@ -320,20 +320,22 @@ class ByteChunk(_message.Message):
     def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class FederationHello(_message.Message):
-    __slots__ = ("replica", "software", "protocol", "generation", "shard_epoch", "regions_trust_pem")
+    __slots__ = ("replica", "software", "protocol", "generation", "shard_epoch", "regions_trust_pem", "refuses_simulated_devices")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     SHARD_EPOCH_FIELD_NUMBER: _ClassVar[int]
     REGIONS_TRUST_PEM_FIELD_NUMBER: _ClassVar[int]
+    REFUSES_SIMULATED_DEVICES_FIELD_NUMBER: _ClassVar[int]
     replica: str
     software: str
     protocol: int
     generation: int
     shard_epoch: int
     regions_trust_pem: str
-    def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., regions_trust_pem: _Optional[str] = ...) -> None: ...
+    refuses_simulated_devices: bool
+    def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., regions_trust_pem: _Optional[str] = ..., refuses_simulated_devices: bool = ...) -> None: ...
 
 class LeaseGrant(_message.Message):
     __slots__ = ("seq", "lease_ms", "high_water", "min_generation", "weights")

@@ -26,12 +26,14 @@ class CheckReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CHECK_REASON_LINK: _ClassVar[CheckReason]
     CHECK_REASON_LINK_UNMEASURED: _ClassVar[CheckReason]
     CHECK_REASON_UNTRUSTED: _ClassVar[CheckReason]
+    CHECK_REASON_UNUSUAL_PRICE: _ClassVar[CheckReason]
 CHECK_REASON_UNSPECIFIED: CheckReason
 CHECK_REASON_ASSUMED_DOWN: CheckReason
 CHECK_REASON_ESTIMATED: CheckReason
 CHECK_REASON_LINK: CheckReason
 CHECK_REASON_LINK_UNMEASURED: CheckReason
 CHECK_REASON_UNTRUSTED: CheckReason
+CHECK_REASON_UNUSUAL_PRICE: CheckReason
 
 class Task(_message.Message):
     __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "price_epoch", "copies", "user", "shared_with", "resumes_home", "ends_with_target", "failed_upstream")

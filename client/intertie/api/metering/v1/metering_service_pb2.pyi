@@ -199,12 +199,14 @@ class PullInvoicesResponse(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., last: bool = ...) -> None: ...
 
 class PublishTariffRequest(_message.Message):
-    __slots__ = ("tariff", "region")
+    __slots__ = ("tariff", "region", "allow_large_change")
     TARIFF_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_LARGE_CHANGE_FIELD_NUMBER: _ClassVar[int]
     tariff: bytes
     region: str
-    def __init__(self, tariff: _Optional[bytes] = ..., region: _Optional[str] = ...) -> None: ...
+    allow_large_change: bool
+    def __init__(self, tariff: _Optional[bytes] = ..., region: _Optional[str] = ..., allow_large_change: bool = ...) -> None: ...
 
 class GetPriceListsRequest(_message.Message):
     __slots__ = ("version",)

@@ -1,0 +1,100 @@
+"""The highest hourly price that a task without a budget accepts (docs/tasks/budgets.md).
+
+The usual price is the median over the regions, so one region cannot move it far. A median cannot
+tell which of two regions is absurd, or whether a single one is. A reference price decides that.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from statistics import median_high, median_low
+
+from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.routing.fitting import first_fit
+from federation.domain.routing.history import CACHE_MS
+from federation.domain.routing.prices import Prices
+from federation.domain.routing.quote import typical_nanos
+from federation.domain.routing.scheduling_class import SchedulingClass
+from intertie.base.interfaces import Now
+from intertie.billing.metering.grant import resources_of
+from intertie.billing.pricing.prices import MAX_QUOTE_NANOS, PriceList
+from intertie.model.meters import CPU_METER, CU_METER, DEVICE_METER
+from intertie.model.money import Money, minor_digits
+from intertie.model.pool import NodeClass, ResourceRequest
+from intertie.model.states import RegionState
+
+USUAL_FACTOR = 5
+LONE_REGION_FACTOR = 100
+"""Limits a region that has no competitor. It is wide, because the reference price is rough."""
+_MARKET_MINOR_UNITS = {CPU_METER: 10, "mem.held_mib_ms": 1, DEVICE_METER: 500}
+"""About what public clouds ask per hour, in cents. Most other minor units are worth less."""
+_MAX_CACHED = 10_000
+
+
+class PriceLimits:
+    """Computes and caches the limits. `records` has the regions that have joined."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self.records: Mapping[str, RegionRecord] = {}
+        self._fleet = fleet
+        self._revision: tuple[object, ...] = ()
+        self._cached: dict[tuple[object, ...], int] = {}
+
+    def of(self, single: SchedulingClass, prices: Prices, now: Now) -> int | None:
+        """Return the limit of a class with one variant, in nanos per hour, or None."""
+        has_budget = single.total is not None or single.per_hour is not None
+        if has_budget or not prices.by_region:
+            return None
+        revision = (prices.revision, self._fleet.hardware_revision, now.utc_ms // CACHE_MS)
+        if revision != self._revision or len(self._cached) > _MAX_CACHED:
+            self._revision = revision
+            self._cached.clear()
+        key = (single.requests, single.priority, single.price_epoch)
+        if key not in self._cached:
+            self._cached[key] = self._compute(single, prices)
+        return self._cached[key]
+
+    def _compute(self, single: SchedulingClass, prices: Prices) -> int:
+        (request,) = single.requests
+        sellers = list(self._sellers(single, prices))
+        market = _market_nanos(request, next(iter(prices.by_region.values())))
+        reference = market
+        if _has_price(request, prices.common):
+            classes = [node for _, nodes in sellers for node in nodes] if request.devices else []
+            reference = typical_nanos(single, prices.common, classes) or market
+        if len(sellers) < 2:
+            return min(LONE_REGION_FACTOR * max(reference, market), MAX_QUOTE_NANOS)
+        asked = [typical_nanos(single, tariff, nodes) for tariff, nodes in sellers]
+        usual = min(max(median_low(asked), reference), median_high(asked))
+        return min(max(USUAL_FACTOR * usual, reference), MAX_QUOTE_NANOS)
+
+    def _sellers(
+        self, single: SchedulingClass, prices: Prices
+    ) -> Iterator[tuple[PriceList, Sequence[NodeClass]]]:
+        """Yield the tariff and the nodes of each region that may have the requested devices.
+
+        Busy and unreachable regions count, or the limit would rise just when it is needed.
+        """
+        (request,) = single.requests
+        for region, record in self.records.items():
+            if record.state in (RegionState.LEFT, RegionState.REMOVED):
+                continue
+            member = self._fleet.members.get(region)
+            nodes = member.classes if member is not None else ()
+            tariff = prices.of(region, single.price_epoch)
+            is_unknown = not nodes and DEVICE_METER in tariff.meters
+            if not request.devices or is_unknown or first_fit(request, nodes):
+                yield tariff, nodes
+
+
+def _has_price(request: ResourceRequest, tariff: PriceList) -> bool:
+    return bool(tariff.meters & ({DEVICE_METER, CU_METER} if request.devices else {CPU_METER}))
+
+
+def _market_nanos(request: ResourceRequest, tariff: PriceList) -> int:
+    """Return a rough hourly price in the currency of `tariff`, for want of a default tariff."""
+    digits = minor_digits(tariff.currency)
+    rates = {
+        meter: Money.of_nanos(tariff.currency, units * 10 ** (9 - digits))
+        for meter, units in _MARKET_MINOR_UNITS.items()
+    }
+    return PriceList("market", tariff.currency, digits, rates).hourly_nanos(resources_of(request))
