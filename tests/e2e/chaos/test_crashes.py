@@ -9,6 +9,7 @@ import asyncio
 import itertools
 import os
 import random
+import signal
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -116,33 +117,37 @@ class CommitKiller:
         names = agents if kind in ("agent", "supervisor") else [kind]
         files = {name: self._file(kind, name) for name in names}
         for file in files.values():
-            file.write_text(f"{nth} {when}", encoding="ascii")
-        restarting = asyncio.create_task(self._restart(kind, names))
+            unfinished = self.directory / "unfinished"
+            unfinished.write_text(f"{nth} {when} {len(self.acked)}", encoding="ascii")
+            unfinished.replace(file)
         spec = self.user.spec(SHORT, attempts=20, env={"PROCESS_LOG": str(self.liveness_file)})
         task = await self.user.create(spec)
         self.acked.append(task)
-        await self.user.wait(task, within_s=60)
-        hit = [name for name, file in files.items() if not file.exists()]
+        await self.user.wait_all([task], within_s=60)
+        is_hit = False
         for file in files.values():
-            file.unlink(missing_ok=True)
-        if hit:
+            try:
+                file.unlink()
+            except FileNotFoundError:
+                is_hit = True
+        if is_hit:
             self.kills.append(f"{kind} {when} {nth}")
-            await restarting
-        restarting.cancel()
-        return bool(hit)
+        return is_hit
 
     def _file(self, kind: str, name: str) -> Path:
         return self.directory / (f"{name}.supervisor" if kind == "supervisor" else name)
 
-    async def _restart(self, kind: str, names: Sequence[str]) -> None:
-        """Restart the first process that exits. A supervisor is restarted by its agent."""
-        while kind != "supervisor":
+    async def restart_exited(self) -> None:
+        """Restart every process that exits. A supervisor is restarted by its agent."""
+        while True:
             await let_pass(0.02, "a process may end at any commit")
-            alive = self.cluster.processes.alive()
-            for name in names:
-                if name not in alive:
+            for name, process in self.cluster.processes.all().items():
+                if not process.is_alive:
+                    _, status = await asyncio.to_thread(os.waitpid, process.pid, 0)
+                    assert os.waitstatus_to_exitcode(status) == -signal.SIGKILL, (
+                        f"{name} has failed"
+                    )
                     await asyncio.to_thread(self.cluster.start, name)
-                    return
 
 
 @dataclass(frozen=True)
@@ -195,12 +200,14 @@ async def test_kills_at_commit_points_lose_and_duplicate_no_task(
 ) -> None:
     killer = CommitKiller(user, cluster, liveness_file, commit_points)
     rng = random.Random(SEED)
-    for kind, min_commits in COMMITS.items():
-        for when in ("before", "after"):
-            commits = itertools.count(1) if EVERY_COMMIT else [rng.randint(1, min_commits)]
+    async with asyncio.TaskGroup() as group:
+        restarting = group.create_task(killer.restart_exited())
+        for kind, when in itertools.product(COMMITS, ("before", "after")):
+            commits = itertools.count(1) if EVERY_COMMIT else [rng.randint(1, COMMITS[kind])]
             for nth in commits:
                 if not await killer.kill_at(kind, nth, when):
                     break
+        restarting.cancel()
     print(f"seed {SEED}: {len(killer.kills)} ends ({', '.join(killer.kills)})")
     assert len(killer.kills) >= 2 * len(COMMITS)
     await guarantees.check(killer.acked)
