@@ -5,7 +5,7 @@ The store and the core start first, then the server. Shutdown runs in reverse or
 
 import asyncio
 import random
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -593,6 +593,25 @@ class Application(BaseApplication):
         interval_s = self.config.timing.probe_interval / 1000
         return AddressProbes(self._sessions, tls_probe(self._server.identity), interval_s)
 
+    def _make_ingress(
+        self,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
+        egress: FederationEgress,
+        is_gateway_down: Callable[[str], bool],
+    ) -> Ingress:
+        policies = self._policies
+        assert policies is not None, "policy store is not open"
+        return Ingress(
+            replicas=partial(read_locations, commit_loop.store, self.config),
+            submitters=egress.readers,
+            regions=lambda: tasks.core.router.places,
+            ranked=lambda project, spec: rank_regions(tasks.core, project, spec, self._clock.now()),
+            is_gateway_down=is_gateway_down,
+            policy=lambda: policies.policy,
+            clock=self._clock,
+        )
+
     def _make_deps(
         self,
         commit_loop: CommitLoop,
@@ -609,15 +628,7 @@ class Application(BaseApplication):
         self._ban_publisher = self._make_ban_publisher()
         assert policies is not None, "policy store is not open"
         probes = self._make_probes()
-        ingress = Ingress(
-            replicas=partial(read_locations, commit_loop.store, self.config),
-            submitters=egress.readers,
-            regions=lambda: tasks.core.router.places,
-            ranked=lambda project, spec: rank_regions(tasks.core, project, spec, self._clock.now()),
-            is_gateway_down=probes.is_gateway_down,
-            policy=lambda: policies.policy,
-            clock=self._clock,
-        )
+        ingress = self._make_ingress(commit_loop, tasks, egress, probes.is_gateway_down)
         grants = Grants(commit_loop.store, keys.statements, self._clock, self._archive)
         billing = self._make_billing(tasks, keys, mirror, grants, prices)
         archiver = Archiver(

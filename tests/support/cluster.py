@@ -152,6 +152,10 @@ class RealCluster(Cluster):
         """Kill one process. For an agent, its supervisor keeps running."""
         self.processes.stop(name, kill=True)
 
+    def spawn(self, name: str) -> None:
+        """Start a process without waiting for it, because it may be killed again at once."""
+        self._spawn(name)
+
     def crash_supervisor(self, name: str) -> None:
         """Kill an agent's supervisor, but not the agent."""
         for pid in self.supervisors(name):

@@ -147,7 +147,7 @@ class CommitKiller:
                     assert os.waitstatus_to_exitcode(status) == -signal.SIGKILL, (
                         f"{name} has failed"
                     )
-                    await asyncio.to_thread(self.cluster.start, name)
+                    await asyncio.to_thread(self.cluster.spawn, name)
 
 
 @dataclass(frozen=True)
