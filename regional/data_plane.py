@@ -126,7 +126,8 @@ class DataPlane:
         add_PayloadServiceServicer_to_server(payloads, gateway)
         blobs = GatewayBlobServicer(self._blobs, payloads, self.payloads)
         add_BlobServiceServicer_to_server(blobs, gateway)
-        add_TaskServiceServicer_to_server(ResultServicer(self.reader.stream), gateway)
+        results = ResultServicer(self.reader.stream, self.peers.locate_runs)
+        add_TaskServiceServicer_to_server(results, gateway)
 
 
 def make_site_cache(

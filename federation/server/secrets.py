@@ -31,7 +31,7 @@ from intertie.model.validate import limits, validate
 from intertie.model.validate.run import secret_name_error
 from intertie.rules.residency import build_constraints, day_of, decide
 from intertie.rules.residency.spec_checks import check_against
-from intertie.rules.residency.trust import ANYWHERE
+from intertie.rules.residency.trust import ANYWHERE, with_project_residency
 from intertie.wire.secrets import PLACEMENT, RESIDENCY, SECRET_INFO
 from serverlib.rpc.call import Context, caller
 from serverlib.runtime.commit_loop import CommitLoop
@@ -69,14 +69,14 @@ class Secrets(pb_grpc.SecretServiceServicer):
     async def SetSecret(self, request: pb.SetSecretRequest, context: Context) -> pb.Secret:
         project = parse_project(request.parent)
         _check_set_request(request)
-        spec = self._bounds(Residency(within=tuple(request.within)))
+        spec = self._bounds(project, Residency(within=tuple(request.within)))
         if not request.regions:
-            await self._ingress.check(project, spec)
+            await self._check_federation(project, spec, ANYWHERE)
         elif outside := set(request.regions) - set(self._eligible(project, spec.residency)):
             raise invalid("regions", f"{min(outside)[:60]!r} is not an eligible region")
         secret = Secret(
             name=request.secret,
-            within=spec.residency.within,
+            within=tuple(request.within),
             regions=tuple(dict.fromkeys(request.regions)),
             updated_ms=self._clock.now().utc_ms,
             updated_by=str(caller()),
@@ -136,21 +136,12 @@ class Secrets(pb_grpc.SecretServiceServicer):
     async def LocateSecret(
         self, request: pb.LocateSecretRequest, context: Context
     ) -> pb.LocateSecretResponse:
-        spec, core = self._bounds(RESIDENCY.from_pb(request.residency)), self._tasks.core
         project, placement = parse_project(request.parent), PLACEMENT.from_pb(request.placement)
-        eligible = self._eligible(project, spec.residency, placement)
-        regions = [id_ for id_ in eligible if core.registry.records[id_].gateway]
+        spec = self._bounds(project, RESIDENCY.from_pb(request.residency))
+        regions = self._gateways(project, spec.residency, placement)
         if not regions:
-            try:
-                await self._ingress.check(project, spec)
-            except IntertieError as exc:
-                raise error(
-                    Reason.RESIDENCY_VIOLATION,
-                    "The secret cannot be stored: no permitted region in its area has a gateway, "
-                    "and the federation is not known to be in that area.",
-                    remedy="Ask an operator there to set `gateway.listen`, or allow a larger area.",
-                ) from exc
-        regions.sort(key=lambda id_: not core.fleet.session_of(id_))
+            await self._check_federation(project, spec, placement)
+        regions.sort(key=lambda id_: not self._tasks.core.fleet.session_of(id_))
         return pb.LocateSecretResponse(regions=regions)
 
     async def GetRunSecrets(
@@ -257,12 +248,36 @@ class Secrets(pb_grpc.SecretServiceServicer):
             await self._change(None, [stored])
         return len(unused)
 
-    def _bounds(self, residency: Residency) -> TaskSpec:
-        """Validate the bounds of a secret, and return them as a spec for the residency checks."""
+    async def _check_federation(self, project: str, spec: TaskSpec, placement: Placement) -> None:
+        """Raise RESIDENCY_VIOLATION unless the federation may store a value with these bounds."""
+        try:
+            await self._ingress.check(project, spec, eligible=())
+        except IntertieError as exc:
+            problem = "no permitted region in its area has a gateway"
+            remedy = "Ask an operator there to set `gateway.listen`, or allow a larger area."
+            if self._gateways(project, spec.residency, placement):
+                problem = "it must stay in its area"
+                remedy = "Encrypt it, and call PutCiphertext at a region that LocateSecret returns."
+            raise error(
+                Reason.RESIDENCY_VIOLATION,
+                f"The secret cannot be stored: {problem}, "
+                "and the federation is not known to be in that area.",
+                remedy=remedy,
+            ) from exc
+
+    def _gateways(self, project: str, residency: Residency, placement: Placement) -> list[str]:
+        records = self._tasks.core.registry.records
+        return [
+            id_ for id_ in self._eligible(project, residency, placement) if records[id_].gateway
+        ]
+
+    def _bounds(self, project: str, residency: Residency) -> TaskSpec:
+        """Validate the bounds of a secret, and return them as a spec, within the project's."""
         spec = TaskSpec(run=RunSpec(command=("-",)), residency=residency)
         validate(spec)
         check_against(self._ingress.policy(), spec)
-        return spec
+        trust = self._tasks.core.projects.trust(project)
+        return with_project_residency(spec, trust, self._ingress.policy())
 
     def _eligible(
         self, project: str, residency: Residency, placement: Placement = ANYWHERE

@@ -54,6 +54,7 @@ from federation.server.task.service import TaskServicer
 from federation.server.task.submit import Submissions
 from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1.account_service_pb2_grpc import add_AccountServiceServicer_to_server
+from intertie.api.federation.v1.blob_service_pb2 import UploadBlobRequest
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.credential_service_pb2_grpc import (
     add_CredentialServiceServicer_to_server,
@@ -88,13 +89,16 @@ from intertie.identity.check import PeerCheck
 from intertie.identity.identity import Identity
 from intertie.identity.load import IdentityDirectory
 from intertie.model.federation_session import ByteChunk
+from intertie.model.spec import RunSpec, TaskSpec
 from intertie.rules.scheduling.rehearsal import Change
+from serverlib.blobs.outputs import OutputFiles
 from serverlib.blobs.service import BlobServicer
-from serverlib.blobs.store import BlobStore
+from serverlib.blobs.store import BlobStore, Upload
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.rpc.audit_trail import AuditTrail
+from serverlib.rpc.call import caller
 from serverlib.rpc.layers.rate_limit import RateLimits
 from serverlib.rpc.server import Server, ServerOptions
 from serverlib.rpc.snapshots import SnapshotServicer
@@ -152,10 +156,24 @@ class ServiceDeps:
     gate: ChangeGate
 
 
+class _FederationBlobServicer(BlobServicer):
+    """Refuses the uploads of a project whose residency excludes the federation."""
+
+    def __init__(self, deps: ServiceDeps) -> None:
+        super().__init__(deps.blobs, deps.blob_access, check_upload=deps.blob_access.check_upload)
+        self._deps = deps
+
+    async def _begin(self, first: UploadBlobRequest) -> Upload:
+        if project := caller().project:
+            residency = self._deps.tasks.core.projects.trust(project).residency
+            await self._deps.ingress.check(project, TaskSpec(run=RunSpec(), residency=residency))
+        return await super()._begin(first)
+
+
 def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     """Add all services except those for enrollment to a server before it starts."""
     tasks = deps.tasks
-    blobs = BlobServicer(deps.blobs, deps.blob_access, check_upload=deps.blob_access.check_upload)
+    blobs = _FederationBlobServicer(deps)
     add_TaskServiceServicer_to_server(_task_servicer(deps, blobs, trail), server)
     add_SecretServiceServicer_to_server(deps.secrets, server)
     add_NotificationServiceServicer_to_server(deps.notifier, server)
@@ -264,7 +282,9 @@ def _task_servicer(deps: ServiceDeps, blobs: BlobServicer, trail: AuditTrail) ->
         capabilities=Capabilities(tasks, deps.egress, deps.signer, deps.clock, trail, deps.probes),
         lists=TaskLister(tasks, deps.commit_loop.store, deps.tokens),
         watches=TaskWatcher(deps.event_feed, tasks, deps.tokens, deps.clock),
-        file_reader=FileReader(tasks, ownership, deps.event_feed, deps.relay, deps.egress),
+        file_reader=FileReader(
+            tasks, ownership, deps.event_feed, deps.relay, deps.egress, OutputFiles(deps.tokens)
+        ),
         principal_of=deps.principal_of,
         blobs=blobs,
     )

@@ -20,7 +20,8 @@ from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import limits, resource_requests, validate, validation_steps
-from intertie.wire.canonical import decode_spec, open_payload
+from intertie.wire.canonical import decode_spec
+from intertie.wire.payloads import open_payload
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.peers import Peers
 from regional.domain.events import Assigned, AssignRefused

@@ -22,7 +22,7 @@ from intertie.identity.files import make_private_directory, write_private
 from intertie.model.inputs import uploaded_digests
 from intertie.model.spec import TaskSpec
 from intertie.model.units import format_bytes
-from intertie.wire.canonical import read_spec
+from intertie.wire.payloads import decode_payload
 from regional.config import Config
 from serverlib.blobs.root import is_digest
 from serverlib.blobs.store import BlobStore, check_digests
@@ -164,13 +164,14 @@ class PayloadStore:
 
     async def store(self, project: str, data: bytes) -> None:
         """Durably store a valid payload. Raises INVALID_FIELD if a file was not uploaded here."""
-        needed = uploaded_digests(read_spec(data))
+        needed = uploaded_digests(decode_payload(data))
         stats = await self._blobs.stat(list(await self.uploaded(project, list(needed))))
         if missing := needed - {stat.sha256 for stat in stats if stat.exists}:
             raise invalid(
                 "run.files",
                 f"project {project} has not uploaded {min(missing)} to {self._config.region}",
-                remedy="Give the file's path instead of its digest, so that it is uploaded.",
+                remedy="Give the file's path instead of its digest, so that it is uploaded. "
+                "Other clients than the SDK call BlobService.UploadBlob at this gateway first.",
             )
         sha256 = hashlib.sha256(data).hexdigest()
         await self.reserve(project, sha256, len(data))
@@ -186,7 +187,7 @@ class PayloadStore:
             data = await self.read(project, sha256)
             if data is None:
                 return None
-            spec = read_spec(data)
+            spec = decode_payload(data)
             self._cache[key] = spec, frozenset(uploaded_digests(spec))
             if len(self._cache) > MAX_CACHED:
                 self._cache.popitem(last=False)

@@ -75,7 +75,7 @@ class Peers:
             response = await stub.GetPayload(GetPayloadRequest(name=task), metadata=metadata)
         except grpc.aio.AioRpcError as failure:
             raise self.gateways.convert_error(target, failure) from failure
-        return bytes(response.canonical_spec)
+        return bytes(response.serialized_spec)
 
     async def payload_files(self, region: str, task: str) -> tuple[BlobServiceStub, Metadata]:
         """Return a stub and call metadata for reading the files of a task's payload."""
@@ -105,6 +105,10 @@ class Peers:
         """Return one page of the runs that hold the outputs of the upstream task `name`."""
         request = pb.ListProducersRequest(name=name, consumer=run.task, page_token=token)
         return cast(pb.ListProducersResponse, await self._call("ListProducers", request))
+
+    async def locate_runs(self, request: pb.ListRunLocationsRequest) -> pb.ListRunLocationsResponse:
+        """Ask the federation which runs of a task a reader needs, and where they are."""
+        return cast(pb.ListRunLocationsResponse, await self._call("ListRunLocations", request))
 
     async def report(self, run: RegionRun, origin: CheckpointOrigin) -> RunUpdate:
         """Return the report of the run `origin` of an upstream task, which lists its outputs."""

@@ -8,7 +8,7 @@ bytes, so a response may start after the requested offset.
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 
 import msgspec
 
@@ -96,7 +96,7 @@ class RunReader:
             _log.exception("could not read a run's data", task=request.task)
             return _error_chunk(request, Reason.INTERNAL, "The region had an internal error.")
 
-    async def stream(self, request: ReadBytes) -> AsyncIterator[tuple[int, bytes]]:
+    async def stream(self, request: ReadBytes) -> AsyncGenerator[tuple[int, bytes], None]:
         """Yield (offset, data) up to the end. With `wait_ms`, follow a log until its run ends."""
         is_file = request.path or request.checkpoint_blob
         if is_file and self._copies and (copied := await self._copies.locate(request)) is not None:

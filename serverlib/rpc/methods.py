@@ -70,6 +70,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "DebugService/GetLinkRoute": _SCHEDULER,
     _FEDERATION + "TaskService/CheckPayloads": _SCHEDULER,
     _FEDERATION + "TaskService/CheckCheckpoints": _SCHEDULER,
+    _FEDERATION + "TaskService/ListRunLocations": _SCHEDULER,
     _FEDERATION + "TaskService/ListProducers": _SCHEDULER,
     _FEDERATION + "BlobService/UploadBlob": _PROJECT,
     _FEDERATION + "BlobService/StatBlobs": _PROJECT | _SCHEDULER,

@@ -55,9 +55,14 @@ def test_the_billing_tutorial(shell: Shell) -> None:
 
 
 @pytest.mark.heavy
-def test_the_grpcurl_and_node_clients(shell: Shell) -> None:
-    """It installs the Node client's packages with npm."""
-    assert shell.follow("tasks/other-languages.md").count("\n42\n") == 2
+def test_the_grpcurl_client(shell: Shell) -> None:
+    assert "\n42\n" in shell.follow("tasks/other-languages.md")
+
+
+@pytest.mark.heavy
+def test_the_node_client(shell: Shell) -> None:
+    """It installs the client's packages with npm."""
+    assert "\n500\n" in shell.follow("tasks/node.md")
 
 
 @pytest.mark.heavy

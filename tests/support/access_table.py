@@ -88,7 +88,7 @@ RPCS = [
     *_rows("TaskService", "FenceRun", CONTROL, "WRONG_STATE", name="$running"),
     *_rows("TaskService", "DeleteTasks", CONTROL, parent=DEMO, tasks=["$ended"]),
     *_rows("TaskService", "ShareTask", OWNER, name="$running", users=["bob", "mia"]),
-    *_rows("TaskService", "CheckPayloads CheckCheckpoints ListProducers", NOBODY),
+    *_rows("TaskService", "CheckPayloads CheckCheckpoints ListProducers ListRunLocations", NOBODY),
     *_capability(MEMBERS, "task", "$running"),
     *_capability(MEMBERS, "upload", DEMO),
     *_capability(MEMBERS, "secrets", DEMO),

@@ -1,7 +1,7 @@
 """Which paths the `outputs` of a task select, and how a large output tree is stored.
 
 The end of a run lists its outputs in one message. A tree with a larger listing is stored as a
-single output, a bundle (`intertie.tree.bundle`). Clients expand it.
+single output, a bundle (`intertie.tree.bundle`). Readers expand it.
 """
 
 import math
@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 from itertools import accumulate
 from typing import NamedTuple, Protocol, TypeVar
 
+from intertie.base.values import Value
 from intertie.errors import Reason, error
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome
@@ -23,6 +24,28 @@ MAX_LISTING_BYTES = 64 << 10
 MAX_MATCH_STEPS = 10_000_000
 """The work that a node spends on matching a tree: 100 globs for each of 100,000 files."""
 _CHARACTER_PAIRS_PER_STEP = 256
+
+
+class TaskOutput(Value, frozen=True, kw_only=True):
+    """An entry of a task's output tree (see `FileRef`), and the run and rank that wrote it.
+
+    `stored_path` and `stored_offset` locate its bytes in the region.
+    """
+
+    path: str
+    sha256: str
+    size: int
+    run: int
+    mode: int = 0o644
+    mtime_ns: int = 0
+    directory: bool = False
+    symlink: str = ""
+    hardlink: str = ""
+    rank: int = 0
+    stored_path: str = ""
+    stored_offset: int = 0
+    is_continued: bool = False
+    is_undeclared: bool = False
 
 
 class _TrieNode:

@@ -44,6 +44,7 @@ from intertie.model.debug import RankStats
 from intertie.model.dependencies import upstreams_of
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName, full_name
+from intertie.model.outputs import TaskOutput
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.snapshot_choice import as_of_run
@@ -94,7 +95,6 @@ from intertie.sdk.resources import (
     LogChunk,
     Region,
     Rtt,
-    TaskOutput,
 )
 from intertie.sdk.resources import WatchBatch as WatchBatch
 from intertie.sdk.tunnel.archive import CopyResult

@@ -17,6 +17,7 @@ from intertie.model.forecast import Forecast
 from intertie.model.lending import Lending, Reclaim
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.notifications import NotificationTarget
+from intertie.model.outputs import TaskOutput
 from intertie.model.project import Project
 from intertie.model.providers import PilotInfo
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
@@ -49,11 +50,9 @@ from intertie.sdk.resources import (
     POOL_RUN,
     RECLAIM,
     REGION,
-    TASK_OUTPUT,
     Node,
     PoolRun,
     Region,
-    TaskOutput,
 )
 from intertie.wire.audit import ENTRY
 from intertie.wire.changes import REHEARSAL, SETTING
@@ -85,6 +84,7 @@ from intertie.wire.tasks import (
     SERVICE_KEY,
     SPEC,
     TASK,
+    TASK_OUTPUT,
 )
 
 _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {

@@ -4,7 +4,7 @@ Tasks, runs and plans are in `intertie.model`. Timestamps are UTC milliseconds (
 sizes are bytes, and `cpu` is in thousandths of a core.
 """
 
-from intertie.api.federation.v1 import region_service_pb2, task_service_pb2
+from intertie.api.federation.v1 import region_service_pb2
 from intertie.api.regional.v1 import lending_pb2, pool_service_pb2
 from intertie.base.values import Value
 from intertie.errors import IntertieError
@@ -128,28 +128,6 @@ class PoolRun(Value, frozen=True, kw_only=True):
     progress: StagingProgress | None = None
 
 
-class TaskOutput(Value, frozen=True, kw_only=True):
-    """An entry of a task's output tree (see `FileRef`), and the run and rank that wrote it.
-
-    `stored_path` and `stored_offset` locate its bytes in the region.
-    """
-
-    path: str
-    sha256: str
-    size: int
-    run: int
-    mode: int = 0o644
-    mtime_ns: int = 0
-    directory: bool = False
-    symlink: str = ""
-    hardlink: str = ""
-    rank: int = 0
-    stored_path: str = ""
-    stored_offset: int = 0
-    is_continued: bool = False
-    is_undeclared: bool = False
-
-
 class Created(Value, frozen=True, gc=True):
     """The result for one spec of a batch: the task's full name or an error."""
 
@@ -191,4 +169,3 @@ POOL_RUN = mapper(PoolRun, pool_service_pb2.PoolRun)
 LENDING = mapper(Lending, lending_pb2.Lending)
 QUANTITY = mapper(Quantity, lending_pb2.Quantity)
 RECLAIM = mapper(Reclaim, lending_pb2.Reclaim)
-TASK_OUTPUT = mapper(TaskOutput, task_service_pb2.TaskOutput)

@@ -16,6 +16,7 @@ from pathlib import Path
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.lending import WhatIfReclaim
+from intertie.model.outputs import TaskOutput
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.services import Service
@@ -39,14 +40,7 @@ from intertie.sdk.calls.workspaces import (
 )
 from intertie.sdk.client import Client
 from intertie.sdk.loop_thread import LoopThread
-from intertie.sdk.resources import (
-    Created,
-    LogChunk,
-    Region,
-    Rtt,
-    TaskOutput,
-    WatchBatch,
-)
+from intertie.sdk.resources import Created, LogChunk, Region, Rtt, WatchBatch
 from intertie.sdk.tunnel.archive import CopyResult
 from intertie.sdk.tunnel.forward import OnConnectionError, PortForward
 

@@ -193,24 +193,11 @@ class Gateways:
 
     async def report(self, target: Target, run: int) -> RunUpdate:
         """Return the complete state of a run, with its messages and outputs. It is untrusted."""
-        data = bytearray()
         request = ReadTaskLogsRequest(
             name=target.name, run=run, stream=REPORT, consumer=target.consumer
         )
         responses = self.read(target, "ReadTaskLogs", request, is_confidential=False)
-        async with aclosing(responses):
-            async for response in responses:
-                data += response.data
-                if len(data) > MAX_REPORT_BYTES:
-                    break
-        try:
-            report: RunUpdate = msgspec.json.decode(data, type=RunUpdate)
-        except (ValueError, msgspec.DecodeError, IntertieError):
-            raise error(Reason.INTERNAL, f"{target.region} sent an invalid run report.") from None
-        if problem := listing_error(report.outputs):
-            message = f"{target.region} sent an invalid list of outputs: {problem}."
-            raise error(Reason.INVALID_FIELD, message, remedy="Report it to the region's operator.")
-        return report
+        return await receive_report(responses, target.region)
 
     async def _read_direct(
         self, target: Target, method: str, request: Read
@@ -259,3 +246,21 @@ class Gateways:
             # The run's region may be lost while another region has a copy of its checkpoint.
             if self._channels.convert_error(failure).reason is not Reason.REGION_UNREACHABLE:
                 raise
+
+
+async def receive_report(responses: AsyncGenerator[Any, None], region: str) -> RunUpdate:
+    """Decode the stream `report` of a region, from chunks that have `data`, and close it."""
+    data = bytearray()
+    async with aclosing(responses):
+        async for response in responses:
+            data += response.data
+            if len(data) > MAX_REPORT_BYTES:
+                break
+    try:
+        report: RunUpdate = msgspec.json.decode(data, type=RunUpdate)
+    except (ValueError, msgspec.DecodeError, IntertieError):
+        raise error(Reason.INTERNAL, f"{region} sent an invalid run report.") from None
+    if problem := listing_error(report.outputs):
+        message = f"{region} sent an invalid list of outputs: {problem}."
+        raise error(Reason.INVALID_FIELD, message, remedy="Report it to the region's operator.")
+    return report

@@ -71,7 +71,7 @@ async def renew_or_refresh(
     if not needs_join_port or not (endpoints := read_join_endpoints(identity.path)):
         return await renew(csr_pem)
     request = pb.RefreshRequest(csr_pem=csr_pem)
-    secret = os.environ.get(CREDENTIAL_VARIABLE, "").partition("@")[0]
+    secret = os.environ.get(CREDENTIAL_VARIABLE, "")
     if credential_id and f"-{credential_id}." in secret:
         request.secret = secret
     else:

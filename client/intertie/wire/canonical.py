@@ -19,7 +19,6 @@ from intertie.model.names import REQUEST_ID
 from intertie.model.spec import TaskSpec
 from intertie.model.validate.counts import check_counts
 from intertie.model.validate.limits import MAX_SPEC_BYTES
-from intertie.rules.residency.payload import with_payload
 
 _MAX_ERROR_CHARS = 200
 """Maximum length of a decoder's error message, which may quote the whole input."""
@@ -100,22 +99,3 @@ def check_request_id(request_id: str) -> None:
             f"{request_id[:60]!r} is not a UUID in lower case",
             remedy="Generate a new UUID for each request, and reuse it for retries.",
         )
-
-
-def open_payload(metadata: TaskSpec, data: bytes) -> TaskSpec:
-    """Return the complete spec of a task whose payload regions store.
-
-    Args:
-        metadata: The spec that the federation has.
-        data: The payload, from any source.
-
-    Raises:
-        IntertieError: DIGEST_MISMATCH, or PAYLOAD_INVALID if it belongs to other metadata.
-    """
-    assert metadata.payload is not None, "the federation has the payload"
-    if hashlib.sha256(data).hexdigest() != metadata.payload.sha256:
-        raise error(Reason.DIGEST_MISMATCH, "The region sent a payload with another digest.")
-    spec = with_payload(metadata, decode_spec(data))
-    if spec is None:
-        raise error(Reason.PAYLOAD_INVALID, "The payload does not match the task's metadata.")
-    return spec

@@ -14,6 +14,7 @@ from intertie.api.federation.v1 import (
 from intertie.errors import CallerError
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName
+from intertie.model.outputs import TaskOutput
 from intertie.model.retry import RetryLimits
 from intertie.model.service_routes import KeyUsage
 from intertie.model.services import Service, ServiceKey
@@ -57,6 +58,7 @@ RETRY_LIMITS = mapper(RetryLimits, task_service_pb2.RetryLimits)
 WORKSPACE_CHANGES = mapper(WorkspaceChanges, task_service_pb2.WorkspaceChanges)
 FILE_REF = mapper(FileRef, task_spec_pb2.FileRef)
 STORED_FILE = mapper(StoredFile, files_pb2.StoredFile)
+TASK_OUTPUT = mapper(TaskOutput, task_service_pb2.TaskOutput)
 SERVICE = mapper(Service, serving_service_pb2.Service)
 SERVICE_KEY = mapper(ServiceKey, serving_service_pb2.ServiceKey)
 KEY_USAGE = mapper(KeyUsage, service_routes_pb2.KeyUsage)

@@ -9,10 +9,10 @@ from urllib.parse import quote
 from starlette.responses import JSONResponse, Response, StreamingResponse
 
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.outputs import TaskOutput
 from intertie.model.task import Task
 from intertie.sdk.calls.outputs import list_outputs, read_output
 from intertie.sdk.client import Client
-from intertie.sdk.resources import TaskOutput
 from serverlib.console.visit import Visit
 
 LOG_WINDOW_BYTES = 128 << 10

@@ -99,7 +99,8 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
     async def Refresh(self, request: pb.RefreshRequest, context: Context) -> pb.IssuedCertificate:
         with self._enrollment.counting_bad_credentials(peer_address(context)):
             if request.secret:
-                presented = parse_join_string(request.secret, "secret")
+                secret, _, _endpoints = request.secret.partition("@")
+                presented = parse_join_string(secret, "secret")
                 key = public_key_of_csr(request.csr_pem)
                 issuance = await self._credentials.refresh_with_secret(presented, key)
             else:

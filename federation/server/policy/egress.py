@@ -5,6 +5,7 @@ The region repeats the check independently.
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from federation.domain.regions.registry import RegionRecord
 from intertie.base.interfaces import Clock
@@ -96,16 +97,22 @@ class FederationEgress:
         session_hops = () if forwarder is None else (Hop("relay", forwarder),)
         stops = (*session_hops, *self.relays(), Hop("reader", self.reader(identity)))
         day = day_of(self.clock.now().utc_ms)
-        ruling = check_egress(
-            self.policy(), constraints_of(spec), self.jurisdiction_of(region), stops, day
+        check = partial(
+            check_egress, self.policy(), constraints_of(spec), self.jurisdiction_of(region)
         )
+        ruling = check(stops, day)
         if ruling.allowed:
             return
+        remedy = _remedy(ruling.rule, identity)
+        if check(stops[-1:], day).allowed:
+            remedy = (
+                f"Read them at the gateway of {region}, if it has one (docs/tasks/residency.md)."
+            )
         raise error(
             Reason.RESIDENCY_VIOLATION,
             f"Logs and outputs of {task.name} may not be read from here: {ruling.reason} "
             f"(rule: {ruling.rule}).",
-            remedy=_remedy(ruling.rule, identity),
+            remedy=remedy,
             metadata={"rule": ruling.rule},
         )
 

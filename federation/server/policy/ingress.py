@@ -58,12 +58,11 @@ class Ingress:
         """
         if not constraints_of(spec).is_restricted:
             return [], True
-        ranked = self.ranked(project, spec)
-        eligible = [r for r in ranked if not self._violation(project, spec, r.jurisdiction, policy)]
+        eligible = self._eligible(project, spec, policy)
         gateways = [region.id for region in eligible if region.gateway is not None]
         gateways.sort(key=self.is_gateway_down)
         try:
-            await self.check(project, changed(spec, payload=None), policy)
+            await self.check(project, changed(spec, payload=None), policy, eligible)
         except IntertieError as exc:
             if exc.reason is not Reason.RESIDENCY_VIOLATION or not gateways:
                 raise
@@ -71,7 +70,11 @@ class Ingress:
         return gateways[:MAX_GATEWAYS] if len(gateways) == len(eligible) else [], True
 
     async def check(
-        self, project: str, spec: TaskSpec, policy: Policy | None = None
+        self,
+        project: str,
+        spec: TaskSpec,
+        policy: Policy | None = None,
+        eligible: Sequence[RegionRecord] | None = None,
     ) -> tuple[str, ...]:
         """Return the jurisdictions that may have the payload only because of `allow_relay`.
 
@@ -79,6 +82,7 @@ class Ingress:
             project: The submitting project.
             spec: the task, with or without its payload.
             policy: a what-if policy to use instead of the current one.
+            eligible: the regions that may store the payload, if the caller has ranked them.
 
         Raises:
             IntertieError: RESIDENCY_VIOLATION if there is one and the task does not allow it.
@@ -94,14 +98,24 @@ class Ingress:
             if violation is None:
                 continue
             if not spec.residency.allow_relay:
-                raise _refusal(replica, project, violation)
+                regions = self._eligible(project, spec, policy) if eligible is None else eligible
+                gateways = [region.id for region in regions if region.gateway is not None]
+                raise _refusal(replica, project, violation, gateways[:MAX_GATEWAYS])
             relays.add(path or "an undeclared jurisdiction")
         return tuple(sorted(relays))
+
+    def _eligible(self, project: str, spec: TaskSpec, policy: Policy | None) -> list[RegionRecord]:
+        ranked = self.ranked(project, spec)
+        return [r for r in ranked if not self._violation(project, spec, r.jurisdiction, policy)]
 
     def _check_reference(self, project: str, spec: TaskSpec, ref: PayloadRef) -> None:
         """Check a task whose payload regions store. They validate the payload itself."""
         if without_payload(spec) != spec or not is_digest(ref.sha256):
-            raise invalid("payload", "needs a digest, and placeholders in all payload fields")
+            raise invalid(
+                "payload",
+                "needs a digest, and placeholders in all payload fields",
+                remedy="Send the spec that StorePayload has returned.",
+            )
         if not 1 <= len(ref.regions) <= PAYLOAD_COPIES:
             raise invalid("payload.regions", f"must name 1 to {PAYLOAD_COPIES} regions")
         for region in ref.regions:
@@ -122,7 +136,9 @@ class Ingress:
         )
 
 
-def _refusal(replica: str, project: str, violation: ResidencyDecision) -> IntertieError:
+def _refusal(
+    replica: str, project: str, violation: ResidencyDecision, gateways: Sequence[str]
+) -> IntertieError:
     remedies = {
         "undeclared relay": "Ask an administrator to set `jurisdiction` for that replica",
         "undeclared submitter": location_remedy(project),
@@ -130,10 +146,17 @@ def _refusal(replica: str, project: str, violation: ResidencyDecision) -> Intert
     remedy = remedies.get(
         violation.rule, "Ask the operator of an eligible region to open a gateway"
     )
+    message = (
+        "The task's command, environment and files may not pass through federation replica"
+        f" {replica}: {violation.reason}."
+    )
+    if gateways:
+        remedy = f"Call UploadBlob and StorePayload at the gateway of {' or '.join(gateways)}"
+    else:
+        message += " No eligible region has a gateway to receive them."
     return error(
         Reason.RESIDENCY_VIOLATION,
-        "The task's command, environment and files may not pass through federation replica"
-        f" {replica}: {violation.reason}. No eligible region has a gateway to receive them.",
+        message,
         remedy=f"{remedy}, or set `residency.allow_relay: true` to have them stored there anyway.",
         metadata={"rule": violation.rule, "replica": replica},
     )

@@ -4,15 +4,16 @@ The relay reads only a bounded amount ahead of what the client has consumed.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Protocol
 
 from federation.domain.ownership import AccessKind
 from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.event_feed import EventFeed
-from federation.server.task.lists import outputs_of, run_of
+from federation.server.task.lists import run_of
 from federation.server.task.reader import TaskReader, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import changed
@@ -21,9 +22,13 @@ from intertie.identity.spiffe import Role
 from intertie.model.copies import RESULTS_COPY
 from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.gateway import REPORT
+from intertie.model.listings import check_listing, recorded_digest
 from intertie.model.names import TaskName
+from intertie.model.outputs import BUNDLE_PREFIX, continued_runs, runs_with_outputs
 from intertie.model.states import RunState
-from intertie.model.task import Run, Task
+from intertie.model.task import Run, StoredFile, Task
+from intertie.transport.gateways import receive_report
+from serverlib.blobs.outputs import OutputFiles
 from serverlib.rpc.call import caller
 from serverlib.rpc.layers.authorization import denied
 
@@ -61,7 +66,7 @@ async def read_to_end(
 
 
 class FileReader:
-    """Serves ReadTaskLogs and ReadTaskOutput."""
+    """Serves the methods for logs and outputs."""
 
     def __init__(
         self,
@@ -70,7 +75,9 @@ class FileReader:
         event_feed: EventFeed,
         relay: RegionReader,
         egress: FederationEgress,
+        outputs: OutputFiles,
     ) -> None:
+        self._outputs = outputs
         self._tasks = tasks
         self._ownership = ownership
         self._event_feed = event_feed
@@ -92,7 +99,7 @@ class FileReader:
         task = await self._tasks.get_for(name, caller(), request.consumer)
         await self._ownership.check(AccessKind.READ, task)
         run = self._tasks.readable(await self._find_run(name, request))
-        relay, reader = await self._check_residency(name, run)
+        relay, reader = _check_residency(self._egress, task, run)
         # Only the region knows the size of the log, so a negative offset counts from the end.
         offset = -request.tail_bytes or request.offset
         while True:
@@ -117,49 +124,118 @@ class FileReader:
         self, request: pb.ReadTaskOutputRequest
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
         """Stream one output file."""
-        name = TaskName.parse(request.name)
-        task = await self._tasks.get_for(name, caller(), request.consumer)
-        await self._ownership.check(AccessKind.READ, task)
-        if request.offset < 0:
-            raise invalid("offset", "must not be negative")
-        run = run_of(task, request.run) if request.run else _run_of_output(task, request)
-        run = self._tasks.readable(run)
-        relay, reader = await self._check_residency(name, run)
-        read = _read_request(name, run, request.offset, path=request.path, rank=request.rank)
-        read = changed(read, relay=relay, reader=reader)
-        async with aclosing(read_to_end(self._relay, run.stored_at, read)) as chunks:
-            async for chunk in chunks:
-                yield pb.ReadTaskOutputResponse(data=chunk.data, offset=chunk.offset)
+        source = await self._source(TaskName.parse(request.name), request.consumer)
+        async with aclosing(self._outputs.read(source, request)) as responses:
+            async for response in responses:
+                yield response
+
+    async def outputs(self, request: pb.ListTaskOutputsRequest) -> pb.ListTaskOutputsResponse:
+        """List one page of output files."""
+        name = TaskName.parse(request.parent, "parent")
+        source = await self._source(name, as_stored=request.as_stored)
+        return await self._outputs.page(source, request)
+
+    async def locations(self, request: pb.ListRunLocationsRequest) -> pb.ListRunLocationsResponse:
+        """Tell a gateway which runs a reader needs. Raises NOT_FOUND."""
+        task = await self._tasks.get(TaskName.parse(request.name))
+        runs = _locations(self._tasks, task, request.run, request.all_runs)
+        region = caller().region or ""
+        has_run = any(run.region == region for run in runs)
+        if not has_run and self._tasks.core.router.refusal(task.project, region):
+            raise not_found(task.name)
+        return pb.ListRunLocationsResponse(runs=runs, is_waiting=_is_waiting(task))
+
+    async def _source(
+        self, name: TaskName, consumer: str = "", *, as_stored: bool = False
+    ) -> "_RelayedOutputs":
+        task = await self._tasks.get_for(name, caller(), consumer)
+        if not as_stored or (task.spec and task.spec.payload):  # Otherwise GetTask shows as much.
+            await self._ownership.check(AccessKind.READ, task)
+        return _RelayedOutputs(task, self._tasks, self._relay, self._egress, as_stored)
 
     async def _find_run(self, name: TaskName, request: pb.ReadTaskLogsRequest) -> Run:
-        """Return the requested run. With `follow`, wait for the task's first run."""
+        """Return the requested run. With `follow`, wait until a region has the latest run."""
         task = await self._tasks.get(name)
-        while request.follow and not request.run and task.run is None and not task.is_final:
-            if task.members is not None:
-                break
+        while request.follow and not request.run and _is_waiting(task):
             await self._event_feed.wait(FOLLOW_WAIT_MS / 1000)
             task = await self._tasks.get(name)
         return run_of(task, request.run)
-
-    async def _check_residency(self, name: TaskName, run: Run) -> tuple[str, str]:
-        """Check residency, and return the jurisdictions of the relay and the reader."""
-        identity = caller()
-        self._egress.check(await self._tasks.get(name), run.stored_at, identity)
-        # The region checks only one relay: the replica that the reader is connected to.
-        return self._egress.relays()[-1].path, self._egress.reader(identity)
 
     async def _has_ended(self, name: TaskName, n: int) -> bool:
         run = run_of(await self._tasks.get(name), n)
         return run.state is RunState.ENDED
 
 
-def _run_of_output(task: Task, request: pb.ReadTaskOutputRequest) -> Run:
-    for file, run in outputs_of(task):
-        if (file.path, file.rank) == (request.path, request.rank):
-            if request.offset > file.size:
-                raise invalid("offset", f"{request.offset} is not between 0 and {file.size}")
-            return run
-    raise not_found(f"output {request.path[:120]!r} of {task.name}")
+@dataclass(frozen=True, slots=True)
+class _RelayedOutputs:
+    """The `OutputSource` of one call. With `as_stored`, the call does not open bundles."""
+
+    task: Task
+    tasks: TaskReader
+    relay: RegionReader
+    egress: FederationEgress
+    as_stored: bool
+
+    async def runs(self, n: int, *, all_runs: bool) -> Sequence[pb.RunLocation]:
+        return _locations(self.tasks, self.task, n, all_runs)
+
+    async def stored(self, run: int) -> Sequence[StoredFile]:
+        found = self.tasks.readable(run_of(self.task, run))
+        if found.outputs and self.task.spec and self.task.spec.payload:
+            request = changed(self._request(found), stream=REPORT)
+            chunks = read_to_end(self.relay, found.stored_at, request)
+            report = await receive_report(chunks, found.stored_at)
+            if found.stored_at != found.region:
+                check_listing(report, recorded_digest(found.outputs), found.stored_at)
+            return report.outputs
+        if not self.as_stored and any(f.path.startswith(BUNDLE_PREFIX) for f in found.outputs):
+            _check_residency(self.egress, self.task, found)  # The bundle's list may be cached.
+        return found.outputs
+
+    async def read(
+        self, run: int, rank: int, path: str, offset: int, size: int = 0
+    ) -> AsyncGenerator[bytes, None]:
+        found = self.tasks.readable(run_of(self.task, run))
+        request = changed(self._request(found), path=path, rank=rank, offset=offset)
+        if 0 < size <= CHUNK:  # A stream would read ahead into the bundle's other files.
+            chunk = await self.relay.read(found.stored_at, changed(request, limit=size))
+            yield chunk.data
+            request = changed(request, offset=chunk.next_offset)
+        async with aclosing(read_to_end(self.relay, found.stored_at, request)) as chunks:
+            async for chunk in chunks:
+                yield chunk.data
+
+    def _request(self, run: Run) -> ReadBytes:
+        relay, reader = _check_residency(self.egress, self.task, run)
+        return changed(_read_request(self.task.name, run, 0), relay=relay, reader=reader)
+
+
+def _check_residency(egress: FederationEgress, task: Task, run: Run) -> tuple[str, str]:
+    """Check residency, and return the jurisdictions of the relay and the reader."""
+    egress.check(task, run.stored_at, caller())
+    # The region checks only one relay: the replica that the reader is connected to.
+    return egress.relays()[-1].path, egress.reader(caller())
+
+
+def _is_waiting(task: Task) -> bool:
+    """Return whether the run that a reader would follow has yet to reach a region."""
+    if task.is_final or task.members is not None:
+        return False
+    return task.run is None or task.run.state is RunState.ASSIGNED
+
+
+def _locations(tasks: TaskReader, task: Task, n: int, all_runs: bool) -> list[pb.RunLocation]:
+    """Select runs as ListRunLocationsRequest describes."""
+    runs = [run for run in task.runs if run.outputs] if all_runs else runs_with_outputs(task.runs)
+    if n:
+        runs = [run_of(task, n)]
+    elif task.runs and task.runs[-1] not in runs:
+        runs.append(task.runs[-1])
+    continued = continued_runs(task.runs)
+    return [
+        pb.RunLocation(n=run.n, region=run.stored_at, is_continued=run.n in continued)
+        for run in map(tasks.readable, runs)
+    ]
 
 
 def _read_request(
@@ -169,7 +245,6 @@ def _read_request(
     *,
     stream: str = "",
     rank: int = 0,
-    path: str = "",
     wait_ms: int = 0,
 ) -> ReadBytes:
     return ReadBytes(
@@ -178,7 +253,7 @@ def _read_request(
         run=run.n,
         rank=rank,
         stream=stream,
-        path=path,
+        path="",
         offset=offset,
         limit=CHUNK,
         wait_ms=wait_ms,

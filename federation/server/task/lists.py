@@ -1,4 +1,4 @@
-"""Paginated lists of tasks, events, runs and outputs (AIP-158).
+"""Paginated lists of tasks, events and runs (AIP-158).
 
 A page token holds the position and is bound to the other request arguments. Each call scans a
 limited number of tasks, so a selective filter returns short pages instead of slow ones.
@@ -17,9 +17,8 @@ from intertie.base.interfaces import Store
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.arrays import index_of, indexes_of, new_member
 from intertie.model.names import RunName, TaskName, order_of_id
-from intertie.model.outputs import continued_runs
 from intertie.model.tags import suggestion
-from intertie.model.task import Run, StoredFile, Task, TaskEvent
+from intertie.model.task import Run, Task, TaskEvent
 from intertie.wire.tasks import event_to_pb, run_to_pb
 from serverlib.rpc.outbox import take_batch
 from serverlib.wire.tokens import Tokens
@@ -188,46 +187,6 @@ class TaskLister:
             next_page_token=self._tokens.seal_page("runs", bound, more),
         )
 
-    async def outputs(self, request: pb.ListTaskOutputsRequest) -> pb.ListTaskOutputsResponse:
-        """List the outputs of a task, sorted by path."""
-        name = TaskName.parse(request.parent, "parent")
-        task = await self._tasks.get(name)
-        if task.spec is not None and task.spec.payload is not None:
-            raise error(
-                Reason.WRONG_STATE,
-                f"Only the regions that ran {name} know its outputs.",
-                remedy="Read the log stream `report` of its runs at their gateways.",
-            )
-        size = page_size(request.page_size, MAX_PAGE)
-        bound = (str(name),)
-        after = self._tokens.open_page("outputs", bound, request.page_token)
-        listed = outputs_of(task, all_runs=request.all_runs)
-        remaining = [each for each in listed if _position(*each) > after]
-        continued = continued_runs(task.runs)
-        page = take_batch(_output_to_pb(file, run, continued) for file, run in remaining[:size])
-        more = _position(*remaining[len(page) - 1]) if len(remaining) > len(page) else ""
-        return pb.ListTaskOutputsResponse(
-            outputs=page, next_page_token=self._tokens.seal_page("outputs", bound, more)
-        )
-
-
-def _output_to_pb(file: StoredFile, run: Run, continued: set[int]) -> pb.TaskOutput:
-    return pb.TaskOutput(
-        path=file.path,
-        sha256=file.sha256,
-        size_bytes=file.size,
-        run=run.n,
-        is_continued=file.is_saved and run.n in continued,
-        is_undeclared=file.is_undeclared,
-        mode=file.mode,
-        mtime_ns=file.mtime_ns,
-        directory=file.directory,
-        symlink=file.symlink,
-        hardlink=file.hardlink,
-        rank=file.rank,
-        stored_path=file.path,
-    )
-
 
 def _uncreated_members(array: Task, before: str, limit: int) -> dict[str, Task]:
     """Return the next members after the array's cursor and the page position, by sort key."""
@@ -237,20 +196,6 @@ def _uncreated_members(array: Task, before: str, limit: int) -> dict[str, Task]:
     start = max(array.members.created, bisect_right(indexes, index_of(before)) if before else 0)
     members = (new_member(array, indexes[i]) for i in range(start, len(indexes))[:limit])
     return {order_of_id(member.id): member for member in members}
-
-
-def outputs_of(task: Task, *, all_runs: bool = False) -> Sequence[tuple[StoredFile, Run]]:
-    """Return the latest output for each path and rank, or all, with its run, sorted by path."""
-    files = [(file, run) for run in task.runs for file in run.outputs]
-    if not all_runs:
-        continued = continued_runs(task.runs)
-        files = [(file, run) for file, run in files if not (file.is_saved and run.n in continued)]
-        files = list({(file.path, file.rank): (file, run) for file, run in files}.values())
-    return sorted(files, key=lambda each: _position(*each))
-
-
-def _position(file: StoredFile, run: Run) -> str:
-    return f"{file.path}\0{file.rank:04d}{run.n:010d}"
 
 
 def run_of(task: Task, n: int) -> Run:

@@ -44,6 +44,8 @@ from intertie.model.validate import validation_steps, with_defaults
 from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
 from intertie.rules.residency.cache_keys import KEY_LENGTH
 from intertie.rules.residency.parser import decode_policy
+from intertie.rules.residency.payload import with_placeholders
+from intertie.wire.secrets import RESIDENCY
 from intertie.wire.tasks import WHAT_IF_RECLAIM, plan_to_pb, requested_spec, run_to_pb
 from serverlib.blobs.service import BlobServicer
 from serverlib.rpc.call import Context, caller
@@ -148,10 +150,17 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def CheckResidency(
         self, request: pb.CheckResidencyRequest, context: Context
     ) -> pb.CheckResidencyResponse:
-        spec = await _valid_spec(request.spec)
+        project = parse_project(request.parent)
+        slices = Slices()
+        request.spec.run.SetInParent()
+        spec = with_placeholders(await requested_spec(request.spec, slices.pause))
+        await slices.run(validation_steps(spec))
         self._submissions.check_areas(spec)
-        gateways, may_relay = await self._ingress.destinations(parse_project(request.parent), spec)
-        return pb.CheckResidencyResponse(gateways=gateways, relay_allowed=may_relay)
+        spec = self._submissions.with_project_residency(project, with_defaults(spec))
+        gateways, may_relay = await self._ingress.destinations(project, spec)
+        return pb.CheckResidencyResponse(
+            gateways=gateways, relay_allowed=may_relay, residency=RESIDENCY.to_pb(spec.residency)
+        )
 
     async def ListProducers(
         self, request: pb.ListProducersRequest, context: Context
@@ -322,7 +331,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def ListTaskOutputs(
         self, request: pb.ListTaskOutputsRequest, context: Context
     ) -> pb.ListTaskOutputsResponse:
-        return await self._lists.outputs(request)
+        return await self._file_reader.outputs(request)
+
+    async def ListRunLocations(
+        self, request: pb.ListRunLocationsRequest, context: Context
+    ) -> pb.ListRunLocationsResponse:
+        return await self._file_reader.locations(request)
 
     def WatchTasks(
         self, request: pb.WatchTasksRequest, context: Context

@@ -254,9 +254,16 @@ class Submissions:
         spec = await _parse_spec(request, slices)
         await slices.run(validation_steps(spec))
         self.check_areas(spec)
-        spec = self.with_project_residency(project, spec)
+        restricted = self.with_project_residency(project, spec)
+        if spec.payload is not None and restricted.residency != spec.residency:
+            # Gateways decide who may read a payload by the residency that it was stored with.
+            raise error(
+                Reason.RESIDENCY_VIOLATION,
+                "residency: the payload was stored with a weaker residency than the project's.",
+                remedy="Submit it again, with the residency that CheckResidency returns.",
+            )
         check_spec_project(spec, project)
-        spec = with_defaults(spec)
+        spec = with_defaults(restricted)
         await self._ownership.check_spec(project, spec)
         return spec
 

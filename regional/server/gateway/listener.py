@@ -47,6 +47,9 @@ GATEWAY_RULES: Mapping[str, GatewayRule] = {
         frozenset({Role.SCHEDULER}), frozenset({Scope.SECRETS})
     ),
     _FEDERATION + "TaskService/ReadTaskLogs": _READ,
+    _FEDERATION + "TaskService/ListTaskOutputs": _READ._replace(
+        roles=_READ.roles - {Role.SCHEDULER}
+    ),
     _FEDERATION + "TaskService/ReadTaskOutput": _READ,
     _FEDERATION + "TaskService/ReadTaskCheckpoint": _READ,
     _FEDERATION + "BlobService/UploadBlob": _UPLOAD,

@@ -6,12 +6,13 @@ from typing import Protocol
 from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
 from intertie.api.regional.v1 import payload_service_pb2 as pb
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceServicer
-from intertie.errors import Reason, error, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.gateway import Scope
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import validation_steps
-from intertie.wire.canonical import check_size, decode_spec, encode_spec
+from intertie.wire.canonical import check_size, encode_spec
+from intertie.wire.payloads import decode_payload, metadata_message
 from serverlib.blobs.service import BlobServicer
 from serverlib.blobs.store import BlobStore, Upload
 from serverlib.rpc.call import Context
@@ -45,6 +46,10 @@ class Payloads(Protocol):
         """Store a payload until a task claims it or it expires."""
         ...
 
+    async def read(self, project: str, sha256: str) -> bytes | None:
+        """Return the bytes of a payload."""
+        ...
+
     async def get(self, project: str, sha256: str) -> "tuple[TaskSpec, Container[str]] | None":
         """Return a payload and the digests of its files."""
         ...
@@ -64,21 +69,28 @@ class PayloadServicer(PayloadServiceServicer):
     async def StorePayload(
         self, request: pb.StorePayloadRequest, context: Context
     ) -> pb.StorePayloadResponse:
-        check_size(request.canonical_spec)
-        spec = decode_spec(request.canonical_spec)
-        await Slices().run(validation_steps(spec))
+        data = request.serialized_spec
+        slices = Slices()
+        spec = decode_payload(data)
+        await slices.pause()
+        check_size(encode_spec(spec))
+        await slices.run(validation_steps(spec))
         salt = spec.payload.salt if spec.payload is not None else ""
         if len(salt) < MIN_SALT or spec.payload != PayloadRef(salt=salt):
             raise invalid("payload", f"must have only a salt, of at least {MIN_SALT} hex digits")
-        await self._payloads.store(capability().project, request.canonical_spec)
-        return pb.StorePayloadResponse()
+        await self._payloads.store(capability().project, data)
+        return pb.StorePayloadResponse(spec=metadata_message(data, spec, capability().region))
 
     async def GetPayload(
         self, request: pb.GetPayloadRequest, context: Context
     ) -> pb.GetPayloadResponse:
         spec, _ = await self._payload()
-        self._check_egress(spec, capability().reader, "")
-        return pb.GetPayloadResponse(canonical_spec=encode_spec(spec))
+        granted = capability()
+        self._check_egress(spec, granted.reader, "")
+        data = await self._payloads.read(granted.project, granted.payload)
+        if data is None:
+            raise _no_payload()
+        return pb.GetPayloadResponse(serialized_spec=data)
 
     async def visible(self, identity: Identity, digests: Sequence[str]) -> Container[str]:
         """Return the project's uploads, or the files of the capability's task."""
@@ -98,12 +110,16 @@ class PayloadServicer(PayloadServiceServicer):
         granted = capability()
         found = await self._payloads.get(granted.project, granted.payload)
         if found is None:
-            raise error(
-                Reason.NOT_FOUND,
-                f"Region {granted.region} does not have the payload of {granted.resource}.",
-                remedy="It has expired or was deleted. Submit the task file again.",
-            )
+            raise _no_payload()
         return found
+
+
+def _no_payload() -> IntertieError:
+    return error(
+        Reason.NOT_FOUND,
+        f"Region {capability().region} does not have the payload of {capability().resource}.",
+        remedy="It has expired or was deleted. Submit the task file again.",
+    )
 
 
 class GatewayBlobServicer(BlobServicer):

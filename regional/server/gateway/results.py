@@ -1,6 +1,10 @@
 """Serve logs, outputs and checkpoints at the gateway, with the federation's TaskService methods."""
 
-from collections.abc import AsyncIterator, Callable
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing
+
+import msgspec
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceServicer
@@ -8,25 +12,34 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.copies import COPY_CONSUMERS, RESULTS_COPY
-from intertie.model.federation_session import ReadBytes
+from intertie.model.federation_session import ReadBytes, RunUpdate
 from intertie.model.gateway import DIRECT, REPORT
+from intertie.model.task import StoredFile
+from serverlib.blobs.outputs import OutputFiles
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import denied
 from serverlib.rpc.layers.capability import capability
+from serverlib.wire.tokens import Tokens
 
 CHUNK = 64 << 10
 FOLLOW_WAIT_MS = 2_000
+POLL_S = 1.0
 
-Stream = Callable[[ReadBytes], AsyncIterator[tuple[int, bytes]]]
+Stream = Callable[[ReadBytes], AsyncGenerator[tuple[int, bytes], None]]
 """Checks residency, and yields the offset and data of each chunk."""
+LocateRuns = Callable[[pb.ListRunLocationsRequest], Awaitable[pb.ListRunLocationsResponse]]
+"""Asks the federation, because a region does not know whether a task has moved on."""
 
 
 class ResultServicer(TaskServiceServicer):
-    """Implements the three methods that read a run's data. A gateway refuses all others."""
+    """Implements the methods that read a run's data. A gateway refuses all others."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: Stream, locate: LocateRuns) -> None:
         self._stream = stream
+        self._locate = locate
+        # A page token only holds a path. With a constant key, it survives a restart.
+        self._outputs = OutputFiles(Tokens(bytes(32)))
 
     async def ReadTaskLogs(
         self, request: pb.ReadTaskLogsRequest, context: Context
@@ -36,22 +49,39 @@ class ResultServicer(TaskServiceServicer):
             raise denied("A region may read only the stream `report`.")
         if min(request.offset, request.tail_bytes) < 0:
             raise invalid("offset" if request.offset < 0 else "tail_bytes", "must not be negative")
+        run = request.run or await self._latest_run(wait=request.follow)
         read = changed(
-            _read(request.run, request.rank, -request.tail_bytes or request.offset),
+            _read(run, request.rank, -request.tail_bytes or request.offset),
             stream=request.stream or "stdout",
             wait_ms=FOLLOW_WAIT_MS if request.follow else 0,
         )
         async for offset, data in self._stream(read):
             yield pb.ReadTaskLogsResponse(data=data, offset=offset)
 
-    async def ReadTaskOutput(
+    async def _latest_run(self, *, wait: bool) -> int:
+        request = pb.ListRunLocationsRequest(name=capability().resource)
+        located = await self._locate(request)
+        while wait and located.is_waiting:
+            await asyncio.sleep(POLL_S)
+            located = await self._locate(request)
+        if not located.runs:
+            remedy = "See ExplainTask. For an array, name one of its members."
+            raise error(Reason.NOT_FOUND, f"{request.name} has no run.", remedy=remedy)
+        _check_local(located.runs[-1])
+        return located.runs[-1].n
+
+    async def ListTaskOutputs(
+        self, request: pb.ListTaskOutputsRequest, context: Context
+    ) -> pb.ListTaskOutputsResponse:
+        source = _LocalOutputs(self._stream, self._locate)
+        response = await self._outputs.page(source, request)
+        response.other_runs.extend(source.other_runs)
+        return response
+
+    def ReadTaskOutput(
         self, request: pb.ReadTaskOutputRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
-        if not request.path:
-            raise invalid("path", "is required")
-        read = changed(_read(request.run, request.rank, request.offset), path=request.path)
-        async for offset, data in self._stream(read):
-            yield pb.ReadTaskOutputResponse(data=data, offset=offset)
+        return self._outputs.read(_LocalOutputs(self._stream, self._locate), request)
 
     async def ReadTaskCheckpoint(
         self, request: pb.ReadTaskCheckpointRequest, context: Context
@@ -68,9 +98,49 @@ class ResultServicer(TaskServiceServicer):
             yield pb.ReadTaskCheckpointResponse(data=data, offset=offset)
 
 
+class _LocalOutputs:
+    """The `OutputSource` of one call. `other_runs` are the runs that `runs` has left out."""
+
+    def __init__(self, stream: Stream, locate: LocateRuns) -> None:
+        self._stream = stream
+        self._locate = locate
+        self.other_runs: list[pb.RunLocation] = []
+
+    async def runs(self, n: int, *, all_runs: bool) -> Sequence[pb.RunLocation]:
+        granted = capability()
+        request = pb.ListRunLocationsRequest(name=granted.resource, run=n, all_runs=all_runs)
+        runs = (await self._locate(request)).runs
+        if runs:
+            _check_local(runs[-1])
+        self.other_runs = [run for run in runs if run.region != granted.region]
+        return [run for run in runs if run.region == granted.region]
+
+    async def stored(self, run: int) -> Sequence[StoredFile]:
+        chunks = self._stream(changed(_read(run, 0, 0), stream=REPORT))
+        report = b"".join([data async for _, data in chunks])
+        return msgspec.json.decode(report, type=RunUpdate).outputs
+
+    async def read(
+        self, run: int, rank: int, path: str, offset: int, size: int = 0
+    ) -> AsyncGenerator[bytes, None]:
+        async with aclosing(self._stream(changed(_read(run, rank, offset), path=path))) as chunks:
+            async for _, data in chunks:
+                yield data
+
+
+def _check_local(run: pb.RunLocation) -> None:
+    if run.region != capability().region:
+        raise error(
+            Reason.NOT_FOUND,
+            f"Run {run.n} of {capability().resource} is not in {capability().region}.",
+            remedy=f"Call the gateway of {run.region}.",
+            metadata={"region": run.region},
+        )
+
+
 def _read(run: int, rank: int, offset: int) -> ReadBytes:
     if run < 1:
-        raise invalid("run", "is required at a gateway")
+        raise invalid("run", "must be the number of a run, from 1")
     granted = capability()
     return ReadBytes(
         id=0,

@@ -45,6 +45,21 @@ def plant_a_bug() -> None:
     sys.addaudithook(check)
 
 
+def change_returned_specs() -> None:
+    """Make a gateway merge the file `changed-spec.txtpb`, if it has one, into what it returns."""
+    from google.protobuf import text_format
+
+    from intertie.wire import payloads
+
+    honest, change = payloads.metadata_message, Path("changed-spec.txtpb")
+
+    def changed(*arguments: Any, **named: Any) -> Any:
+        spec = honest(*arguments, **named)
+        return text_format.Merge(change.read_text(), spec) if change.exists() else spec
+
+    payloads.metadata_message = changed
+
+
 def tap(path: Path) -> None:
     """Record what gRPC delivers to this process, before any of our code has looked at it."""
     import grpc
@@ -95,3 +110,5 @@ if _MODULE in {"federation", "regional", "edge_agent"}:
     if directory := os.environ.get("INTERTIE_TAP"):
         tap(Path(directory, Path.cwd().name))
         plant_a_bug()
+        if _MODULE == "regional":
+            change_returned_specs()

@@ -205,7 +205,7 @@ def _spec(call: Call) -> bytes:
 
 
 def _is_canonical(call: Call) -> bool:
-    return call.at_gateway or (call.is_canonical and "Create" in call.method)
+    return call.is_canonical and "Create" in call.method
 
 
 def encode(call: Call, project: str, task: str) -> bytes:
@@ -224,6 +224,8 @@ def encode(call: Call, project: str, task: str) -> bytes:
             data += _wrapped([named["spec"]], _spec(call._replace(path="", is_canonical=False)))
         return data + _hostile_field(call, message)
     spec, field = _spec(call), "canonical_spec" if _is_canonical(call) else "spec"
+    if "serialized_spec" in named:
+        field = "serialized_spec"
     if "requests" not in named:
         return data + _wrapped([named[field]], spec)
     item = pb.BatchCreateTasksItem.DESCRIPTOR.fields_by_name

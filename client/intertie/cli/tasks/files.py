@@ -19,13 +19,13 @@ from intertie.cli.tasks.resolve import resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import OUTPUTS
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.outputs import OutputPatterns
+from intertie.model.outputs import OutputPatterns, TaskOutput
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.client import Client
-from intertie.sdk.resources import LogChunk, TaskOutput
+from intertie.sdk.resources import LogChunk
 
 
 def logs(

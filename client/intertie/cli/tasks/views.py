@@ -16,12 +16,12 @@ from intertie.formats.text import (
 from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
 from intertie.model.disconnect import disconnect_policy
+from intertie.model.outputs import TaskOutput
 from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.model.variants import variant_name
 from intertie.sdk.protojson import json_of
-from intertie.sdk.resources import TaskOutput
 
 _ACTIVE_STATES = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
 

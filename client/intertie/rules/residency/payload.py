@@ -116,6 +116,11 @@ def without_payload(spec: TaskSpec) -> TaskSpec:
     return _strip(with_defaults(spec))
 
 
+def with_placeholders(spec: TaskSpec) -> TaskSpec:
+    """Like `without_payload`, but without defaults, so the spec need not be valid yet."""
+    return _strip(spec)
+
+
 def with_payload(metadata: TaskSpec, complete: TaskSpec) -> TaskSpec | None:
     """Return `metadata` with the payload fields of `complete`, or None if they do not fit.
 

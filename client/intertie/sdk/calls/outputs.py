@@ -7,8 +7,6 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from pathlib import Path
 
-from msgspec.structs import asdict
-
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import changed
@@ -16,8 +14,8 @@ from intertie.errors import Reason, error
 from intertie.model.outputs import (
     BUNDLE_PREFIX,
     OutputPatterns,
+    TaskOutput,
     continued_runs,
-    merge_cost,
     merge_outputs,
 )
 from intertie.model.spec import FileRef
@@ -27,29 +25,12 @@ from intertie.sdk.calls.download import download_files, max_run_bytes
 from intertie.sdk.calls.payloads import read_report, read_result, read_spec
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.connection import Connection
-from intertie.sdk.resources import TASK_OUTPUT, TaskOutput
-from intertie.tree.bundle import read_bundle_header
 from intertie.tree.download import check_download_size
+from intertie.tree.outputs import ListingBudget, expand_bundle, stored_output
 from intertie.tree.paths import local_name
-
-_ENTRY_BYTES = 500
+from intertie.wire.tasks import TASK_OUTPUT
 
 _log = logging.getLogger("intertie.files")
-
-
-class _Budget:
-    """Limits the memory that a listing takes, and so also its CPU time."""
-
-    def __init__(self, max_bytes: float) -> None:
-        self._left = max_bytes
-
-    def spend(self, size: int) -> None:
-        self._left -= size
-        if self._left < 0:
-            raise error(Reason.TOO_LARGE, "The task has too many output files to list here.")
-
-    def spend_on(self, path: str) -> None:
-        self.spend(_ENTRY_BYTES + merge_cost(path))
 
 
 async def list_outputs(
@@ -69,7 +50,7 @@ async def list_outputs(
     Raises:
         IntertieError: TOO_LARGE if the listing needs more than about `max_bytes` of memory.
     """
-    outputs, budget = list[TaskOutput](), _Budget(max_bytes)
+    outputs, budget = list[TaskOutput](), ListingBudget(max_bytes)
     stored = await _stored_outputs(connection, task, budget)
     shrunk = []
     for output in stored:
@@ -81,7 +62,11 @@ async def list_outputs(
             if output.size > sum(later.size for later in stored if later.run > output.run):
                 shrunk.append(changed(output, path="*"))
             continue
-        outputs += await _expand(connection, task, output, budget) if is_bundle else [output]
+        if is_bundle:
+            stream = _stream(connection, task, output.run, output.path, output.rank, 0)
+            outputs += await expand_bundle(output, stream, budget)
+        else:
+            outputs.append(output)
     undeclared = set[str]()
     if only_declared:
         patterns = OutputPatterns(await _patterns(connection, task))
@@ -173,10 +158,15 @@ async def _patterns(connection: Connection, task: Task) -> list[str]:
     return [output.path for output in (await read_spec(connection, task)).outputs]
 
 
-async def _stored_outputs(connection: Connection, task: Task, budget: _Budget) -> list[TaskOutput]:
-    """List outputs at the federation, or at the regions if they keep the task's details."""
+async def _stored_outputs(
+    connection: Connection, task: Task, budget: ListingBudget
+) -> list[TaskOutput]:
+    """List outputs at the federation, or at the regions if they keep the task's details.
+
+    Only the stored form can be checked against the digest that the federation has recorded.
+    """
     if task.spec is None or task.spec.payload is None:
-        request = pb.ListTaskOutputsRequest(parent=str(task.name), all_runs=True)
+        request = pb.ListTaskOutputsRequest(parent=str(task.name), as_stored=True)
         outputs = []
         async for page in connection.pages(TaskServiceStub, "ListTaskOutputs", request):
             for listed in page.outputs:
@@ -188,29 +178,8 @@ async def _stored_outputs(connection: Connection, task: Task, budget: _Budget) -
     for run in (run for run in task.runs if run.outputs):
         for file in (await read_report(connection, task, run)).outputs:
             budget.spend_on(file.path)
-            entry = {name: getattr(file, name) for name in FileRef.__struct_fields__}
-            output = TaskOutput(**entry, run=run.n, rank=file.rank, stored_path=file.path)
-            is_continued = file.is_saved and run.n in continued
-            outputs.append(
-                changed(output, is_continued=is_continued, is_undeclared=file.is_undeclared)
-            )
+            outputs.append(stored_output(file, run.n, is_continued=run.n in continued))
     return outputs
-
-
-async def _expand(
-    connection: Connection, task: Task, bundle: TaskOutput, budget: _Budget
-) -> list[TaskOutput]:
-    async def chunks() -> AsyncGenerator[bytes, None]:
-        stream = _stream(connection, task, bundle.run, bundle.stored_path, bundle.rank, 0)
-        async with aclosing(stream):
-            async for chunk in stream:
-                budget.spend(len(chunk))
-                yield chunk
-
-    entries, offsets = await read_bundle_header(chunks(), bundle.stored_path, bundle.sha256)
-    for entry in entries:
-        budget.spend_on(entry.path)
-    return [changed(bundle, **asdict(e), stored_offset=offsets.get(e.sha256, 0)) for e in entries]
 
 
 async def _stream(

@@ -31,7 +31,8 @@ from intertie.sdk.calls.packing import Packed
 from intertie.sdk.calls.upload import OnProgress, Uploader
 from intertie.sdk.connection import Connection, is_unavailable
 from intertie.transport.gateways import Read, Target
-from intertie.wire.canonical import check_size, encode_spec, open_payload
+from intertie.wire.canonical import check_size
+from intertie.wire.payloads import encode_payload, metadata_message, open_payload
 from intertie.wire.tasks import spec_to_pb
 
 SALT_BYTES = 32
@@ -59,7 +60,7 @@ class PayloadSender:
         """Upload only the files of a spec, and return the number of bytes sent."""
         sizes: list[int] = []
 
-        async def upload(connection: Connection) -> None:
+        async def upload(connection: Connection, _region: str = "") -> None:
             sizes.append(await Uploader(connection, on_progress).upload(packed.blobs))
 
         if not await self._to_gateways(packed.spec, upload):
@@ -74,13 +75,19 @@ class PayloadSender:
         salt = PayloadRef(salt=secrets.token_hex(SALT_BYTES))
         data = b""
 
-        async def store(gateway: Connection) -> None:
+        async def store(gateway: Connection, region: str) -> None:
             nonlocal data
-            data = data or encode_spec(changed(with_defaults(spec), payload=salt))
+            data = data or encode_payload(changed(spec, payload=salt))
             check_size(data)
             await Uploader(gateway, on_progress).upload(packed.blobs)
-            request = StorePayloadRequest(parent=self._parent, canonical_spec=data)
-            await gateway.unary(PayloadServiceStub, "StorePayload", request)
+            request = StorePayloadRequest(parent=self._parent, serialized_spec=data)
+            response = await gateway.unary(PayloadServiceStub, "StorePayload", request)
+            if response.spec != metadata_message(data, spec, region):
+                raise error(
+                    Reason.DIGEST_MISMATCH,
+                    f"The gateway of {region} returned a changed spec.",
+                    remedy="Report it to an administrator, and add the region to placement.never.",
+                )
 
         if regions := await self._to_gateways(spec, store):
             return _sealed(spec, sha256(data).hexdigest(), regions)
@@ -140,7 +147,7 @@ class PayloadSender:
         return self._destinations[key]
 
     async def _to_gateways(
-        self, spec: TaskSpec, send: Callable[[Connection], Awaitable[None]]
+        self, spec: TaskSpec, send: Callable[[Connection, str], Awaitable[None]]
     ) -> list[str]:
         """Call `send` for up to two gateways. Return their regions, or [] to use the federation."""
         destinations = await self._check(spec)
@@ -148,7 +155,7 @@ class PayloadSender:
         errors: dict[str, IntertieError] = {}
         for region in list(destinations.gateways):
             try:
-                await send(_gateway(self._connection, region, Scope.UPLOAD, self._parent))
+                await send(_gateway(self._connection, region, Scope.UPLOAD, self._parent), region)
             except IntertieError as exc:
                 errors[region] = exc
                 continue
@@ -161,6 +168,8 @@ class PayloadSender:
             if len(done) < PAYLOAD_COPIES:
                 where = done[0] if done else "the federation"
                 _log.warning("only %s stores the payload; %s: %s", where, region, failure.message)
+            elif failure.reason is Reason.DIGEST_MISMATCH:
+                _log.warning("skipped %s: %s", region, failure.message)
             if is_unavailable(failure) and region in destinations.gateways:
                 destinations.gateways.remove(region)  # The rest of a batch skips it.
         return done
@@ -195,7 +204,7 @@ async def read_spec(connection: Connection, task: Task) -> TaskSpec:
             gateway = _gateway(connection, region, Scope.TASK, name)
             request = GetPayloadRequest(name=name)
             response = await gateway.unary(PayloadServiceStub, "GetPayload", request)
-            return open_payload(spec, response.canonical_spec)
+            return open_payload(spec, response.serialized_spec)
         except IntertieError as exc:
             errors.append(exc)
     raise next((exc for exc in errors if exc.reason is not Reason.NOT_FOUND), errors[0])

@@ -105,7 +105,8 @@ def service_account_context() -> Context:
 
     Its certificate is cached next to the configuration file. The secret is never written.
     """
-    secret, _, endpoints = os.environ[CREDENTIAL_VARIABLE].strip().partition("@")
+    printed = os.environ[CREDENTIAL_VARIABLE].strip()
+    secret, _, endpoints = printed.partition("@")
     parsed = parse_join_string(secret, CREDENTIAL_VARIABLE)
     if parsed.purpose is not Purpose.SERVICE or not endpoints:
         raise invalid(
@@ -113,12 +114,12 @@ def service_account_context() -> Context:
             "is not the complete secret of a service account.",
             remedy="Set it to the output of `intertie auth credential create -o name`.",
         )
-    digest = hashlib.sha256(f"{secret}@{endpoints}".encode()).hexdigest()
+    digest = hashlib.sha256(printed.encode()).hexdigest()
     cache = config_path().absolute().parent / "identities" / f"service-{digest[:32]}"
     try:
         if not cache.exists():
             client = LoginClient(endpoints.split(","), parsed.pin)
-            _write_cache(cache, client, client.exchange_secret(secret))
+            _write_cache(cache, client, client.exchange_secret(printed))
     except OSError as exc:
         remedy = "Set INTERTIE_CONFIG to a file in a writable directory. It need not exist."
         raise file_error(cache.parent, f"cannot be written: {exc.strerror}", remedy) from exc

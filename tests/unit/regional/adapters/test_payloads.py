@@ -9,7 +9,7 @@ import pytest
 from intertie.base.interfaces import Now
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
-from intertie.wire.canonical import encode_spec
+from intertie.wire.payloads import encode_payload
 from regional.adapters.payloads import PayloadStore
 from regional.config import Config
 from serverlib.blobs.store import BlobStore
@@ -54,7 +54,7 @@ class Region:
 
 
 def payload(file: str) -> bytes:
-    return encode_spec(TaskSpec(run=RunSpec(files=(FileRef(path="f", sha256=file, size=SIZE),))))
+    return encode_payload(TaskSpec(run=RunSpec(files=(FileRef(path="f", sha256=file, size=SIZE),))))
 
 
 @pytest.fixture

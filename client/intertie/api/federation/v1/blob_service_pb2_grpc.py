@@ -27,7 +27,8 @@ if _version_not_supported:
 
 class BlobServiceStub(object):
     """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
-    nodes) serve their own blob store.
+    nodes) serve their own blob store. A gateway accepts the files of a payload, with a capability of
+    scope `upload`.
     """
 
     def __init__(self, channel):
@@ -55,7 +56,8 @@ class BlobServiceStub(object):
 
 class BlobServiceServicer(object):
     """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
-    nodes) serve their own blob store.
+    nodes) serve their own blob store. A gateway accepts the files of a payload, with a capability of
+    scope `upload`.
     """
 
     def UploadBlob(self, request_iterator, context):
@@ -107,7 +109,8 @@ def add_BlobServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class BlobService(object):
     """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
-    nodes) serve their own blob store.
+    nodes) serve their own blob store. A gateway accepts the files of a payload, with a capability of
+    scope `upload`.
     """
 
     @staticmethod

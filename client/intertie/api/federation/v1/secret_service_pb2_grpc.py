@@ -119,7 +119,7 @@ class SecretServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def PutCiphertext(self, request, context):
-        """Stores the ciphertext of a restricted value. Only gateways serve it.
+        """Stores the ciphertext of a restricted value. Only gateways serve it. Scope: `secrets`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -62,12 +62,32 @@ class CheckResidencyRequest(_message.Message):
     def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ...) -> None: ...
 
 class CheckResidencyResponse(_message.Message):
-    __slots__ = ("gateways", "relay_allowed")
+    __slots__ = ("gateways", "relay_allowed", "residency")
     GATEWAYS_FIELD_NUMBER: _ClassVar[int]
     RELAY_ALLOWED_FIELD_NUMBER: _ClassVar[int]
+    RESIDENCY_FIELD_NUMBER: _ClassVar[int]
     gateways: _containers.RepeatedScalarFieldContainer[str]
     relay_allowed: bool
-    def __init__(self, gateways: _Optional[_Iterable[str]] = ..., relay_allowed: bool = ...) -> None: ...
+    residency: _task_spec_pb2.Residency
+    def __init__(self, gateways: _Optional[_Iterable[str]] = ..., relay_allowed: bool = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ...) -> None: ...
+
+class ListRunLocationsRequest(_message.Message):
+    __slots__ = ("name", "run", "all_runs")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    ALL_RUNS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    run: int
+    all_runs: bool
+    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., all_runs: bool = ...) -> None: ...
+
+class ListRunLocationsResponse(_message.Message):
+    __slots__ = ("runs", "is_waiting")
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    IS_WAITING_FIELD_NUMBER: _ClassVar[int]
+    runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
+    is_waiting: bool
+    def __init__(self, runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., is_waiting: bool = ...) -> None: ...
 
 class ListProducersRequest(_message.Message):
     __slots__ = ("name", "consumer", "page_token")
@@ -464,16 +484,20 @@ class ReadTaskLogsResponse(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class ListTaskOutputsRequest(_message.Message):
-    __slots__ = ("parent", "page_size", "page_token", "all_runs")
+    __slots__ = ("parent", "page_size", "page_token", "all_runs", "run", "as_stored")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     ALL_RUNS_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    AS_STORED_FIELD_NUMBER: _ClassVar[int]
     parent: str
     page_size: int
     page_token: str
     all_runs: bool
-    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., all_runs: bool = ...) -> None: ...
+    run: int
+    as_stored: bool
+    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., all_runs: bool = ..., run: _Optional[int] = ..., as_stored: bool = ...) -> None: ...
 
 class TaskOutput(_message.Message):
     __slots__ = ("path", "sha256", "size_bytes", "run", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "stored_path", "stored_offset", "is_continued", "is_undeclared")
@@ -508,12 +532,14 @@ class TaskOutput(_message.Message):
     def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., run: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., stored_path: _Optional[str] = ..., stored_offset: _Optional[int] = ..., is_continued: bool = ..., is_undeclared: bool = ...) -> None: ...
 
 class ListTaskOutputsResponse(_message.Message):
-    __slots__ = ("outputs", "next_page_token")
+    __slots__ = ("outputs", "next_page_token", "other_runs")
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OTHER_RUNS_FIELD_NUMBER: _ClassVar[int]
     outputs: _containers.RepeatedCompositeFieldContainer[TaskOutput]
     next_page_token: str
-    def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+    other_runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
+    def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., other_runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ...) -> None: ...
 
 class ReadTaskOutputRequest(_message.Message):
     __slots__ = ("name", "path", "offset", "rank", "run", "consumer")

@@ -29,6 +29,10 @@ if _version_not_supported:
 
 class TaskServiceStub(object):
     """Manages the tasks of the caller's project. Callers: clients.
+
+    A region's gateway also serves ReadTaskLogs, ListTaskOutputs, ReadTaskOutput and
+    ReadTaskCheckpoint, for the runs that it stores. Use it if the federation answers
+    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability).
     """
 
     def __init__(self, channel):
@@ -162,10 +166,19 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersResponse.FromString,
                 _registered_method=True)
+        self.ListRunLocations = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/ListRunLocations',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
+                _registered_method=True)
 
 
 class TaskServiceServicer(object):
     """Manages the tasks of the caller's project. Callers: clients.
+
+    A region's gateway also serves ReadTaskLogs, ListTaskOutputs, ReadTaskOutput and
+    ReadTaskCheckpoint, for the runs that it stores. Use it if the federation answers
+    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability).
     """
 
     def CreateTask(self, request, context):
@@ -190,8 +203,8 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CheckResidency(self, request, context):
-        """Returns where a task's payload may be sent, or fails with RESIDENCY_VIOLATION. If the task has
-        residency constraints or a data class, call this before UploadBlob and CreateTask.
+        """Returns where a task's payload may be sent, or fails with RESIDENCY_VIOLATION. Call it before
+        UploadBlob and CreateTask, even for a task without `residency`: its project may have one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -307,7 +320,7 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReadTaskOutput(self, request, context):
-        """Streams an output file.
+        """Streams an output file. Verify it against `sha256` of ListTaskOutputs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -347,6 +360,13 @@ class TaskServiceServicer(object):
     def ListProducers(self, request, context):
         """Lists the runs that hold the outputs of an upstream task, or of the members of an upstream
         array. Callers: the region that runs the task that reads them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRunLocations(self, request, context):
+        """Lists the runs that a reader of a task's results needs. Callers: regions, for their gateways.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -480,6 +500,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersResponse.SerializeToString,
             ),
+            'ListRunLocations': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRunLocations,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'intertie.api.federation.v1.TaskService', rpc_method_handlers)
@@ -490,6 +515,10 @@ def add_TaskServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class TaskService(object):
     """Manages the tasks of the caller's project. Callers: clients.
+
+    A region's gateway also serves ReadTaskLogs, ListTaskOutputs, ReadTaskOutput and
+    ReadTaskCheckpoint, for the runs that it stores. Use it if the federation answers
+    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability).
     """
 
     @staticmethod
@@ -1157,6 +1186,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/ListProducers',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRunLocations(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/ListRunLocations',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
             options,
             channel_credentials,
             insecure,

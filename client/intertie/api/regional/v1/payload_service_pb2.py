@@ -22,23 +22,24 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/regional/v1/payload_service.proto\x12\x18intertie.api.regional.v1\"=\n\x13StorePayloadRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x16\n\x0e\x63\x61nonical_spec\x18\x02 \x01(\x0c\"\x16\n\x14StorePayloadResponse\"!\n\x11GetPayloadRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\",\n\x12GetPayloadResponse\x12\x16\n\x0e\x63\x61nonical_spec\x18\x01 \x01(\x0c\x32\xe8\x01\n\x0ePayloadService\x12m\n\x0cStorePayload\x12-.intertie.api.regional.v1.StorePayloadRequest\x1a..intertie.api.regional.v1.StorePayloadResponse\x12g\n\nGetPayload\x12+.intertie.api.regional.v1.GetPayloadRequest\x1a,.intertie.api.regional.v1.GetPayloadResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/regional/v1/payload_service.proto\x12\x18intertie.api.regional.v1\x1a*intertie/api/federation/v1/task_spec.proto\">\n\x13StorePayloadRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x17\n\x0fserialized_spec\x18\x02 \x01(\x0c\"J\n\x14StorePayloadResponse\x12\x32\n\x04spec\x18\x01 \x01(\x0b\x32$.intertie.api.federation.v1.TaskSpec\"!\n\x11GetPayloadRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"-\n\x12GetPayloadResponse\x12\x17\n\x0fserialized_spec\x18\x01 \x01(\x0c\x32\xe8\x01\n\x0ePayloadService\x12m\n\x0cStorePayload\x12-.intertie.api.regional.v1.StorePayloadRequest\x1a..intertie.api.regional.v1.StorePayloadResponse\x12g\n\nGetPayload\x12+.intertie.api.regional.v1.GetPayloadRequest\x1a,.intertie.api.regional.v1.GetPayloadResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.regional.v1.payload_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_STOREPAYLOADREQUEST']._serialized_start=76
-  _globals['_STOREPAYLOADREQUEST']._serialized_end=137
-  _globals['_STOREPAYLOADRESPONSE']._serialized_start=139
-  _globals['_STOREPAYLOADRESPONSE']._serialized_end=161
-  _globals['_GETPAYLOADREQUEST']._serialized_start=163
-  _globals['_GETPAYLOADREQUEST']._serialized_end=196
-  _globals['_GETPAYLOADRESPONSE']._serialized_start=198
-  _globals['_GETPAYLOADRESPONSE']._serialized_end=242
-  _globals['_PAYLOADSERVICE']._serialized_start=245
-  _globals['_PAYLOADSERVICE']._serialized_end=477
+  _globals['_STOREPAYLOADREQUEST']._serialized_start=120
+  _globals['_STOREPAYLOADREQUEST']._serialized_end=182
+  _globals['_STOREPAYLOADRESPONSE']._serialized_start=184
+  _globals['_STOREPAYLOADRESPONSE']._serialized_end=258
+  _globals['_GETPAYLOADREQUEST']._serialized_start=260
+  _globals['_GETPAYLOADREQUEST']._serialized_end=293
+  _globals['_GETPAYLOADRESPONSE']._serialized_start=295
+  _globals['_GETPAYLOADRESPONSE']._serialized_end=340
+  _globals['_PAYLOADSERVICE']._serialized_start=343
+  _globals['_PAYLOADSERVICE']._serialized_end=575
 # @@protoc_insertion_point(module_scope)

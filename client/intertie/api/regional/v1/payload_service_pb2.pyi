@@ -1,20 +1,24 @@
+from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Optional as _Optional
+from collections.abc import Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class StorePayloadRequest(_message.Message):
-    __slots__ = ("parent", "canonical_spec")
+    __slots__ = ("parent", "serialized_spec")
     PARENT_FIELD_NUMBER: _ClassVar[int]
-    CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
+    SERIALIZED_SPEC_FIELD_NUMBER: _ClassVar[int]
     parent: str
-    canonical_spec: bytes
-    def __init__(self, parent: _Optional[str] = ..., canonical_spec: _Optional[bytes] = ...) -> None: ...
+    serialized_spec: bytes
+    def __init__(self, parent: _Optional[str] = ..., serialized_spec: _Optional[bytes] = ...) -> None: ...
 
 class StorePayloadResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("spec",)
+    SPEC_FIELD_NUMBER: _ClassVar[int]
+    spec: _task_spec_pb2.TaskSpec
+    def __init__(self, spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ...) -> None: ...
 
 class GetPayloadRequest(_message.Message):
     __slots__ = ("name",)
@@ -23,7 +27,7 @@ class GetPayloadRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class GetPayloadResponse(_message.Message):
-    __slots__ = ("canonical_spec",)
-    CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
-    canonical_spec: bytes
-    def __init__(self, canonical_spec: _Optional[bytes] = ...) -> None: ...
+    __slots__ = ("serialized_spec",)
+    SERIALIZED_SPEC_FIELD_NUMBER: _ClassVar[int]
+    serialized_spec: bytes
+    def __init__(self, serialized_spec: _Optional[bytes] = ...) -> None: ...

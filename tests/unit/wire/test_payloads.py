@@ -1,0 +1,51 @@
+"""What `proto/` promises about a payload to clients in other languages."""
+
+import re
+
+import pytest
+
+from intertie.api.federation.v1 import task_spec_pb2 as pb
+from intertie.base.values import changed
+from intertie.errors import IntertieError
+from intertie.model.validate import with_defaults
+from intertie.rules.residency.payload import PAYLOAD, without_payload
+from intertie.wire.payloads import decode_payload, metadata_message, open_payload
+from intertie.wire.tasks import spec_from_pb
+from tools.environment import ROOT
+
+
+def test_the_protocol_lists_the_payload_fields() -> None:
+    text = (ROOT / "proto/intertie/api/federation/v1/task_spec.proto").read_text()
+    for cls, names in PAYLOAD.items():
+        assert re.findall(rf"// {cls.__name__}: (.*)\.", text) == [", ".join(sorted(names))]
+        assert set(names) <= set(pb.DESCRIPTOR.message_types_by_name[cls.__name__].fields_by_name)
+
+
+def test_only_payload_fields_are_replaced() -> None:
+    variant = pb.Variant(when=pb.VariantCondition(), image="canary", env={"A": "canary"})
+    python = pb.PythonSpec(file="canary")
+    sent = pb.TaskSpec(
+        kind=pb.KIND_TRAINING,
+        resources=pb.Resources(),
+        matrix=[pb.Parameter(name="canary", values=["1", "2"])],
+        run=pb.RunSpec(command=["canary"], python=python, variants=[variant]),
+        data=[pb.DataItem(name="corpus", uri="s3://canary/x", path="canary")],
+        payload=pb.PayloadRef(salt="canary"),
+    )
+    data = sent.SerializeToString() + b"\x0a\x00"  # Some libraries write an empty `name`.
+    spec = decode_payload(data)
+    returned = metadata_message(data, spec, "eu")
+    assert "canary" not in str(returned)
+    assert returned.HasField("resources")
+    assert not returned.HasField("checkpoint")
+    metadata = with_defaults(spec_from_pb(returned))
+    assert metadata == changed(without_payload(spec), payload=metadata.payload)
+    assert changed(open_payload(metadata, data), payload=spec.payload) == with_defaults(spec)
+
+
+@pytest.mark.parametrize(
+    ("data", "problem"), [(b'{"run":{}}', "binary format"), (b"\x32\x03\xf8\x7f\x01", "unknown")]
+)
+def test_other_formats_and_unknown_fields_are_refused(data: bytes, problem: str) -> None:
+    with pytest.raises(IntertieError, match=problem):
+        decode_payload(data)
