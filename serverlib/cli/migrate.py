@@ -66,8 +66,5 @@ def _set_store(config: Path, url: str) -> None:
     from intertie.identity.files import write_private
     from serverlib.store.durable import sync_directory
 
-    owner = config.stat()
     write_private(config, edit_toml(config.read_text(encoding="utf-8"), {"store": url}).encode())
-    if os.geteuid() == 0:
-        os.chown(config, owner.st_uid, owner.st_gid)
     sync_directory(config.parent)

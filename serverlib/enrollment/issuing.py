@@ -12,7 +12,7 @@ from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.authority import Authority
 from intertie.identity.identity import Identity
-from intertie.identity.issuance import Issuance
+from intertie.identity.issuance import Issuance, lost_access_remedy
 from intertie.identity.issue import issue, public_key_of_csr
 from intertie.identity.key_proof import KeyProof, credential_error
 from intertie.identity.public_keys import key_digest
@@ -120,17 +120,20 @@ class BaseEnrollment:
             IntertieError: CREDENTIAL_INVALID, BANNED or RATE_LIMITED.
         """
         subject = str(proof.identity)
+        remedy = lost_access_remedy(subject)
 
         def reissue(before: Issuance | None) -> Issuance:
             # An identity that was issued manually has no record until it first renews.
             found = proof.continues(before or Issuance(subject=subject, key_sha256=""))
             if found is None or credential_of(found[0]):
-                raise credential_error(f"This is not the newest key of {subject}.")
+                raise credential_error(f"This is not the newest key of {subject}.", remedy)
             serial, expired_ms = found
             if self.bans.covers(subject, serial):
                 raise error(Reason.BANNED, f"{subject} is banned.", remedy="Ask who banned it.")
             if self.clock.now().utc_ms > expired_ms + self.max_offline_ms:
-                raise credential_error(f"{subject} was offline for over enrollment.max_offline.")
+                raise credential_error(
+                    f"{subject} was offline for over enrollment.max_offline.", remedy
+                )
             self.throttle.count_refresh(subject, self.clock.now())
             return issuer(subject, proof.new_key)
 

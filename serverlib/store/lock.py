@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 from intertie.errors import Reason, error
+from intertie.identity.files import create_private, make_private_directory
 
 LOCK_NAME = "lock"
 
@@ -20,8 +21,9 @@ class StateDirLock:
     """
 
     def __init__(self, directory: Path) -> None:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_private_directory(directory)
         self._path = directory / LOCK_NAME
+        create_private(self._path)
         self._fd: int | None = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -15,7 +15,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.bans import Bans
 from intertie.identity.identity import Identity
 from intertie.identity.location import location_of
-from intertie.identity.profile import BACKDATE_MS, MAX_SKEW_MS
+from intertie.identity.profile import BACKDATE_MS, MAX_SKEW_MS, is_from_future
 from intertie.identity.spiffe import parse
 from intertie.model.units import MINUTE_MS
 
@@ -61,7 +61,7 @@ class PeerCheck:
                 f"{(now.utc_ms - identity.not_after_ms) // 1000} s ago.",
                 remedy="Renew it. If it was already renewed, check the clocks of both machines.",
             )
-        if identity.not_before_ms + BACKDATE_MS - now.utc_ms > MAX_SKEW_MS:
+        if is_from_future(identity.not_before_ms, now.utc_ms):
             ahead_ms = identity.not_before_ms + BACKDATE_MS - now.utc_ms
             raise clock_skew_error(ahead_ms, f"The certificate of {identity} was issued by a clock")
         if self.bans.covers(identity):

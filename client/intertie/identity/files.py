@@ -1,7 +1,12 @@
-"""Read and write files that only their owner may access."""
+"""Read and write files that only their owner may access.
+
+Operators run commands with sudo on the files of a service that has its own user. What root creates
+there belongs to that user, so that the service can still read it.
+"""
 
 import os
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 from intertie.base.interfaces import IdSource
@@ -12,6 +17,8 @@ SECRET_BYTES = 32
 MAX_FILE_BYTES = 1024 * 1024
 FEDERATION_KEYS = ("witness", "grant", "token", "principal", "secret")
 """The secrets that all replicas share, each in a file NAME.key."""
+_MARKERS = ("config.toml", "trust.pem", "root.pem")
+"""The directory of a server, an identity or a CA has one of these files."""
 
 
 def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
@@ -25,6 +32,7 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE)
     try:
         with os.fdopen(fd, "wb") as file:
+            _give_to_service(fd, path)
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -38,7 +46,40 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
 
 def make_private_directory(path: Path) -> None:
     """Create a directory with mode 0700, and its parents. An existing one is not changed."""
+    missing = [each for each in (path, *path.parents) if not each.exists()]
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for created in reversed(missing):
+        fd = os.open(created, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            _give_to_service(fd, created)
+        finally:
+            os.close(fd)
+
+
+def create_private(path: Path) -> None:
+    """Create an empty file with mode 0600, such as a lock. An existing one is not changed."""
+    with suppress(FileExistsError):
+        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE)
+        try:
+            _give_to_service(fd, path)
+        finally:
+            os.close(fd)
+
+
+def _give_to_service(fd: int, path: Path) -> None:
+    """As root, give a new file the owner of its service's directory, or of the file it replaces."""
+    if os.geteuid() != 0:
+        return
+    owner = path.parent.stat()
+    if owner.st_mode & stat.S_IWOTH:  # Anyone could have planted a file to receive the secret.
+        return
+    markers = (parent / name for parent in path.absolute().parents[:2] for name in _MARKERS)
+    if owner.st_uid == 0 or not any(marker.exists() for marker in markers):
+        if not path.exists():
+            return
+        owner = path.lstat()
+    if owner.st_uid not in (0, os.fstat(fd).st_uid):
+        os.fchown(fd, owner.st_uid, owner.st_gid)
 
 
 def read_private(path: Path) -> bytes:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
+from intertie.identity.spiffe import Role
 
 MIN_RENEWAL_INTERVAL_MS = 60_000
 """Minimum time between renewals of one name, so that a client cannot flood the audit log."""
@@ -81,7 +82,7 @@ def check_renewal(
         return None  # the ledger was restored from an older backup
     if before.previous_serial == caller.serial and before.key_sha256 == key_sha256:
         return before
-    raise _denied(f"The certificate {caller.serial} of {caller} is not its newest one.")
+    raise _denied(caller)
 
 
 def _check_rate(before: Issuance, now_ms: int) -> None:
@@ -105,12 +106,27 @@ def next_issuance(before: Issuance | None, after: Issuance) -> Issuance:
     return replace(after, previous_serial=before.serial if before is not None else "")
 
 
-def _denied(message: str) -> IntertieError:
+def lost_access_remedy(subject: str, otherwise: str = "Join again with a new token.") -> str:
+    """Return how a SPIFFE ID gets a certificate again. Those who create tokens cannot get one."""
+    domain, role, *_ = subject.removeprefix("spiffe://").split("/")
+    command = f"intertie admin ca issue DIR/ca IDENTITY_DIR {subject} --join-endpoint HOST:PORT"
+    if role == Role.ADMIN:
+        return (
+            f"{otherwise} If no other administrator can create one, run this on the federation's "
+            f"host: {command} --trust-domain {domain}"
+        )
+    if role == Role.OPERATOR:
+        region, _, domain = domain.partition(".")
+        return f"Run this on the region's host: {command} --region {region} --trust-domain {domain}"
+    return otherwise
+
+
+def _denied(caller: Identity) -> IntertieError:
     return error(
         Reason.PERMISSION_DENIED,
-        message,
+        f"The certificate {caller.serial} of {caller} is not its newest one.",
         remedy=(
-            "Join again with a new token. If you did not renew it yourself, your key may be "
-            "compromised."
+            "If you did not renew it yourself, your key may be compromised. "
+            + lost_access_remedy(str(caller))
         ),
     )

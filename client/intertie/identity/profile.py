@@ -38,3 +38,8 @@ def renew_at_ms(not_before_ms: int, not_after_ms: int, random: Random) -> int:
     ttl_ms = not_after_ms - issued_ms
     assert ttl_ms > 0, "a certificate must expire after it was issued"
     return issued_ms + round(ttl_ms * random.uniform(1 / 2, 2 / 3))
+
+
+def is_from_future(not_before_ms: int, now_ms: int) -> bool:
+    """Return whether peers refuse a certificate because its issuer's clock was ahead."""
+    return not_before_ms + BACKDATE_MS - now_ms > MAX_SKEW_MS

@@ -24,6 +24,7 @@ from intertie.identity.load import (
     load_tls_key,
     read_join_endpoints,
 )
+from intertie.identity.profile import is_from_future
 from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import federation_dns_name
 from intertie.transport.channel import channel_arguments
@@ -67,7 +68,9 @@ async def renew_or_refresh(
     """Request a certificate: at the join port if it must be, otherwise by calling `renew`."""
     own = identity.current
     credential_id = credential_of(own.identity.serial)
-    needs_join_port = credential_id or clock.now().utc_ms >= own.identity.not_after_ms
+    now_ms = clock.now().utc_ms
+    is_early = is_from_future(own.identity.not_before_ms, now_ms)
+    needs_join_port = credential_id or is_early or now_ms >= own.identity.not_after_ms
     if not needs_join_port or not (endpoints := read_join_endpoints(identity.path)):
         return await renew(csr_pem)
     request = pb.RefreshRequest(csr_pem=csr_pem)

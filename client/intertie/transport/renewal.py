@@ -6,6 +6,7 @@ and `Channels` reconnect.
 A process that holds its own CA issues by its own clock, which may be wrong after a boot. Until a
 peer confirms the clock, only an expired certificate is renewed. The new certificate keeps the old
 start time, so peers accept it even if the clock is ahead. Normal renewal resumes afterwards.
+A certificate from the future is replaced at once, because a wrong clock has issued it.
 """
 
 import asyncio
@@ -22,10 +23,11 @@ from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
 from intertie.identity.authority import Authority, region_trust_pem, root_pin
+from intertie.identity.files import create_private
 from intertie.identity.issue import Issued, create_csr, issue, public_key_of_csr
 from intertie.identity.load import PENDING_KEY, IdentityDirectory, load, write_identity
 from intertie.identity.pending_key import load_or_create_key
-from intertie.identity.profile import renew_at_ms
+from intertie.identity.profile import is_from_future, renew_at_ms
 from intertie.identity.spiffe import Role
 
 POLL_S, LOCK_POLL_S = 5.0, 0.05
@@ -92,6 +94,8 @@ class Renewal:
     @property
     def is_due(self) -> bool:
         """Whether the current certificate should be renewed now."""
+        if is_from_future(self._identity.current.identity.not_before_ms, self._now_ms):
+            return True
         end_ms = self._identity.current.identity.not_after_ms
         due_ms = self.due_ms if self._is_clock_trusted() else end_ms
         return self._is_outdated() or self._now_ms >= due_ms
@@ -99,6 +103,7 @@ class Renewal:
     async def renew(self) -> None:
         """Renew now, unless another process does. On an error, the certificate stays in use."""
         identity, serial = self._identity, self._identity.current.identity.serial
+        create_private(identity.path / ".lock")
         with (identity.path / ".lock").open("a") as lock:
             while True:
                 try:
@@ -131,6 +136,8 @@ class Renewal:
                 backoff.reset()
                 own = self._identity.current.identity
                 _log.info("certificate renewed", identity=str(own), serial=own.serial)
+                if self.is_due:  # This clock and the issuer's differ.
+                    await asyncio.sleep(self._poll_s)
             except (IntertieError, OSError) as exc:
                 remaining_s = (self._identity.current.identity.not_after_ms - self._now_ms) // 1000
                 _log.warning("certificate renewal failed", error=str(exc), remaining_s=remaining_s)

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from federation.server.enrollment.context import EnrollmentContext
 from intertie.base.codec import decoder, encode
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.issuance import Issuance
+from intertie.identity.issuance import Issuance, lost_access_remedy
 from intertie.identity.join_string import JoinString, secret_matches
 from intertie.identity.key_proof import KeyProof, credential_error
 from intertie.identity.profile import LEAF_TTL_MS
@@ -193,6 +193,8 @@ class CredentialStore:
             what = f"was revoked: {credential.revoked}" if credential.revoked else "has expired"
             message = f"The credential {credential.id} of {subject} {what}."
             remedy, metadata = _REMEDIES[credential.kind], {"credential": credential.id}
+            if credential.kind is CredentialKind.TOKEN:
+                remedy = lost_access_remedy(subject, remedy)
             raise error(Reason.CREDENTIAL_INVALID, message, remedy=remedy, metadata=metadata)
 
     def _count_refresh(self, credential: StoredCredential) -> None:

@@ -160,6 +160,11 @@ def _install(
         if url:
             for path in state.glob(f"{STORE}*"):
                 path.unlink()
+        owner = directory.stat()
+        if os.geteuid() == 0 and owner.st_uid != 0:  # It was prepared for the service's user.
+            for _, directories, files, parent in os.fwalk(root, topdown=False):
+                for name in (*directories, *files):
+                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
         # Without its configuration, an incomplete directory cannot be started.
         for path in sorted(root.iterdir(), key=lambda path: path.name == CONFIG):
             path.rename(directory / path.name)

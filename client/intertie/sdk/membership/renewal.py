@@ -22,6 +22,7 @@ from intertie.errors import IntertieError
 from intertie.identity.files import file_error
 from intertie.identity.issue import Issued
 from intertie.identity.load import IdentityDirectory, read_join_endpoints
+from intertie.identity.profile import is_from_future
 from intertie.identity.spiffe import Role
 from intertie.transport.channels import Channels
 from intertie.transport.renewal import Renewal
@@ -71,20 +72,22 @@ class CertificateRenewer:
             self._task = asyncio.create_task(self._run(), name="certificate renewal")
 
     async def refresh_if_expired(self) -> None:
-        """Replace an expired certificate if it can be refreshed. Raises IntertieError."""
+        """Replace a certificate that is not valid now, if possible. Raises IntertieError."""
         path = self._identity.path
-        if self._is_expired() and read_join_endpoints(path):
+        if self._is_invalid() and read_join_endpoints(path):
             try:
                 self._identity.refresh()  # another process may have renewed it
-                if self._is_expired():
+                if self._is_invalid():
                     await self._renewal.renew()
             except OSError as exc:
                 remedy = "Make the identity directory writable."
                 raise file_error(path, f"cannot be renewed: {exc.strerror}", remedy) from exc
             self._channels.refresh()
 
-    def _is_expired(self) -> bool:
-        return self._clock.now().utc_ms >= self._identity.current.identity.not_after_ms
+    def _is_invalid(self) -> bool:
+        own = self._identity.current.identity
+        now_ms = self._clock.now().utc_ms
+        return now_ms >= own.not_after_ms or is_from_future(own.not_before_ms, now_ms)
 
     async def close(self) -> None:
         """Wait briefly for a renewal in progress, then stop."""
