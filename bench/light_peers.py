@@ -115,7 +115,6 @@ class LightAgent(FakeAgent):
             link.to_error,
             self._hello,
             self._on_event,
-            free_disk=lambda: 1 << 40,
             margin=margin,
             clock=_clock,
             backoff=Backoff(rng=_rng),

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from edge_agent.adapters.disk import DiskMonitor, read_with_ballast
 from edge_agent.adapters.dispatcher import EffectDispatcher
 from edge_agent.adapters.health import DeviceHealth
 from edge_agent.adapters.region.connection import RegionConnection
@@ -92,6 +93,7 @@ from intertie.identity.load import IdentityDirectory
 from intertie.model.agent_session import AgentHello, AgentRun, PurgeCache, StartRun, UsageSample
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.requires import LINKS
+from intertie.model.telemetry import NodeTelemetry
 from intertie.rules.capability.simulated import Simulation
 from intertie.rules.residency.cache_keys import largest
 from intertie.transport.channels import Channels
@@ -167,6 +169,8 @@ class Application:
         self._reporter: TelemetryReporter | None = None
         self._reporting: asyncio.Task[None] | None = None
         self._monitoring: asyncio.Task[None] | None = None
+        self._disk: DiskMonitor | None = None
+        self._disk_checks: asyncio.Task[None] | None = None
         self._proxy = NodeProxy(settings, self._running)
         self._user_caches: UserCaches | None = None
         self._links: LinkListeners | None = None
@@ -218,6 +222,7 @@ class Application:
         await cancel_and_wait(
             self._watchdog, self._reporting, self._monitoring, self._hang_check, self._sampling
         )
+        await cancel_and_wait(self._disk_checks)
         for part in (
             self._proxy,
             self._links,
@@ -253,6 +258,7 @@ class Application:
         asyncio.get_running_loop().set_default_executor(ProjectExecutor(MAX_THREADS))
         await asyncio.to_thread(check_journal_format, directories.journal)
         await asyncio.to_thread(check_supervisor_format, directories.supervisor)
+        await asyncio.to_thread(read_with_ballast, directories, settings.disk_reserve)
         await asyncio.to_thread(directories.prepare)
         self._store = await asyncio.to_thread(JournalStore, directories.journal)
         await asyncio.to_thread(self.directory_cache.load)
@@ -274,6 +280,7 @@ class Application:
         await asyncio.to_thread(self._trees.discard_unknown, known_runs)
         self._monitoring = asyncio.create_task(self.monitor.run())
         await self._start_telemetry(self._capability, self.session, self.supervisor)
+        await self._watch_disk(self.session)
         self.session.start()
         self._proxy.start(identity)
         devices, post = self._capability.devices, self._commit_loop.post
@@ -376,7 +383,47 @@ class Application:
         idle = {index: monitor.devices.variables([index], sandboxed=False) for index in free}
         self._capability = await asyncio.to_thread(with_performance, node, settings, idle)
         self._reporting = asyncio.create_task(reporter.run())
-        session.telemetry = lambda: reporter.summary
+        session.telemetry = lambda: self._with_disk(reporter.summary)
+
+    def _make_disk_monitor(self, commit_loop: CommitLoop) -> DiskMonitor:
+        assert self.supervisor is not None, "not started"
+
+        def commands() -> list[StartRun]:
+            rows = commit_loop.runtime.view.values(COMMAND)
+            return [row for row in rows if isinstance(row, StartRun)]
+
+        self._disk = DiskMonitor(
+            directories=self.directories,
+            reserve_bytes=self.settings.disk_reserve,
+            blobs=self._blob_cache,
+            trees=self.directory_cache,
+            supervisor=self.supervisor,
+            commands=commands,
+            has_journal=lambda: commit_loop.is_loaded,
+        )
+        return self._disk
+
+    async def _watch_disk(self, session: SessionToRegion) -> None:
+        assert self._disk is not None, "not started"
+
+        def advertise_cache() -> None:
+            assert self._capability is not None, "not started"
+            size = self.directory_cache.capacity_bytes
+            self._capability = with_input_space(self._capability, size)
+            session.reconnect()
+
+        await self._disk.check()
+        self._disk_checks = asyncio.create_task(self._disk.run(advertise_cache))
+        session.is_stalled = self._disk.is_stalled
+
+    def _with_disk(self, load: NodeTelemetry | None) -> NodeTelemetry:
+        assert self._disk is not None, "not started"
+        capacity = self._disk.capacity_bytes
+        return changed(
+            load or NodeTelemetry(),
+            disk_capacity=min(capacity, self.settings.disk or capacity),
+            disk_problem=self._disk.problem,
+        )
 
     def _idle_devices(self) -> list[int]:
         """Return the indexes of the devices that neither the owner nor a live run has."""
@@ -440,6 +487,7 @@ class Application:
         )
         self._dispatcher = EffectDispatcher(
             health=self.session.health,
+            disk_problem=self._make_disk_monitor(commit_loop).explain_failure,
             drain_links=self._make_links(connection).drain,
             secrets=secrets,
             session=self.session,
@@ -634,7 +682,6 @@ class Application:
             connection.to_error,
             self._hello,
             post,
-            free_disk=self._free_disk,
             cached=lambda: largest(
                 {**self._blob_cache.summary(), **self.directory_cache.summary()}
             ),
@@ -798,10 +845,6 @@ class Application:
         if (run := self._newest(task, n)) is None:
             return None
         return self.directories.for_run(RunKey(task, run.key.token)), run.is_live
-
-    def _free_disk(self) -> int:
-        status = os.statvfs(self.settings.state_dir)
-        return status.f_bavail * status.f_frsize
 
     def _is_healthy(self) -> bool:
         loaded = self._commit_loop is not None and self._commit_loop.is_loaded

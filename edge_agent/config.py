@@ -101,6 +101,11 @@ class CapacitySection(Section):
     )
     memory: Bytes = Field(default=0, ge=0, description="Memory for all tasks together.")
     disk: Bytes = Field(default=0, ge=0, description="Disk space for all tasks together.")
+    disk_reserve: Bytes = Field(
+        default=0,
+        ge=0,
+        description="Free disk space that is not offered to tasks. 0 means 5%, up to 1 GiB.",
+    )
 
     @property
     def cpu_millis(self) -> int:
@@ -596,6 +601,7 @@ class Config(Settings):
             cpu=self.capacity.cpu_millis,
             memory=self.capacity.memory,
             disk=self.capacity.disk,
+            disk_reserve=self.capacity.disk_reserve,
             kill_ms=self.timing.kill,
             delta_ms=self.timing.delta,
             resend_ms=self.timing.resend,

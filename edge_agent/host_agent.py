@@ -13,6 +13,7 @@ import signal
 from collections.abc import Sequence
 from contextlib import suppress
 
+from edge_agent.adapters.disk import read_disk
 from edge_agent.app import Application
 from edge_agent.devices.plugin import device_root
 from edge_agent.domain.events import ExternalEffect, PreemptRuns, ToRegion
@@ -116,7 +117,8 @@ class HostAgent(Application):
     async def _check_node(self) -> NodeState:
         assert self._capability is not None, "not started"
         readiness = self._readiness
-        if self._free_disk() < _MIN_FREE_BYTES:  # The test would fail, and so could a restart.
+        disk = await asyncio.to_thread(read_disk, self.directories, _MIN_FREE_BYTES)
+        if disk.is_exhausted:  # The test would fail, and so could a restart.
             return NodeState(self.monitor.devices, self.support, frozenset(readiness.failures))
         await readiness.check(self._capability.devices, self._idle_devices())
         devices = await self.monitor.find_devices(self.directories.state)

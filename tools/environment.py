@@ -85,6 +85,7 @@ TEST_PROGRAMS = {
     "ip": ("iproute2",),
     "jq": ("jq",),
     "make": ("make",),
+    "mkfs.ext4": ("e2fsprogs",),
     "openssl": ("openssl",),
     "podman": ("podman",),
     "promtool": ("prometheus",),

@@ -25,6 +25,7 @@ from edge_agent.domain.events import (
     SnapshotBlocked,
     SnapshotTaken,
     Stage,
+    StagingFailed,
     StartProcess,
     StartRejected,
     StopProcess,
@@ -46,6 +47,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.evidence import Evidence
 from intertie.model.names import project_of
+from intertie.model.telemetry import DiskProblem
 from serverlib.telemetry.cpu import step_context
 
 _FINAL_UPLOAD_FACTOR = 6
@@ -71,6 +73,7 @@ class EffectDispatcher:
         transfers: Transfers,
         collector: Collector,
         health: DeviceHealth,
+        disk_problem: Callable[[RunKey], Awaitable[DiskProblem | None]],
         drain_links: Callable[[RunKey], Awaitable[None]],
         bulkhead: Bulkhead,
         crashes: CrashRecords,
@@ -85,6 +88,7 @@ class EffectDispatcher:
         self._remote = transfers
         self._collector = collector
         self._health = health
+        self._disk_problem = disk_problem
         self._drain_links = drain_links
         self._bulkhead = bulkhead
         self._crashes = crashes
@@ -181,7 +185,10 @@ class EffectDispatcher:
             self._trees.discard(effect.key)
 
     async def _stage(self, effect: Stage) -> None:
-        self._post(await self._stager.stage(effect, self._post))
+        result = await self._stager.stage(effect, self._post)
+        if isinstance(result, StagingFailed) and (problem := await self._disk_problem(effect.key)):
+            result = changed(result, message=problem.value, evidence=Evidence.NODE_DISK)
+        self._post(result)
 
     async def _take_snapshot(self, effect: TakeSnapshot) -> None:
         def report(reason: str) -> None:
@@ -196,10 +203,18 @@ class EffectDispatcher:
 
     async def _collect(self, effect: Collect) -> None:
         self._remote.limit(effect.key, _FINAL_UPLOAD_FACTOR * FINISH_MS)
-        collected = await self._collector.collect(effect)
+        # Ask before the uploads, which can take long.
+        problem = None if effect.succeeded else await self._disk_problem(effect.key)
+        try:
+            collected = await self._collector.collect(effect)
+        except OSError as exc:
+            message = self._bulkhead.report(str(effect.key), "collection", exc)
+            collected = Collected(key=effect.key, internal_error=message, warning=message)
+        if effect.succeeded and (collected.output_error or collected.internal_error):
+            problem = await self._disk_problem(effect.key)
         if not effect.is_evicted:
             await self._drain_links(effect.key)
-        self._post(collected)
+        self._post(changed(collected, disk_problem=problem))
 
     def _start_transfer(
         self, effect: Stage | TakeSnapshot | Collect, step: str, work: Callable[[], Awaitable[None]]

@@ -14,6 +14,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.task import SaveState, StoredFile
+from intertie.model.telemetry import DiskProblem
 from intertie.model.token import Token
 from serverlib.runtime.effects import Erase, Write
 
@@ -299,6 +300,8 @@ class Collected(Value, frozen=True, kw_only=True):
     diagnosis: Diagnosis | None = None
     internal_error: str = ""
     """Set if a part of the collection raised an unexpected exception. It fails the run."""
+    disk_problem: DiskProblem | None = None
+    """Set if the run failed while the node's disk did."""
 
 
 Event = (

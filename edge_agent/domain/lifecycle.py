@@ -195,12 +195,9 @@ class RunLifecycle:
         # rank, and a failed restore must be reported.
         needs_snapshot = command.nodes > 1 or command.checkpoint is not None
         needs_snapshot |= command.workspace is not None
-        # Collecting includes the diagnosis, and a device event can explain a run without output.
-        if (
-            command.devices
-            and (end.exit_code or end.signal)
-            and Evidence.STOPPED not in end.evidence
-        ):
+        # Collecting includes the diagnosis. A device or the disk can explain a run without output.
+        is_explained = Evidence.STOPPED in end.evidence if command.devices else bool(end.evidence)
+        if (end.exit_code or end.signal) and not is_explained:
             return True
         return bool(
             command.outputs or end.has_outputs or end.log_bytes or needs_snapshot or end.lost
@@ -245,6 +242,8 @@ class RunLifecycle:
             evidence[Evidence.OUTPUT] = event.output_error
         if event.internal_error:
             evidence.setdefault(Evidence.INTERNAL, event.internal_error)
+        if event.disk_problem is not None:
+            evidence[Evidence.NODE_DISK] = event.disk_problem.value
         if event.warning:
             evidence[Evidence.OUTPUT_WARNING] = event.warning
         if event.tail and not end.succeeded:

@@ -112,6 +112,7 @@ class AgentSettings(Value, frozen=True, kw_only=True):
     cpu: int
     memory: int
     disk: int
+    disk_reserve: int
     kill_ms: int
     delta_ms: int
     resend_ms: int

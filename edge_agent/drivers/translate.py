@@ -167,6 +167,8 @@ def start_evidence(failure: StartFailure) -> dict[Evidence, str]:
     if failure.stage == "internal":
         return {Evidence.INTERNAL: f"internal error of the node's supervisor: {failure.message}"}
     text = f"{failure.stage}: {failure.message} ({failure.errno})"
+    if failure.errno in ("ENOSPC", "EDQUOT"):
+        return {Evidence.STAGING_SPACE: text}
     # `staging` blames the node. `staging_transient` keeps that from lowering the node's health,
     # because an image can make its container or one of the node's hooks fail.
     if failure.stage == "hook":

@@ -12,6 +12,7 @@ import os
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 
 from edge_agent.run_files.preparation import PREPARED_SHARE, current_preparation
@@ -84,7 +85,7 @@ class BlobCache:
         try:
             yield
         finally:
-            self._pins.subtract(pinned)
+            self._pins -= Counter(pinned)
             self._trim()
 
     async def get(self, sha256: str, size: int, fetch: Fetch) -> Path:
@@ -119,6 +120,19 @@ class BlobCache:
                 self._drop(sha256)
             if self._pins[sha256] <= 0:
                 self.partial_path(sha256).unlink(missing_ok=True)
+
+    def evictable_bytes(self) -> int:
+        """Return the size of the blobs that no run is staging."""
+        return self.bytes - sum(self._sizes.get(sha256, 0) for sha256 in self._pins)
+
+    def evict_oldest(self) -> bool:
+        """Remove an abandoned download or else the oldest blob. Return whether there was one."""
+        parts = (part.name for part in (self._directory / "parts").glob("*"))
+        for sha256 in chain(parts, self._sizes):
+            if self._pins[sha256] <= 0:
+                self.discard([sha256])
+                return True
+        return False
 
     def _is_intact(self, sha256: str) -> bool:
         """Return whether the cached file is intact. Hashes it if it may have changed. Blocks."""

@@ -3,6 +3,7 @@
     STATE/            0711   tasks can traverse it but not list it
       bin/            0755   fallback commands, last in the PATH of tasks
       journal/        0700   the agent's runs and usage samples
+      ballast/        0700   files that are deleted when the disk is full, for the journals
       crashes         0600   which runs the agent is working on, in case it crashes
       supervisor/     0700   the supervisor's journal and socket
       cache/          0700   blob cache

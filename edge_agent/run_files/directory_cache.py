@@ -63,6 +63,7 @@ NEEDED_BYTES = "needed_bytes"
 _PIN = "pin-"
 _FAMILY_CHARS = 24
 _MAX_TAGS = 4
+_MIN_GROWTH = 1.25
 _MAX_OWNERS = 2_000
 _NOT_RESUMED = frozenset({Reason.CACHE_FULL, Reason.INVALID_FIELD})
 
@@ -119,7 +120,9 @@ class DirectoryCache:
         self._boot_id = boot_id
         self.max_bytes = max_bytes
         self.capacity_bytes = max_bytes
-        """The most that the cache could hold when it was loaded, given the disk's free space."""
+        """The most that the cache could hold, given the disk's free space."""
+        self.reserve_bytes = 0
+        """The free space that a new entry of a known size must leave."""
         self._entries: dict[str, _Entry] = {}
         """By key, least recently used first."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -145,6 +148,35 @@ class DirectoryCache:
                 self._entries[key] = _Entry(path, _unfinished_size(path))
         used = self._total_bytes(self._entries)
         self.capacity_bytes = min(self.max_bytes, used + shutil.disk_usage(self._root).free)
+
+    def grow_capacity(self, free_bytes: int) -> bool:
+        """Raise `capacity_bytes` if the disk has much more space now. Return whether it has."""
+        capacity = min(self.max_bytes, self.used_bytes() + free_bytes)
+        if capacity <= self.capacity_bytes * _MIN_GROWTH:
+            return False
+        self.capacity_bytes = capacity
+        return True
+
+    def used_bytes(self) -> int:
+        """Return the size of all entries."""
+        return self._total_bytes(self._entries)
+
+    def evictable_bytes(self) -> int:
+        """Return the space that removing all unused entries would free."""
+        return self.used_bytes() - self._total_bytes(self._entries.keys() - self._unused())
+
+    async def evict_oldest(self) -> bool:
+        """Remove the oldest unused entry. Return whether there was one."""
+        oldest = self._unused()[:1]
+        await self._evict(oldest)
+        return bool(oldest)
+
+    def _unused(self) -> list[str]:
+        """Return the keys of the entries that may be evicted, least recently used first."""
+        # A traceback can keep a lock that is free.
+        locked = [key for key, lock in self._locks.items() if lock.locked()]
+        in_use = self._pinned().union(self._borrowed, locked)
+        return [key for key in self._entries if key not in in_use]
 
     def pinned_bytes(self, run: StagingContext) -> int:
         """Return the size of the complete entries that a run uses."""
@@ -554,19 +586,20 @@ class DirectoryCache:
                 yield key
 
     def _victims(self, field: str, entry: _Entry, missing: int) -> list[str]:
+        if missing:
+            missing += self.reserve_bytes
         if preparation := current_preparation.get():
             missing += preparation.reserved_bytes()
         used = self._total_bytes(self._entries)
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
         if excess <= 0:
             return []
-        pinned = self._pinned().union(self._borrowed, [entry.path.stem])
+        kept = {entry.path.stem}
         if preparation:
-            pinned.update(self._protected())
+            kept.update(self._protected())
         victims: list[str] = []
-        for key in self._entries:
-            lock = self._locks.get(key)  # A traceback can keep one that is free.
-            if excess > 0 and key not in pinned and not (lock and lock.locked()):
+        for key in self._unused():
+            if excess > 0 and key not in kept:
                 series = _series_of(key)
                 related = self._series_keys(series).difference(victims) if series else {key}
                 excess -= self._total_bytes(related) - self._total_bytes(related - {key})

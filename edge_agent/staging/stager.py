@@ -135,7 +135,10 @@ class Stager:
                 return StagingFailed(
                     key=request.key, message=message, evidence=Evidence.STAGING_USER
                 )
-            return StagingFailed(key=request.key, message=f"error on the node: {exc.strerror}")
+            is_full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
+            evidence = Evidence.STAGING_SPACE if is_full else Evidence.STAGING
+            message = f"error on the node: {exc.strerror}"
+            return StagingFailed(key=request.key, message=message, evidence=evidence)
 
     async def fill_caches(self, run: StagingContext) -> None:
         """Cache the files, image, inputs and environment of a preparation. See `StagingStep`."""

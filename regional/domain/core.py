@@ -254,7 +254,7 @@ class RegionCore:
         self.monitor = NodeMonitor(
             timing, effects, pool, leases, restore, controller, completion, self.breaker.may_move
         )
-        removal = self._removal = NodeRemoval(
+        removal = self.removal = NodeRemoval(
             site.region, effects, pool, completion, on_removed=self._on_node_removed
         )
         first_cause = FirstCause(effects, runs, pool, controller)
@@ -278,7 +278,7 @@ class RegionCore:
         runs = self.runs
         session = self.session
         restore = self.restore
-        removal = self._removal
+        removal = self.removal
         self._in_doubt = InDoubtRuns(
             effects, runs, pool, session, restore, self._leases, removal.is_removed
         )
@@ -481,7 +481,7 @@ class RegionCore:
             case AdjustUsage():
                 self._operator.adjust_usage(request)
             case RemoveNode():
-                self._removal.remove(request)
+                self.removal.remove(request)
             case QuarantineNode() | ReleaseNode():
                 self.health.quarantines.on_request(request)
             case FenceRun():
@@ -553,7 +553,7 @@ class RegionCore:
                     self._overhead.before_report(node, message.task, message.token)
                 self._fencing.on_run_update(node.id, message)
                 self._in_doubt.on_run_update(node, message)
-                if self._removal.accept_update(node, message):
+                if self.removal.accept_update(node, message):
                     self._drains.before_run_update(node, message)
                     self._reconciler.on_run_update(node, message)
                 self._drains.close_if_drained(node)
@@ -638,7 +638,7 @@ class RegionCore:
             case LeaseDuration():
                 self._leases.load(value)
             case Removed():
-                self._removal.load(value)
+                self.removal.load(value)
             case Quarantined() | HealthRecord():
                 self.health.store.load(value)
             case HighWater() | Leader():

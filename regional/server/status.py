@@ -95,7 +95,8 @@ def add_status(
         return [
             *_node_versions(all_nodes),
             *(_node(node, now) for node in all_nodes),
-            *map(_missing, core().pool.missing_nodes()),
+            *(condition for node in all_nodes for condition in _shortages(node)),
+            *map(_missing, core().removal.absent_nodes()),
             *service_ports(node.id for node in all_nodes),
         ]
 
@@ -154,7 +155,7 @@ def _missing(node: str) -> Condition:
         subject=f"nodes/{node}",
         name="node",
         need=Reachability.REACHABLE.value,
-        have="has runs, and has not connected since the scheduler started",
+        have="has not connected since the scheduler started",
         passed=False,
         runbook="A node is permanently lost",
     )
@@ -212,7 +213,30 @@ def _node(node: PoolNode, now: Now) -> Condition:
     )
 
 
+def _shortages(node: PoolNode) -> Iterable[Condition]:
+    if problem := node.telemetry.disk_problem:
+        yield Condition(
+            subject=f"nodes/{node.id}",
+            name="disk",
+            need="space and inodes for tasks",
+            have=problem.message,
+            passed=False,
+            runbook="Disk full on a node",
+        )
+    if missing := node.missing_devices:
+        yield Condition(
+            subject=f"nodes/{node.id}",
+            name="devices",
+            need="all devices that it had",
+            have=f"missing: {', '.join(missing)}",
+            passed=False,
+            runbook="A node has missing devices",
+        )
+
+
 def _node_runbook(node: PoolNode) -> str:
+    if node.telemetry.disk_problem:
+        return "Disk full on a node"
     if node.pending_ends:
         return "A node has unfenced runs"
     is_quarantined = node.quarantined or node.reliability.quarantined

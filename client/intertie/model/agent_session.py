@@ -77,7 +77,6 @@ class Heartbeat(Value, frozen=True, kw_only=True):
     """Reports that the node is alive and requests a lease. AgentLease echoes `seq`."""
 
     seq: int
-    free_disk: int = 0
     telemetry: NodeTelemetry | None = None
     cached: Mapping[str, int] = field(default_factory=dict)
     has_cached: bool = False

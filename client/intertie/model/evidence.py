@@ -14,7 +14,7 @@ class Evidence(StrEnum):
     # Why it did not start.
     RESIDENCY = "residency"
     STAGING = "staging"  # A fault of the node or its region.
-    STAGING_SPACE = "staging_space"  # The node's disk is full.
+    STAGING_SPACE = "staging_space"  # Its files did not fit on the node's disk.
     STAGING_USER = "staging_user"  # An error in the task.
     STAGING_TRANSIENT = "staging_transient"  # A source is down, or a cache is full.
     CONTAINER = "container"  # The runtime could not create the container of its image.
@@ -34,6 +34,7 @@ class Evidence(StrEnum):
     IDLE = "idle"
     OOM = "oom"  # The value is the supervisor's `Ended.oom`.
     DISK = "disk"
+    NODE_DISK = "node_disk"  # The value is a `DiskProblem` that its project did not cause.
     DEVICE_MEMORY = "device_memory"
     THREADS = "threads"  # The value is the limit that it reached. It may have survived that.
     LOST = "lost"  # Its exit was not observed.

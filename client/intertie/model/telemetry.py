@@ -3,6 +3,7 @@
 See docs/tasks/compute-units.md.
 """
 
+from enum import StrEnum
 from functools import cache
 
 from intertie.base.values import Value, fields
@@ -12,10 +13,28 @@ MAX_READING = {
     "clock": 100_000,
     "owner_cpu": 1 << 30,
     "owner_memory": 1 << 60,
+    "disk_capacity": 1 << 62,
     "thermal_headroom": 200,
     "coolant_headroom": 200,
 }
 """The largest plausible value of each field that is not a ratio."""
+
+
+class DiskProblem(StrEnum):
+    """Why a node's disk can take no run."""
+
+    NO_SPACE = "NO_SPACE"
+    NO_INODES = "NO_INODES"
+    NOT_WRITABLE = "NOT_WRITABLE"
+
+    @property
+    def message(self) -> str:
+        """The description for users and operators."""
+        return {
+            DiskProblem.NO_SPACE: "the node's disk is full",
+            DiskProblem.NO_INODES: "the node's disk has no free inodes",
+            DiskProblem.NOT_WRITABLE: "the node's disk is not writable",
+        }[self]
 
 
 class DeviceTelemetry(Value, frozen=True, kw_only=True):
@@ -63,12 +82,16 @@ class NodeTelemetry(Value, frozen=True, kw_only=True):
     """Advertised memory, in bytes, that processes outside Intertie use."""
     coolant_headroom: float | None = None
     """Degrees Celsius by which the coolant is below its limit."""
+    disk_capacity: int | None = None
+    """The bytes for all runs together. It replaces `NodeCapability.disk`."""
+    disk_problem: DiskProblem | None = None
 
 
 @cache
 def _limits(kind: type[Value]) -> list[tuple[str, int]]:
     """Return the maximum of each reading. Listing the fields costs more than a whole heartbeat."""
-    names = (field.name for field in fields(kind) if field.name not in ("index", "devices"))
+    others = ("index", "devices", "disk_problem")
+    names = (field.name for field in fields(kind) if field.name not in others)
     return [(name, MAX_READING.get(name, 1)) for name in names]
 
 

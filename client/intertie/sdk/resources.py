@@ -95,6 +95,7 @@ class Node(Value, frozen=True, kw_only=True):
     telemetry: NodeTelemetry | None = None
     owner_devices: tuple[int, ...] = ()
     saturated: tuple[str, ...] = ()
+    missing_devices: tuple[str, ...] = ()
     version: str = ""
 
     @property

@@ -69,7 +69,6 @@ class SessionToRegion:
         to_error: Converts a failed call to an error.
         hello: Builds the hello, with the node's current runs, for each attempt.
         post: Receives the events for the core.
-        free_disk: Returns the bytes of disk space available to tasks.
         cached: Returns the bytes in the node's caches by cache key.
         margin: The node's configured lease margin.
         clock: Source of heartbeat send times.
@@ -83,7 +82,6 @@ class SessionToRegion:
         hello: Callable[[], AgentHello],
         post: EventSink,
         *,
-        free_disk: Callable[[], int],
         cached: Callable[[], dict[str, int]] = dict,
         margin: LeaseMargin,
         clock: Clock,
@@ -93,7 +91,6 @@ class SessionToRegion:
         self._to_error = to_error
         self._hello = hello
         self._post = post
-        self._free_disk = free_disk
         self._cached = cached
         self._margin = margin
         self._clock = clock
@@ -110,6 +107,8 @@ class SessionToRegion:
         """Receives why a session ended. If it returns true, the caller reports that and exits."""
         self._announcement: FromAgent | None = None
         self.telemetry: Callable[[], NodeTelemetry | None] = lambda: None
+        self.is_stalled: Callable[[], bool] = lambda: False
+        """A node that cannot record its runs stays away, so that the region can move them."""
         self.preparer: Preparer | None = None
         self.health: DeviceHealth | None = None
         self._task: asyncio.Task[None] | None = None
@@ -171,6 +170,8 @@ class SessionToRegion:
             if self._was_up:
                 self._backoff.reset()
             await asyncio.sleep(self._next_delay_s())
+            while self.is_stalled():  # noqa: ASYNC110 - the disk is polled too
+                await asyncio.sleep(self._backoff.next_delay_s())
 
     def _next_delay_s(self) -> float:
         taken = self.last_error is not None and self.last_error.reason is Reason.SESSION_TAKEN
@@ -308,13 +309,15 @@ class SessionToRegion:
             self._seq += 1
             self._unanswered += 1
             self._post(HeartbeatSent(seq=self._seq, sent_ns=self._clock.now().boot_ns))
-            heartbeat = Heartbeat(seq=self._seq, free_disk=self._free_disk())
+            heartbeat = Heartbeat(seq=self._seq)
             if (cached := self._cached()) != reported:
                 heartbeat, reported = changed(heartbeat, cached=cached, has_cached=True), cached
             if (load := self.telemetry()) != reported_load:
                 heartbeat, reported_load = changed(heartbeat, telemetry=load), load
             outbox.put(agent_message_to_pb(heartbeat))
             await asyncio.sleep(every_s)
+            if self.is_stalled() and load is not None and load.disk_problem:
+                raise error(Reason.STORE_UNAVAILABLE, "The agent cannot write its journal.")
 
 
 async def _next(responses: Responses) -> pb.AttachResponse:

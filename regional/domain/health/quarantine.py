@@ -102,8 +102,9 @@ class Quarantines:
         """Apply an operator's decision. A release also clears the history of what it releases."""
         node_id, store = request.node, self.store
         node, device = self.pool.nodes.get(node_id), ""
+        allocation = self.pool.allocation(node_id)
         is_known = node is not None or (node_id, "") in store.quarantines
-        if not is_known and not self.pool.allocation(node_id).is_in_use:
+        if not (is_known or allocation.is_known or allocation.is_in_use):
             self.effects.fail(request, node_not_found_error(node_id))
             return
         if request.device:
@@ -118,6 +119,8 @@ class Quarantines:
         row = store.quarantines.get((node_id, device))
         if isinstance(request, ReleaseNode):
             self._release(request, device)
+            if node is not None and not device:
+                self.pool.expect_devices(node)
         elif row is None or row.until_ms:
             self._start(node_id, device, request.actor, request.reason, until_ms=0)
         self.effects.reply(request, node_id, result=node_id)

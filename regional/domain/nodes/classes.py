@@ -53,8 +53,9 @@ class NodeClasses:
                 _add(counter, size, sign)
             if devices:
                 owner = [claim.request for claim in node.claims if not claim.project]
-                _add(totals.per_device, _per_device(node, ()), sign)
-                _add(totals.left_by_owner, _per_device(node, owner), sign)
+                usual_disk = max(capability.disk, hardware.initial_disk)
+                _add(totals.per_device, _per_device(node, (), usual_disk), sign)
+                _add(totals.left_by_owner, _per_device(node, owner, capability.disk), sign)
             if hardware.saturated:
                 totals.saturated += sign
             else:
@@ -81,7 +82,9 @@ class NodeClasses:
         )
 
 
-def _per_device(node: NodeResources, owner: Sequence[ResourceRequest]) -> tuple[int, int, int]:
+def _per_device(
+    node: NodeResources, owner: Sequence[ResourceRequest], disk: int
+) -> tuple[int, int, int]:
     """Divide the CPU, memory and disk that the owner leaves among the node's whole devices."""
     capability = node.hardware.capability
     cpu = max(0, capability.cpu - sum(each.cpu for each in owner))
@@ -89,7 +92,7 @@ def _per_device(node: NodeResources, owner: Sequence[ResourceRequest]) -> tuple[
     if node.hardware.unified:  # A default size must leave most of it to the devices.
         memory //= 8
     millis = max(WHOLE, sum(device.partition or WHOLE for device in capability.devices))
-    return cpu * WHOLE // millis, memory * WHOLE // millis, capability.disk * WHOLE // millis
+    return cpu * WHOLE // millis, memory * WHOLE // millis, disk * WHOLE // millis
 
 
 def _add(counter: Counter[K], key: K, sign: int) -> None:

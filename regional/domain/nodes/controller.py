@@ -43,6 +43,8 @@ class NodeController:
         if hello.telemetry is not None:
             self.pool.update_load(node, hello.telemetry)
         self.pool.register(node.id)
+        if len(node.cards) >= len(node.allocation.cards):
+            self.pool.expect_devices(node)
         self.pool.unreachable.discard(node.id)
         self.leases.store_duration()
         self.fencing.on_node_connect(hello)

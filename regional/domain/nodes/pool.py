@@ -56,6 +56,7 @@ class NodeRecord(Value, frozen=True, kw_only=True):
     node: str
     until_ms: int
     connected_ms: int = 0
+    cards: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -66,6 +67,8 @@ class NodeAllocation:
     """Whether the node has a stored `NodeRecord`."""
     connected_ms: int = 0
     """How long the node has been connected in total, up to what the tag `long_run` needs."""
+    cards: tuple[str, ...] = ()
+    """The UUIDs of the physical devices that the node should have."""
     metered_until_ms: int = 0
     """The end of the last interval of any run that has left the node.
 
@@ -166,6 +169,8 @@ class PoolNode:
         """Whether new runs may be placed on the node."""
         if not self.session_id or self.is_leaving or self.is_simulation_refused:
             return False
+        if self.telemetry.disk_problem is not None:
+            return False
         return not (self.pending_ends or self.quarantined or self.has_unknown_runs or self.orphans)
 
     @property
@@ -174,6 +179,16 @@ class PoolNode:
         if self.session_id:
             return Reachability.REACHABLE
         return Reachability.UNKNOWN if self.unknown else Reachability.UNREACHABLE
+
+    @property
+    def cards(self) -> tuple[str, ...]:
+        """The UUIDs of its physical devices. Partitioning a device does not change them."""
+        return tuple(sorted({each.parent or each.uuid for each in self.hello.capability.devices}))
+
+    @property
+    def missing_devices(self) -> list[str]:
+        """The UUIDs of the devices that the node once had, and that nothing has replaced."""
+        return sorted(set(self.allocation.cards).difference(self.cards))
 
     def has_devices_of(self, run: RegionRun) -> bool:
         """Return whether the device indices of a placement still mean the same devices."""
@@ -239,6 +254,7 @@ class NodePool:
         allocation = self.allocation(row.node)
         allocation.metered_until_ms, allocation.is_known = row.until_ms, True
         allocation.connected_ms = row.connected_ms
+        allocation.cards = row.cards
 
     def put_node(self, node_id: str, node: PoolNode | None) -> None:
         """Add or replace a node that has connected, or remove it if `node` is None."""
@@ -290,19 +306,28 @@ class NodePool:
         node.topology_error = self._racks.conflict(location)
         if node.topology_error:
             location = changed(location, rack="", block="")
+        capability = hello.capability
+        if node.telemetry.disk_capacity is not None:
+            capability = changed(capability, disk=node.telemetry.disk_capacity)
         hardware = Hardware.of(
-            node.id, hello.capability, node.tags, hello.address, location, node.reliability
+            node.id, capability, node.tags, hello.address, location, node.reliability
         )
         signals = None if node.signals == NO_SIGNALS else node.signals
-        node.hardware = replace(hardware, saturated=node.load.saturated, signals=signals)
+        node.hardware = replace(
+            hardware,
+            saturated=node.load.saturated,
+            signals=signals,
+            initial_disk=hello.capability.disk,
+        )
 
     def update_load(self, node: PoolNode, telemetry: NodeTelemetry) -> None:
         """Keep a node's report. Scheduling is affected only if a limit was crossed."""
+        old_disk = (node.telemetry.disk_capacity, node.telemetry.disk_problem)
         node.telemetry, before = telemetry, node.load
         node.load = assess_load(telemetry, before)
         devices = node.hello.capability.devices
         self.set_signals(node, assess_signals(telemetry, devices, node.signals))
-        if node.load != before:
+        if node.load != before or old_disk != (telemetry.disk_capacity, telemetry.disk_problem):
             self._describe(node)
             self.mark_changed(node.id)
             self.on_capacity_change()
@@ -394,6 +419,12 @@ class NodePool:
             allocation.is_known = True
             self._save_record(node_id, allocation)
 
+    def expect_devices(self, node: PoolNode) -> None:
+        """Store a node's current devices as those that it should have."""
+        if node.allocation.cards != node.cards:
+            node.allocation.cards = node.cards
+            self._save_record(node.id, node.allocation)
+
     def count_connected_time(self, node: PoolNode) -> bool:
         """Add the time since the last call. Store it and return True after each full hour."""
         allocation, before_ms = node.allocation, node.allocation.connected_ms
@@ -465,7 +496,10 @@ class NodePool:
 
     def _save_record(self, node_id: str, allocation: NodeAllocation) -> None:
         record = NodeRecord(
-            node=node_id, until_ms=allocation.metered_until_ms, connected_ms=allocation.connected_ms
+            node=node_id,
+            until_ms=allocation.metered_until_ms,
+            connected_ms=allocation.connected_ms,
+            cards=allocation.cards,
         )
         self.effects.emit(Write(SHARD, METERED, node_id, record))
 

@@ -57,6 +57,13 @@ class NodeRemoval:
         """Return whether a node was declared dead and has not connected since."""
         return node_id in self._rows and node_id not in self.pool.nodes
 
+    def absent_nodes(self) -> list[str]:
+        """Return the region's nodes that have not connected since the scheduler started."""
+        known = (id_ for id_, each in self.pool.allocations.items() if each.is_known)
+        absent = {id_ for id_ in known if id_ not in self.pool.nodes and id_ not in self._rows}
+        # An idle pilot that is gone needs no attention.
+        return sorted(absent.difference(self.pool.pilots).union(self.pool.missing_nodes()))
+
     def remove(self, request: RemoveNode) -> None:
         """Remove a disconnected node and abandon its runs. The reply is their count."""
         node_id = request.node

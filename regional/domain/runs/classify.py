@@ -9,11 +9,12 @@ from collections.abc import Mapping
 from intertie.base.values import Value, changed
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.evidence import Evidence
-from intertie.model.failure import Diagnosis
+from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.gateway import WITHHELD
 from intertie.model.states import FailureClass, Outcome, Party
+from intertie.model.telemetry import DiskProblem
 from intertie.rules.failure.diagnosis import LIMITS, Observations, diagnose
-from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
+from regional.domain.runs.credits import RUNS_WITH_ALLOWANCE, UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.run import StopIntent
 
 MAX_EVIDENCE = 2_000
@@ -86,6 +87,13 @@ def classify(
         return _lease_expiry_cause(federation_was_down)
     if evidence.get(Evidence.RESIDENCY):
         return Cause(Outcome.REJECTED, None, Party.REGION, "", detail=evidence[Evidence.RESIDENCY])
+    return _unforced_cause(update, evidence)
+
+
+def _unforced_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) -> Cause:
+    """Return the cause of a run that no request, limit or lease has ended."""
+    if evidence.get(Evidence.NODE_DISK):
+        return _node_disk_cause(update, evidence[Evidence.NODE_DISK])
     errno = evidence.get(Evidence.ERRNO, "")
     if errno:
         text = evidence.get(Evidence.EXEC) or _ERRNO_MESSAGES.get(
@@ -94,7 +102,9 @@ def classify(
         return Cause(Outcome.FAILED, FailureClass.USER, Party.TASK, "", detail=text)
     for name, (failure_class, party) in _TRANSFER_FAILURES.items():
         if evidence.get(name):
-            return _transfer_cause(failure_class, party, evidence[name])
+            cause = _transfer_cause(failure_class, party, evidence[name])
+            # Without NODE_DISK, the task's own files may have filled the disk.
+            return changed(cause, credit_percent=0) if name is Evidence.STAGING_SPACE else cause
     if update.exit_code == 0:
         return Cause(Outcome.SUCCEEDED, None, Party.TASK, "")
     return _diagnosed_cause(update, evidence)
@@ -182,6 +192,20 @@ def _transfer_cause(failure_class: FailureClass, party: Party, message: str) -> 
         detail=message,
         credit_percent=UNPROVEN_FAULT_PERCENT,
     )
+
+
+def _node_disk_cause(update: AgentRunUpdate, name: str) -> Cause:
+    """The node has measured its disk, but cannot prove that the run failed because of it."""
+    summary = DiskProblem.__members__.get(name, DiskProblem.NOT_WRITABLE).message
+    found = Diagnosis(
+        failure_class=FailureClass.ENVIRONMENT,
+        confidence=1.0,
+        source=EvidenceSource.KERNEL,
+        summary=summary,
+        at_ms=update.ended_ms,
+    )
+    percent = UNPROVEN_FAULT_PERCENT if update.token.epoch.n <= RUNS_WITH_ALLOWANCE else 0
+    return Cause(Outcome.FAILED, found.failure_class, Party.REGION, summary, found, percent)
 
 
 def _lease_expiry_cause(federation_was_down: bool) -> Cause:

@@ -46,6 +46,7 @@ from serverlib.scheduling.blame import repeated_signature
 
 MAX_FAILURES = 16
 """How many of its latest failed placements a run keeps."""
+_DISK_EVIDENCE = frozenset({Evidence.STAGING_SPACE, Evidence.NODE_DISK})
 _LOCAL_ACTIONS = frozenset({Action.OTHER_NODES, Action.EXCLUDE_HARDWARE})
 _FINAL_OUTCOMES = frozenset({Outcome.CANCELLED, Outcome.TIMED_OUT})
 """Outcomes after which the task is not retried, so leftover processes cannot be duplicated."""
@@ -80,6 +81,10 @@ class RunCompletion:
         cause = blame_unreachable_rank(ranks, cause, self.pool.unreachable)
         run_ms = update.boot_ms + run.placement.overhead_ms
         run_ms = min(run_ms, usage.max_run_ms(run, now, self.timing))
+        if Evidence.NODE_DISK in update.evidence and run.stop is None:
+            # The rest of the time includes builds, which are never credited.
+            percent = cause.credit_percent * min(update.boot_ms, run_ms) // max(1, run_ms)
+            cause = changed(cause, credit_percent=percent)
         observed = run.with_placement(
             started_ms=run.placement.started_ms or update.started_ms,
             run_ms=max(run.placement.run_ms, run_ms),
@@ -105,7 +110,7 @@ class RunCompletion:
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
             # The task chooses its sources and their size, so they must not get a node quarantined.
-            if update.evidence.keys() & {Evidence.STAGING_TRANSIENT, Evidence.STAGING_SPACE}:
+            if update.evidence.keys() & {Evidence.STAGING_TRANSIENT, *_DISK_EVIDENCE}:
                 self.pool.locality.avoid(run)
             else:
                 self.on_placement_end(observed, cause.outcome, failure)
@@ -320,7 +325,7 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
         return None
     digest = ""
     # A signature that repeats on other nodes blames the task, but several disks can be full.
-    is_disk_full = update is not None and Evidence.STAGING_SPACE in update.evidence
+    is_disk_full = update is not None and not _DISK_EVIDENCE.isdisjoint(update.evidence)
     if update is not None and cause.outcome is Outcome.FAILED and not is_disk_full:
         tail = update.evidence.get(Evidence.TAIL, "")
         digest = signature(

@@ -125,6 +125,8 @@ class Hardware:
     saturated: tuple[str, ...] = ()
     """The readings that saturate the node. The pool replaces this object when they change."""
     signals: NodeSignals | None = None
+    initial_disk: int = 0
+    """The free bytes when its agent started. `capability.disk` is the latest measurement."""
 
     @classmethod
     def of(

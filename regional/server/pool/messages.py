@@ -25,7 +25,7 @@ _TELEMETRY = mapper(NodeTelemetry, telemetry_pb2.NodeTelemetry)
 
 def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
     """Convert a node. For an unreachable node, include what will happen next."""
-    free, capability = node.available(), node.hello.capability
+    free, capability = node.available(), node.hardware.capability
     kinds = dict.fromkeys(device_performance(capability, device) for device in capability.devices)
     performance = (*(p for p in capability.performance if p.model == "cpu"), *filter(None, kinds))
     message = pb.Node(
@@ -50,6 +50,7 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
         telemetry=_TELEMETRY.to_pb(node.telemetry),
         owner_devices=node.load.owner_devices,
         saturated=node.load.saturated,
+        missing_devices=node.missing_devices,
     )
     health, *devices = core.health.store.status(node)
     _HEALTH.fill(health, message.health)
@@ -63,7 +64,7 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
 
 
 def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
-    """Convert a node that has runs but has not connected since the scheduler started."""
+    """Convert a node that has not connected since the scheduler started."""
     next_, due_ms = core.monitor.next_action(node)
     return pb.Node(
         name=f"nodes/{node}",

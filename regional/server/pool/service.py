@@ -32,6 +32,7 @@ from intertie.wire.pool import FORECAST, PROVIDER_STATUS, QUEUE_STATUS
 from intertie.wire.tasks import requested_spec
 from regional.domain.core import RegionCore
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
+from regional.domain.nodes.pool import node_not_found_error
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.run import RegionRun, key_of
 from regional.server.pool.failures import FailureMethods, node_id
@@ -113,11 +114,14 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         size = page_size(request.page_size)
         after = self._tokens.open_page("nodes", (), request.page_token)
         core = self._core()
-        nodes = [*core.pool.nodes, *core.pool.missing_nodes()]
+        nodes = [*core.pool.nodes, *core.removal.absent_nodes()]
         names = sorted(name for name in nodes if name > after)
         more = names[size - 1] if len(names) > size else ""
         return pb.ListNodesResponse(
-            nodes=[self._node(name) for name in names[:size]],
+            nodes=[
+                self._node(name) if name in core.pool.nodes else missing_node_to_pb(core, name)
+                for name in names[:size]
+            ],
             next_page_token=self._tokens.seal_page("nodes", (), more),
         )
 
@@ -127,14 +131,10 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
 
     def _node(self, name: str) -> pb.Node:
         core = self._core()
-        if name not in core.pool.nodes and name in core.pool.missing_nodes():
+        if name not in core.pool.nodes and name in core.removal.absent_nodes():
             return missing_node_to_pb(core, name)
         if name not in core.pool.nodes:
-            raise error(
-                Reason.NOT_FOUND,
-                f"Node {name[:63]} has not attached since this scheduler started.",
-                remedy="List the nodes: intertie pool node list.",
-            )
+            raise node_not_found_error(name)
         return node_to_pb(core, core.pool.nodes[name])
 
     async def RemoveNode(

@@ -188,14 +188,18 @@ def test_certificate_cannot_be_renewed_apart_from_its_credential(harness: JoinHa
 
 
 def test_manually_issued_administrator_returns_within_the_limit(harness: JoinHarness) -> None:
-    for name, days, expect in (("weekend", 3, 0), ("gone", 100, DENIED)):
+    for name, days, expect in (("future", -1, 0), ("weekend", 3, 0), ("gone", 100, DENIED)):
         identity, subject = harness.path / name, f"spiffe://{TD}/admin/{name}"
         where = (str(harness.path / "ca"), str(identity), subject)
         harness.cli("admin", "ca", "issue", *where, "--join-endpoint", harness.endpoint)
         access = ("--endpoint", harness.replica.address, "--identity", str(identity))
         harness.cli("auth", "context", "add", name, *access, config="manual.toml")
         expire(identity, harness.path / "ca", days)
-        harness.cli("auth", "whoami", config="manual.toml", expect=expect)
+        output = harness.cli("auth", "whoami", config="manual.toml", expect=expect).output
+    remedy = " ".join(output.split()).partition("host: intertie ")[2].split()[:10]
+    values = {"DIR/ca": where[0], "IDENTITY_DIR": where[1], "HOST:PORT": harness.endpoint}
+    harness.cli(*(values.get(word, word) for word in remedy))
+    harness.cli("auth", "whoami", config="manual.toml")
 
 
 def test_key_of_a_credential_cannot_pose_as_a_manual_identity(harness: JoinHarness) -> None:

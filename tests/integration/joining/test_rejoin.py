@@ -1,6 +1,7 @@
 """Rejoining with the log key, cordons, drains and intermediate CAs."""
 
 import json
+import os
 import shutil
 from pathlib import Path
 from unittest.mock import ANY
@@ -43,9 +44,13 @@ def test_region_that_lost_its_ca_rejoins_with_its_log_key(
     harness.stop_region(region)
     (tmp_path / "eu" / "ca" / "ca-key.pem").unlink()
     shutil.rmtree(tmp_path / "eu" / "identity")
+    user = os.geteuid() or 4321  # With sudo, the region's files belong to another user.
+    for path in (tmp_path / "eu", *(tmp_path / "eu").rglob("*")):
+        os.chown(path, user, -1)
     wider = rejoin(harness, tmp_path / "eu", expect=6, host="gw.bank.example")
     assert "was not approved for gw.bank.example" in wider, "a rejoin must not add hosts"
     assert "has a new CA certificate" in rejoin(harness, tmp_path / "eu")
+    assert {path.stat().st_uid for path in (tmp_path / "eu").rglob("*")} == {user}
     harness.serve_region(tmp_path / "eu")
     eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
 

@@ -42,6 +42,7 @@ class Node:
             transfers=self._transfers,
             collector=self.collector,
             health=AsyncMock(),
+            disk_problem=AsyncMock(return_value=None),
             bulkhead=MagicMock(),
             crashes=CrashRecords(state / "crashes", "boot"),
             drain_links=AsyncMock(),

@@ -46,3 +46,16 @@ async def test_expired_certificate_is_renewed_again_after_the_clock_is_confirmed
     await renewal.renew()
     assert not renewal.is_due
     assert identity.current.identity.not_before_ms > began_ms
+
+
+async def test_certificate_from_the_future_is_replaced(tmp_path: Path) -> None:
+    clock, ahead = FakeClock(), FakeClock()
+    pki = federation_pki(tmp_path, clock=clock)
+    identity = IdentityDirectory(pki.directory("federation/r1"), pki.trust_domain)
+    ahead.advance(DAY_S // 3)
+    # A peer on the same host confirms the wrong clock. Afterwards, no peer can connect.
+    await self_renewal(identity, lambda: pki.root, ahead, Random(1), lambda: True).renew()
+    renewal = self_renewal(identity, lambda: pki.root, clock, Random(1), lambda: False)
+    assert renewal.is_due
+    await renewal.renew()
+    pki.check()(identity.current.cert_pem, clock.now())

@@ -18,7 +18,8 @@ def health_summary(node: Node) -> str:
     counts = Counter(device.state for device in node.device_health)
     states = (HealthState.QUARANTINED, HealthState.PROBATION, HealthState.SUSPECT)
     parts = (f"{counts[s]} device{'s' * (counts[s] > 1)} {s}" for s in states if counts[s])
-    return ", ".join((node.health.state, *parts))
+    disk = node.telemetry.disk_problem if node.telemetry is not None else None
+    return ", ".join((disk or node.health.state, *parts))
 
 
 def health_details(node: Node) -> list[tuple[str, str]]:

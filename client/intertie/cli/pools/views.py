@@ -168,6 +168,13 @@ def _problems(node: Node) -> str:
     return "\n".join(f"{part}: {text}" for part, text in sorted(problems.items()))
 
 
+def _shortages(node: Node) -> list[str]:
+    notes = [f"missing device {uuid}" for uuid in node.missing_devices]
+    if node.telemetry is not None and node.telemetry.disk_problem is not None:
+        notes.append(node.telemetry.disk_problem.message)
+    return notes
+
+
 def _note(node: Node) -> str:
     """Describe why the node gets no new runs and what happens next."""
     quarantine = node.quarantine
@@ -186,7 +193,14 @@ def _note(node: Node) -> str:
         broken = f"it runs no tasks: {node.capability.problems[NO_TASKS]}"
     elif broken:
         broken = f"unavailable: {broken}"
-    notes = (unreachable, quarantined, broken, saturated, owner and f"the owner uses {owner}")
+    notes = (
+        unreachable,
+        quarantined,
+        *_shortages(node),
+        broken,
+        saturated,
+        owner and f"the owner uses {owner}",
+    )
     return "; ".join(
         filter(None, (*notes, node.topology_error, with_due_time(node.next, node.next_ms)))
     )

@@ -91,6 +91,8 @@ def is_hardware_fault(failure: Failure) -> bool:
 
 def costs_no_attempt(failure: Failure) -> bool:
     """Return whether the node's own evidence shows that the task did not cause a failure."""
+    if failure.is_node_fault and failure.diagnosis is not None and failure.diagnosis.is_verified:
+        return True
     is_mismatch = failure.failure_class is FailureClass.DRIVER
     return is_mismatch or failure.is_lease_expiry or is_hardware_fault(failure)
 

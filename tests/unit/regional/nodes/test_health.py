@@ -20,10 +20,10 @@ from intertie.model.health import (
 from intertie.model.pool import Summary
 from intertie.model.spec import Gang, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
+from intertie.model.telemetry import DeviceTelemetry, DiskProblem, NodeTelemetry
 from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.effects import Alarm
-from regional.domain.events import QuarantineNode, ReleaseNode
+from regional.domain.events import QuarantineNode, ReleaseNode, RemoveNode
 from regional.domain.health.store import Quarantined
 from regional.domain.rows import QUARANTINED
 from serverlib.runtime.effects import Fail, Tick
@@ -259,6 +259,42 @@ def test_device_that_is_missing_after_a_restart_is_reported(connected: Region) -
         connected.attach(capability=changed(CAPABILITY, devices=gpus(count)))
     (incident,) = connected.core.health.store.records["n1"].incidents
     assert incident.reason == "devices missing after a restart: 2"
+
+
+def test_nodes_and_their_devices_are_expected_after_a_restart(connected: Region) -> None:
+    connected.attach(capability=changed(CAPABILITY, devices=gpus(3)))
+    for _ in range(2):
+        connected.restart()
+        assert connected.core.removal.absent_nodes() == ["n1"]
+        connected.attach(capability=changed(CAPABILITY, devices=gpus(2)))
+        assert connected.core.pool.nodes["n1"].missing_devices == [gpus(3)[2].uuid]
+    connected.handle(
+        ReleaseNode(
+            correlation_id=1,
+            node="n1",
+            actor="ann",
+            reason="sold",
+            request_id="r1",
+            request_digest="",
+        )
+    )
+    assert not connected.core.pool.nodes["n1"].missing_devices
+    connected.restart()
+    connected.handle(
+        RemoveNode(correlation_id=2, request_id="r2", request_digest="", node="n1", reason="sold")
+    )
+    connected.restart()
+    assert not connected.core.removal.absent_nodes()
+
+
+@pytest.mark.parametrize(
+    "full", [NodeTelemetry(disk_capacity=1), NodeTelemetry(disk_problem=DiskProblem.NO_INODES)]
+)
+def test_a_run_waits_for_disk_space(connected: Region, spec: TaskSpec, full: NodeTelemetry) -> None:
+    connected.from_node("n1", Heartbeat(seq=10, telemetry=full))
+    assert not sent(connected.assign(spec)[1], StartRun)
+    freed = Heartbeat(seq=11, telemetry=NodeTelemetry(disk_capacity=1 << 40))
+    assert sent(connected.from_node("n1", freed), StartRun)
 
 
 def test_quarantined_node_returns_on_probation(connected: Region, spec: TaskSpec) -> None:

@@ -486,6 +486,26 @@ def test_a_fault_of_the_node_that_a_tenant_can_cause_is_neither_blamed_nor_credi
 
 
 @pytest.mark.parametrize(
+    ("evidence", "credit_ms"),
+    [
+        ({Evidence.NODE_DISK: "NO_SPACE"}, 2_000),
+        ({Evidence.NODE_DISK: "NO_SPACE", Evidence.DISK: "over its limit"}, 0),
+        ({Evidence.STAGING_SPACE: "its files do not fit"}, 0),
+    ],
+)
+def test_a_full_disk_is_credited_unless_the_task_may_have_filled_it(
+    connected: Region, evidence: dict[Evidence, str], credit_ms: int
+) -> None:
+    (start,) = sent(connected.assign(move_spec(), retries=0)[1], StartRun)
+    connected.report_running("n1", start)
+    connected.sample("n1", start, 1, ms=4_000, final=True)
+    connected.report_ended("n1", start, exit_code=1, boot_ms=4_000, evidence=evidence)
+    (end,) = connected.records("run_end")
+    assert end.get("hardware_ms", 0) == credit_ms
+    assert not connected.core.health.store.records
+
+
+@pytest.mark.parametrize(
     ("source", "hardware_ms"), [(EvidenceSource.DEVICE, 3_000), (EvidenceSource.LOG, 0)]
 )
 def test_only_a_verified_hardware_failure_is_credited(

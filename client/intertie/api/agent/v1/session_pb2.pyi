@@ -130,7 +130,7 @@ class PilotStatus(_message.Message):
     def __init__(self, remaining_ms: _Optional[int] = ..., leaving: _Optional[str] = ..., notice_ms: _Optional[int] = ..., is_planned: bool = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("seq", "free_disk_bytes", "telemetry", "cached", "has_cached")
+    __slots__ = ("seq", "telemetry", "cached", "has_cached")
     class CachedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -139,16 +139,14 @@ class Heartbeat(_message.Message):
         value: int
         def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     SEQ_FIELD_NUMBER: _ClassVar[int]
-    FREE_DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
     TELEMETRY_FIELD_NUMBER: _ClassVar[int]
     CACHED_FIELD_NUMBER: _ClassVar[int]
     HAS_CACHED_FIELD_NUMBER: _ClassVar[int]
     seq: int
-    free_disk_bytes: int
     telemetry: _telemetry_pb2.NodeTelemetry
     cached: _containers.ScalarMap[str, int]
     has_cached: bool
-    def __init__(self, seq: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: bool = ...) -> None: ...
+    def __init__(self, seq: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: bool = ...) -> None: ...
 
 class AgentRunUpdate(_message.Message):
     __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "diagnosis", "unmatched_outputs", "conditions", "progress")

@@ -1,10 +1,22 @@
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class DiskProblem(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    DISK_PROBLEM_UNSPECIFIED: _ClassVar[DiskProblem]
+    DISK_PROBLEM_NO_SPACE: _ClassVar[DiskProblem]
+    DISK_PROBLEM_NO_INODES: _ClassVar[DiskProblem]
+    DISK_PROBLEM_NOT_WRITABLE: _ClassVar[DiskProblem]
+DISK_PROBLEM_UNSPECIFIED: DiskProblem
+DISK_PROBLEM_NO_SPACE: DiskProblem
+DISK_PROBLEM_NO_INODES: DiskProblem
+DISK_PROBLEM_NOT_WRITABLE: DiskProblem
 
 class DeviceTelemetry(_message.Message):
     __slots__ = ("index", "utilization", "memory", "memory_bandwidth", "power", "throttled", "temperature", "clock", "owner_memory", "owner_utilization", "pcie", "thermal_headroom")
@@ -35,7 +47,7 @@ class DeviceTelemetry(_message.Message):
     def __init__(self, index: _Optional[int] = ..., utilization: _Optional[float] = ..., memory: _Optional[float] = ..., memory_bandwidth: _Optional[float] = ..., power: _Optional[float] = ..., throttled: _Optional[float] = ..., temperature: _Optional[float] = ..., clock: _Optional[float] = ..., owner_memory: _Optional[int] = ..., owner_utilization: _Optional[float] = ..., pcie: _Optional[float] = ..., thermal_headroom: _Optional[float] = ...) -> None: ...
 
 class NodeTelemetry(_message.Message):
-    __slots__ = ("devices", "cpu_pressure", "memory_pressure", "io_pressure", "owner_cpu", "owner_memory", "coolant_headroom")
+    __slots__ = ("devices", "cpu_pressure", "memory_pressure", "io_pressure", "owner_cpu", "owner_memory", "coolant_headroom", "disk_capacity", "disk_problem")
     DEVICES_FIELD_NUMBER: _ClassVar[int]
     CPU_PRESSURE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_PRESSURE_FIELD_NUMBER: _ClassVar[int]
@@ -43,6 +55,8 @@ class NodeTelemetry(_message.Message):
     OWNER_CPU_FIELD_NUMBER: _ClassVar[int]
     OWNER_MEMORY_FIELD_NUMBER: _ClassVar[int]
     COOLANT_HEADROOM_FIELD_NUMBER: _ClassVar[int]
+    DISK_CAPACITY_FIELD_NUMBER: _ClassVar[int]
+    DISK_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     devices: _containers.RepeatedCompositeFieldContainer[DeviceTelemetry]
     cpu_pressure: float
     memory_pressure: float
@@ -50,4 +64,6 @@ class NodeTelemetry(_message.Message):
     owner_cpu: int
     owner_memory: int
     coolant_headroom: float
-    def __init__(self, devices: _Optional[_Iterable[_Union[DeviceTelemetry, _Mapping]]] = ..., cpu_pressure: _Optional[float] = ..., memory_pressure: _Optional[float] = ..., io_pressure: _Optional[float] = ..., owner_cpu: _Optional[int] = ..., owner_memory: _Optional[int] = ..., coolant_headroom: _Optional[float] = ...) -> None: ...
+    disk_capacity: int
+    disk_problem: DiskProblem
+    def __init__(self, devices: _Optional[_Iterable[_Union[DeviceTelemetry, _Mapping]]] = ..., cpu_pressure: _Optional[float] = ..., memory_pressure: _Optional[float] = ..., io_pressure: _Optional[float] = ..., owner_cpu: _Optional[int] = ..., owner_memory: _Optional[int] = ..., coolant_headroom: _Optional[float] = ..., disk_capacity: _Optional[int] = ..., disk_problem: _Optional[_Union[DiskProblem, str]] = ...) -> None: ...
