@@ -146,6 +146,8 @@ nav:
           - Manage accounts and packages: billing/accounts.md
           - Publish prices: billing/tariffs.md
           - Issue and verify invoices: billing/invoices.md
+          - Dispute and credit charges: billing/disputes.md
+          - Connect a billing system: billing/billing-systems.md
           - Report and export costs: billing/reports.md
           - Settle between operators: billing/settlement.md
       - Concepts:

@@ -575,9 +575,21 @@ class Application(BaseApplication):
 
         rater = Rater(charges, grants.find, tariff, clock)
         issuer = Issuer(
-            self.config.trust_domain, keys.statements, lambda payer: tasks.core.accounts.get(payer)
+            self.config.trust_domain,
+            keys.statements,
+            lambda payer: tasks.core.accounts.get(payer),
+            lambda: tasks.core.generations.current.since_ms,
         )
-        return Billing(charges, rater, mirror, self._regions, is_synced, issuer, clock)
+        return Billing(
+            charges,
+            rater,
+            mirror,
+            self._regions,
+            is_synced,
+            issuer,
+            clock,
+            lambda: tasks.core.generations.check_writable(),
+        )
 
     def _make_ban_publisher(self) -> BanPublisher:
         in_etcd = bool(self.config.etcd.endpoints)

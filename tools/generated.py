@@ -28,6 +28,7 @@ GENERATED = (
     # First, because the reference of the task file reads it.
     Document("client/intertie/formats/field_descriptions.json", "tools.docs.fields"),
     Document("docs/reference/cli", "tools.docs.cli", is_directory=True),
+    Document("proto/schemas", "tools.docs.schemas", is_directory=True),
     Document("docs/reference/errors.md", "tools.docs.errors"),
     Document("docs/reference/task-file.md", "tools.docs.tasks"),
     Document("docs/reference/metrics.md", "tools.docs.metrics"),
@@ -57,7 +58,7 @@ def refresh(document: Document, *, check: bool) -> bool:
     path = ROOT / document.path
     files = {path: text}
     if document.is_directory:
-        files = dict.fromkeys(path.glob("*.md"), "")
+        files = dict.fromkeys(path.glob("[!.]*.*"), "")
         files |= {path / name: page for name, page in json.loads(text).items()}
     results = [_refresh_file(*file, document.module, check=check) for file in files.items()]
     return all(results)

@@ -213,7 +213,7 @@ class FederationCore:
         self.activity = ActivityTracker()
         self.accounts = Accounts(effects, self.router, self.registry.records, projects.records)
         self.funds = Funds(effects, self.accounts, projects.get)
-        self.ledger = ReservationLedger(effects, timing.grant_ahead_ms, self.funds, self.quotas)
+        self.ledger = ReservationLedger(effects, timing, self.funds, self.quotas)
 
     def _init_links(self) -> None:
         """Create the components for groups of tasks that connect to each other."""

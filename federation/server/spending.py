@@ -28,9 +28,9 @@ _GRANTS_AT_ONCE = 1_000
 class _PackageUse:
     """One payer's use of packages on invoices, and its charges since then by hour."""
 
-    def __init__(self, invoiced: dict[str, Decimal]) -> None:
+    def __init__(self, invoiced: dict[str, Decimal], hours: HourlyCosts) -> None:
         self._invoiced = invoiced
-        self._hours = HourlyCosts()
+        self._hours = hours
         self._cached: tuple[tuple[Package, ...], dict[str, int]] | None = None
 
     def add(self, charge: Charge) -> None:
@@ -122,16 +122,8 @@ class SpendingReader:
         return Spending(by_project=by_project, by_package=by_package)
 
     async def _read_payer(self, payer: str) -> _PackageUse:
-        store, use = self._store, _PackageUse({})
-        async for invoice, _ in store.invoices(payer=payer):
-            use = _PackageUse(drawn_after(invoice.drawn_before, invoice.draws))
-        first_open = next((close.next_open for close in await store.closes(1)), ("", 1))
-        periods = {t.period async for t in store.totals(payer=payer) if t.period >= first_open[0]}
-        for period in periods:
-            async for charge in store.charges(period, payer):
-                if (period, charge.part) >= first_open:
-                    use.add(charge)
-        return use
+        store = self._store
+        return _PackageUse(await store.invoiced_draws(payer), await store.uninvoiced_hours(payer))
 
     async def _rated_ms(self) -> dict[str, int]:
         holds, rated_ms = dict(self._tasks.core.funds.holds), dict[str, int]()

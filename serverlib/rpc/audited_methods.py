@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from intertie.identity.spiffe import Role
 
 _FEDERATION = "/intertie.api.federation.v1."
+_DISPUTES = "/intertie.api.metering.v1.DisputeService/"
 _REGIONAL = "/intertie.api.regional.v1."
 
 
@@ -111,6 +112,11 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _REGIONAL + "PoolService/EvictRun": AuditRule("task"),
     "/intertie.api.metering.v1.MeteringService/ClosePeriod": AuditRule(
         "period", details=("early",)
+    ),
+    _DISPUTES + "OpenDispute": AuditRule("task", details=("region",)),
+    _DISPUTES + "RejectDispute": AuditRule("task", details=("region",)),
+    _DISPUTES + "IssueCredit": AuditRule(
+        "task", details=("payer", "region", "amount", "start_ms", "end_ms", "borne_by")
     ),
     _REGIONAL + "PoolService/CreateAdjustment": AuditRule("rid", details=("seq", "quantity")),
     _REGIONAL + "PoolService/RotateLogKey": AuditRule("vkey"),

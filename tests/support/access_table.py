@@ -179,7 +179,11 @@ RPCS = [
     # test_metering.py checks that these return only the records of the caller's project.
     *_rows("MeteringService", "GetTrustFile GetPriceLists GetGrants PullInvoices", ANYONE),
     *_rows("MeteringService", "PullEntries GetLogCheckpoint GetStatement", ANYONE),
-    *_rows("MeteringService", "GetReceipt", ANYONE, "NOT_FOUND"),
+    *_rows("MeteringService", "GetReceipt FollowEntries", ANYONE, "NOT_FOUND"),
+    # test_disputes.py checks that these concern only the charges of the caller's project.
+    *_rows("DisputeService", "OpenDispute", ANYONE, "INVALID_FIELD"),
+    *_rows("DisputeService", "PullDisputes", ANYONE),
+    *_rows("DisputeService", "RejectDispute IssueCredit", NOBODY),
     *_rows("MeteringService", "GetWitnessed AddLogCheckpoint PushEntries", NOBODY),
     *_rows("MeteringService", "ArchiveLogs PublishTariff ClosePeriod", NOBODY),
     *_rows("ReportService", "ReadReport", ANYONE, kind="REPORT_KIND_USAGE", group_by="user"),

@@ -161,6 +161,8 @@ def add_package(
 ) -> None:
     """Add a prepaid package. The account's runs are then limited to its balance.
 
+    For goodwill, use `intertie bill credit`, which does not make the account prepaid.
+
     Example: intertie bill account add-package acme '500 EUR' --expires 365d --id order-1042
     """
     if hours := re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,5})?) ?CU-hours?", amount):

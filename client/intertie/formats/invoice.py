@@ -11,8 +11,8 @@ from intertie.formats.text import format_time, trim_zeros
 
 def invoice_heading(of: Invoice) -> list[tuple[str, str]]:
     """Return the labels and values above the lines."""
-    part = f", part {of.close.part}" if of.close.early or of.close.part > 1 else ""
-    return [
+    part = f", part {of.close.part}" if of.close.is_partial else ""
+    heading = [
         ("credit note" if of.is_credit_note else "invoice", of.number),
         ("issuer", of.issuer),
         ("payer", of.payer),
@@ -20,6 +20,18 @@ def invoice_heading(of: Invoice) -> list[tuple[str, str]]:
         ("period", of.close.period + part),
         ("issued", format_time(of.close.closed_ms)),
     ]
+    if of.voids_after is not None:
+        heading += [("voids", f"documents of earlier series after serial number {of.voids_after}")]
+    if (credit := of.credit) is not None:
+        heading += [
+            ("task", credit.task),
+            ("since", format_time(credit.start_ms)),
+            ("until", format_time(credit.end_ms)),
+            ("reason", credit.reason),
+            ("borne by", credit.borne_by.value),
+            ("reference", credit.request_id),
+        ]
+    return heading
 
 
 def line_table(of: Invoice, *, wide: bool) -> tuple[list[str], list[list[str]]]:

@@ -44,7 +44,7 @@ from intertie.billing.metering.log.receipt import Receipt, check_receipt
 from intertie.billing.metering.log.tiles import WIDTH, Tile, TreeEdge, tiles_after_append
 from intertie.billing.metering.log.trust import Trust, open_checkpoint
 from intertie.billing.metering.log.witness import WitnessDecision, decide, request_origin
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.shards import MIRROR_SHARD
 from serverlib.blobs.archive import Archive
 
@@ -62,7 +62,7 @@ class _Log:
     """Cached state of one log. `head` is None when it must be reloaded from the store."""
 
     origin: str
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Condition = field(default_factory=asyncio.Condition)
     head: LogHead | None = None
     edge: TreeEdge = field(default_factory=TreeEdge)
     fork: str = ""
@@ -116,6 +116,34 @@ class Mirror:
         log = self._log(origin)
         async with log.lock:
             return await self._load(log)
+
+    async def wait_for_size(self, origin: str, size: int) -> LogHead:
+        """Return the state of a log once it has published at least `size` entries."""
+        log = self._log(origin)
+        async with log.lock:
+            while (head := await self._load(log)).published_size < size:
+                await log.lock.wait()
+            return head
+
+    async def locate(self, origin: str, cursor: bytes) -> int:
+        """Return the size of a reader's checkpoint. A restored mirror waits until it has caught up.
+
+        Raises:
+            IntertieError: INVALID_FIELD if it belongs to another log; LOG_FORK if it belongs to
+                another history of this log.
+        """
+        try:
+            seen = open_checkpoint(cursor, self._trust(origin)).checkpoint
+        except MeteringError as exc:
+            problem = f"is not a checkpoint of {origin} ({exc.code.value})"
+            raise invalid("cursor", problem, remedy="Keep one cursor for each log.") from None
+        await self.wait_for_size(origin, seen.size)
+        with self._reporting_corruption(origin):
+            root = await self._reader.root_at(origin, seen.size)
+        if root != seen.root:
+            message = f"cursor: the first {seen.size} entries of {origin} have another root."
+            raise error(Reason.LOG_FORK, message, remedy="Keep the cursor as evidence of a fork.")
+        return seen.size
 
     async def push(self, origin: str, start: int, entries: Sequence[bytes]) -> int:
         """Store entries from index `start` and return the size of the mirror. Idempotent.
@@ -386,6 +414,7 @@ class Mirror:
         self, log: _Log, head: LogHead, edge: TreeEdge, changes: Sequence[Change]
     ) -> None:
         log.head = None  # Invalidate the cache until the commit is confirmed.
+        log.lock.notify_all()
         put = Put(HEAD, log.origin, encode(head))
         try:
             await self._store.commit([ShardCommit(MIRROR_SHARD, self._epoch, 0, [*changes, put])])

@@ -109,11 +109,13 @@ async def list_invoices(visit: Visit) -> Response:
     found = list[tuple[Invoice, bool]]()
     next_page = ""
     keys = await _signing_keys(client)
-    stream = client.invoices(visit.query("month"), visit.query("payer"), after=visit.number("page"))
+    stream = client.invoices(
+        visit.query("month"), visit.query("payer"), after=visit.number("page", 2**62)
+    )
     async with aclosing(stream):
         async for invoice, envelope in stream:
             if len(found) == INVOICES_PER_PAGE:
-                next_page = found[-1][0].number.rpartition("-")[2]
+                next_page = str(found[-1][0].serial)
                 break
             found.append((invoice, _is_signed(envelope, keys)))
     return visit.render("billing/invoices.html", invoices=found, next_page=next_page)

@@ -108,6 +108,11 @@ class Generations:
             self._effects.write_global(GENERATION, GENERATION_KEY, self.current)
             self._effects.emit(PublishMark(mark=self._signed_mark()))
 
+    def check_writable(self) -> None:
+        """Raise STORE_BEHIND if the store is read-only."""
+        if self.read_only_reason:
+            raise self._store_behind_error()
+
     def check_hello(self, hello: RegionHello) -> IntertieError | None:
         """Check the mark of a connecting region. Return STORE_BEHIND if the store is read-only."""
         if hello.high_water is not None:

@@ -13,19 +13,24 @@ from intertie.base.codec import encode
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
 from intertie.billing.charges.closing import close_period
+from intertie.billing.charges.credits import issue_credit_note, reverse_charges
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.metering import records
+from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.trust import parse_trust
+from intertie.billing.metering.observation import CancelDelay
 from intertie.billing.metering.records import Body
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import ChargeKind, sum_by_line
-from intertie.billing.pricing.invoice import PAYLOAD_TYPE, Invoice
+from intertie.billing.pricing.invoice import PAYLOAD_TYPE, CreditBearer, CreditOrder, Invoice
 from intertie.errors import IntertieError
 from intertie.model.account import BillingAccount, Package
+from intertie.model.money import Money
 from intertie.sdk.metering.invoices import InvoiceVerdict, InvoiceVerifier, read_invoice
 from serverlib.store.charges import open_charge_store
 from tests.support.month import CPU, DAY_MS, Month, Tamper
+from tests.support.schemas import assert_follows_schema
 
 FEBRUARY_MS = Month().start_ms + 32 * DAY_MS
 MARCH_MS = FEBRUARY_MS + 30 * DAY_MS
@@ -370,3 +375,60 @@ async def test_invoice_without_the_future_usage_of_a_live_run_verifies_later(
         await close_period(store, period, month.issuer, now_ms)
     assert [quantity([each]) for each in await issued(store)] == [60_000, 120_000]
     await assert_all_verify(month, store, tmp_path)
+
+
+@pytest.mark.parametrize("is_known_at_first_close", [True, False])
+async def test_late_cancel_is_credited_for_one_lease_whenever_it_becomes_known(
+    store: ChargeStore, tmp_path: Path, is_known_at_first_close: bool
+) -> None:
+    month = Month(tasks=1, minutes=30)
+    ((digest, observed),) = month.observations.items()
+    cancel = CancelDelay(at_ms=month.start_ms + 12_000, delay_ms=1_500_000, lease_ms=600_000)
+    first = cancel if is_known_at_first_close else changed(cancel, delay_ms=0)
+    month.observations[digest] = replace(observed, ended=False, cancel=first)
+    await month.rate(store, batch=7)
+    await close_period(store, "2026-01", month.issuer, observed.until_ms, early=True)
+    month.observations[digest] = replace(observed, cancel=cancel)
+    await month.rater(store).recheck(only_exceeded=True)
+    await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+
+    lines = [line for each in await issued(store) for line in each.lines if line.meter == CPU]
+    assert {n.sku: n.quantity for n in lines} == {CPU: 1_800_000, f"{CPU}/late_cancel": -600_000}
+    times = {c.sku: c.quantity async for c in store.totals(kinds=[ChargeKind.INFO])}
+    assert (times["late_cancel_ms"], times["late_cancel_uncredited_ms"]) == (1_500_000, 900_000)
+    await assert_all_verify(month, store, tmp_path)
+    assert_follows_schema("observation", payload_of(month.observations[digest].sign(month.signer)))
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+async def test_credit_note_returns_to_the_package_that_paid(
+    store: ChargeStore, tmp_path: Path, is_closed: bool
+) -> None:
+    month = Month(tasks=1, minutes=150)
+    packages = (Package(id="p", unit="EUR", amount=10 * 10**9),)
+    issuer = replace(month.issuer, account_of=lambda id_: BillingAccount(id=id_, packages=packages))
+    await month.rate(store)
+    if is_closed:
+        await close_period(store, "2026-01", issuer, FEBRUARY_MS)
+    order = CreditOrder(
+        task=month.observation(0).grant.task,
+        region="",
+        start_ms=0,
+        end_ms=0,
+        amount=Money("EUR", 3),
+        borne_by=CreditBearer.OPERATOR,
+        reason="slow",
+        request_id="",
+    )
+    charges = reverse_charges(order, [charge async for charge in store.charges()])
+    note = await issue_credit_note(
+        store, await store.version(), issuer, order, charges, FEBRUARY_MS
+    )
+    for period in ("2026-01", "2026-02"):
+        await close_period(store, period, issuer, MARCH_MS)
+    amounts = sorted((each.total, each.due) for each in await issued(store))
+    assert amounts == [("-3.00", "0.00"), ("3.44", "0.00")]
+    assert round((await store.invoiced_draws("acme"))["p"] / 10**9, 2) == Decimal("0.44")
+    await assert_all_verify(month, store, tmp_path)
+    doubled = note.with_sums(sum_by_line(charges * 2), note.draws)
+    assert "exceeds the charge" in (await verify(month, doubled, tmp_path)).errors[0]

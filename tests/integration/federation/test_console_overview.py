@@ -16,6 +16,8 @@ from intertie.api.federation.v1.account_service_pb2_grpc import AccountServiceSt
 from intertie.api.federation.v1.project_service_pb2 import GetActivityRequest
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceStub
 from intertie.api.federation.v1.task_service_pb2 import CancelTaskRequest
+from intertie.api.metering.v1.dispute_service_pb2 import IssueCreditRequest
+from intertie.api.metering.v1.dispute_service_pb2_grpc import DisputeServiceStub
 from intertie.api.metering.v1.metering_service_pb2 import ClosePeriodRequest
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.values import changed
@@ -145,6 +147,10 @@ async def test_bills_are_limited_to_their_payer_and_escaped(
     for file, column, field in (("usage", "cost", "exact"), ("focus", "BilledCost", "due")):
         rows = csv.DictReader((await web.get(f"/billing/{file}.csv?{by_team}")).text.splitlines())
         assert sum(Decimal(row[column]) for row in rows) == Decimal(invoice[field])
+
+    goodwill = IssueCreditRequest(payer="demo", amount="5 EUR", reason=HTML)
+    note = await DisputeServiceStub(admin).IssueCredit(goodwill)
+    assert "Goodwill" in (await web.get(f"/billing/invoices/{note.number}")).text
 
     page = (await web.get(own)).text
     assert "core hours" in page

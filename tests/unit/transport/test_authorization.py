@@ -85,6 +85,7 @@ def test_billing_reads_metering_and_nothing_else() -> None:
     allowed -= own | {m for m in allowed if m.endswith(("/ListCredentials", "/RevokeCredential"))}
     services = {method.split("/")[1] for method in allowed}
     assert services == {
+        "intertie.api.metering.v1.DisputeService",
         "intertie.api.metering.v1.MeteringService",
         "intertie.api.metering.v1.ReportService",
         "intertie.api.federation.v1.AccountService",

@@ -3,28 +3,25 @@
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from decimal import Decimal
 
 from intertie.base.codec import encode
 from intertie.base.values import changed
 from intertie.billing.charges.rater import decode_state
-from intertie.billing.charges.store import ChargeStore
+from intertie.billing.charges.store import ChargeStore, SignedInvoice
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.record_ids import MONTH
 from intertie.billing.pricing.charges import Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import (
     PAYLOAD_TYPE,
+    SERIES_SIZE,
     Invoice,
     LogRoot,
     PeriodClose,
-    prepaid_and_due,
-    to_lines,
 )
 from intertie.billing.pricing.packages import HourlyCosts, cover, drawn_after
 from intertie.errors import invalid
 from intertie.model.account import BillingAccount
-from intertie.model.money import minor_digits
 
 SETTLED_MS = 60_000
 """The end of a run that was observed this long before a close is certainly known at the close."""
@@ -41,11 +38,47 @@ _FINDINGS = {
 
 @dataclass(frozen=True, slots=True)
 class Issuer:
-    """The federation's trust domain and key, and its lookup of a payer's account."""
+    """The federation's trust domain and key, and its lookup of a payer's account.
+
+    `restored_ms` returns the UTC time of the store's last restore, or 0. It names the series of
+    invoice numbers. A counter could not, because the same backup can be restored twice.
+    """
 
     name: str
     signer: StatementSigner
     account_of: Callable[[str], BillingAccount] = lambda payer: BillingAccount(id=payer)
+    restored_ms: Callable[[], int] = lambda: 0
+
+    @property
+    def series_start(self) -> int:
+        """The serial number before the first one of the current series."""
+        return self.restored_ms() // 1000 * SERIES_SIZE
+
+    async def next_serial(self, store: ChargeStore) -> int:
+        """Return the serial number of the next invoice or credit note."""
+        return max(await store.last_serial(), self.series_start) + 1
+
+    async def draft(
+        self, store: ChargeStore, payer: str, currency: str, close: PeriodClose
+    ) -> Invoice:
+        """Return a payer's next document, without a number and amounts."""
+        account = self.account_of(payer)
+        start = self.series_start
+        return Invoice(
+            voids_after=await store.last_serial(up_to=start) if start else None,
+            issuer=self.name,
+            payer=payer,
+            bill_to=tuple(filter(None, (account.display_name, *account.address.splitlines()))),
+            currency=currency,
+            close=close,
+            previous=None,
+            packages=account.packages,
+            drawn_before=await store.invoiced_draws(payer) if account.packages else {},
+        )
+
+    def sign(self, invoice: Invoice) -> SignedInvoice:
+        """Return a numbered document with its envelope."""
+        return invoice, self.signer.sign(PAYLOAD_TYPE, encode(invoice))
 
 
 async def close_period(
@@ -66,45 +99,43 @@ async def close_period(
     if period < first_open[0]:
         return False
     async for charge in store.totals():
-        if first_open <= (charge.period, charge.part) < (period, 1) and sum_by_line([charge]):
+        is_earlier = first_open <= (charge.period, charge.part) < (period, 1)
+        if is_earlier and charge.part > 0 and sum_by_line([charge]):
             remedy = f"Close it first: intertie bill close {charge.period}"
             raise invalid("period", f"{charge.period} has usage and is still open", remedy=remedy)
-    exceeded = await store.exceeded_grants(now_ms - SETTLED_MS)
-    close = PeriodClose(
-        period=period,
-        part=max((period, 1), first_open)[1],
-        early=early,
-        closed_ms=now_ms,
-        logs={name: LogRoot(t.size, t.root().hex()) for name, t in (await store.rated()).items()},
-        limits={grant: decode_state(s.encode()).billable_ms for grant, s in exceeded.items()},
-    )
-    serial, signed = await store.last_serial(), []
+    part = max((period, 1), first_open)[1]
+    close = await describe_close(store, period, part, now_ms, early=early)
+    first_serial = await issuer.next_serial(store)
+    signed: list[SignedInvoice] = []
     async for sums in sums_by_payer(store, close):
-        account = issuer.account_of(sums[0].payer)
-        drawn: dict[str, Decimal] = {}
-        if account.packages:
-            async for earlier, _ in store.invoices(payer=account.id):
-                drawn = drawn_after(earlier.drawn_before, earlier.draws)
+        draft = changed(await issuer.draft(store, sums[0].payer, "", close), previous=previous)
         for currency in sorted({charge.currency for charge in sums}):
-            draft = Invoice(
-                issuer=issuer.name,
-                payer=account.id,
-                bill_to=tuple(filter(None, (account.display_name, *account.address.splitlines()))),
-                currency=currency,
-                close=close,
-                previous=previous,
-                packages=account.packages,
-                drawn_before=drawn,
-            )
-            invoice = await with_amounts(draft, sums, store)
-            serial, drawn = serial + 1, drawn_after(drawn, invoice.draws)
-            prefix = "CN" if invoice.is_credit_note else "INV"
-            payload = encode(changed(invoice, number=f"{prefix}-{serial:06}"))
-            signed.append((serial, account.id, issuer.signer.sign(PAYLOAD_TYPE, payload)))
+            invoice = await with_amounts(changed(draft, currency=currency), sums, store)
+            draft = changed(draft, drawn_before=drawn_after(draft.drawn_before, invoice.draws))
+            signed.append(issuer.sign(invoice.numbered(first_serial + len(signed))))
     if early and not signed:
         return False
     await store.add_close(version, close, signed)
     return True
+
+
+async def describe_close(
+    store: ChargeStore, period: str, part: int, now_ms: int, *, early: bool
+) -> PeriodClose:
+    """Return what a verifier needs to rate the logs as the store has rated them."""
+    exceeded = await store.exceeded_grants(now_ms - SETTLED_MS)
+    states = {grant: decode_state(state.encode()) for grant, state in exceeded.items()}
+    return PeriodClose(
+        period=period,
+        part=part,
+        early=early,
+        closed_ms=now_ms,
+        logs={name: LogRoot(t.size, t.root().hex()) for name, t in (await store.rated()).items()},
+        limits={grant: state.billable_ms for grant, state in states.items()},
+        cancel_delays={
+            grant: s.cancel_delay_ms for grant, s in states.items() if s.cancel_delay_ms
+        },
+    )
 
 
 def _check_period(period: str, current: str, *, early: bool) -> bool:
@@ -134,18 +165,13 @@ async def sums_by_payer(store: ChargeStore, close: PeriodClose) -> AsyncIterator
 
 async def with_amounts(draft: Invoice, sums: Sequence[Charge], store: ChargeStore) -> Invoice:
     """Return an invoice with its lines, totals and use of packages computed from a payer's sums."""
-    digits = minor_digits(draft.currency)
-    lines, exact, total = to_lines([c for c in sums if c.currency == draft.currency], digits)
     hours = HourlyCosts()
     if draft.packages:
         async for charge in store.charges(draft.close.period, draft.payer):
             if (charge.part, charge.currency) == (draft.close.part, draft.currency):
                 hours.add(charge)
-    draws = tuple(cover(draft.packages, draft.drawn_before, hours))
-    prepaid, due = prepaid_and_due(total, draws, digits)
-    return changed(
-        draft, lines=lines, exact=exact, total=total, draws=draws, prepaid=prepaid, due=due
-    )
+    draws = cover(draft.packages, draft.drawn_before, hours)
+    return draft.with_sums([c for c in sums if c.currency == draft.currency], draws)
 
 
 def describe_refused(charges: Iterable[Charge]) -> list[str]:

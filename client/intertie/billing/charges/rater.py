@@ -114,7 +114,7 @@ class Rater:
     async def _begin(self) -> None:
         version = await self._store.version()
         if version != self._version:
-            self._first_open = next((c.next_open for c in await self._store.closes(1)), ("", 1))
+            self._first_open = await self._store.first_open()
             self._version = version
 
     async def _commit(

@@ -1,15 +1,17 @@
-"""The SQL tables of charges, closes and invoices.
+"""The SQL tables of charges, closes, invoices and disputes.
 
 `charges` has one row per task, SKU and hour. `charge_totals` sums them without task and hour, once
 for all tasks and once for each label. A report that reads it does not depend on the number of
 records or tasks. `charge_grants` holds each grant's `GrantState`. Its `exceeded_ms` is the time of
-the last observation if the grant is over its limit, and otherwise 0.
+the last observation if the grant is over its limit or has a cancel that may be late, and
+otherwise 0.
 
 Every commit names the version of the tables that it has read, and fails if that has changed. A
 commit also stores how far each log is rated, so no entry is rated twice or skipped.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from decimal import Decimal
 from typing import Any, Self
 
 import msgspec
@@ -22,9 +24,13 @@ from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice, PeriodClose, decode_invoice
+from intertie.billing.pricing.packages import HourlyCosts, drawn_after
 from intertie.billing.reports.settlement import SettlementTerms
+from intertie.model.disputes import Dispute
 
 PAGE_ROWS = 2_000
+SignedInvoice = tuple[Invoice, bytes]
+"""An invoice or credit note, and its envelope."""
 
 _FIELDS = Charge.__struct_fields__
 _LINE = "project, region, month, kind, meter, sku, price_version, currency, price_nanos"
@@ -51,6 +57,7 @@ _SCHEMA = (
     "TABLE IF NOT EXISTS invoices (serial BIGINT PRIMARY KEY, payer TEXT, period TEXT,"
     " envelope TEXT)",
     "TABLE IF NOT EXISTS settlement_terms (after_serial BIGINT PRIMARY KEY, body TEXT)",
+    "TABLE IF NOT EXISTS disputes (task TEXT, n BIGINT, body TEXT, PRIMARY KEY (task, n))",
 )
 # A stale version yields NULL, which violates the constraint and aborts the transaction.
 _NEXT_VERSION = "UPDATE charge_version SET version = CASE WHEN version = $1 THEN version + 1 END"
@@ -69,6 +76,7 @@ _ADD = """
 """
 _decode_close, _decode_tree = decoder(PeriodClose), decoder(CompactRange)
 _decode_terms = decoder(SettlementTerms)
+_decode_dispute = decoder(Dispute)
 
 
 class ChargeStore:
@@ -143,6 +151,41 @@ class ChargeStore:
             for _, envelope in rows:
                 yield decode_invoice(payload_of(envelope.encode())), envelope.encode()
             after = rows[-1][0]
+
+    async def first_open(self) -> tuple[str, int]:
+        """Return the first period and part that no close has covered."""
+        return next((close.next_open for close in await self.closes(1)), ("", 1))
+
+    async def invoiced_draws(self, payer: str) -> dict[str, Decimal]:
+        """Return what a payer's invoices and credit notes have used of each package."""
+        drawn: dict[str, Decimal] = {}
+        async for invoice, _ in self.invoices(payer=payer):
+            drawn = drawn_after(invoice.drawn_before, invoice.draws)
+        return drawn
+
+    async def uninvoiced_hours(self, payer: str) -> HourlyCosts:
+        """Return a payer's charges that are on no invoice or credit note yet."""
+        first_open = await self.first_open()
+        hours = HourlyCosts()
+        for period in {
+            t.period async for t in self.totals(payer=payer) if t.period >= first_open[0]
+        }:
+            async for charge in self.charges(period, payer):
+                if charge.part > 0 and (period, charge.part) >= first_open:
+                    hours.add(charge)
+        return hours
+
+    async def disputes(self, task: str = "") -> AsyncIterator[Dispute]:
+        """Stream disputes, ordered by task and number."""
+        sql = (
+            "SELECT task, n, body FROM disputes WHERE (task, n) > ($1, $2) AND task <= $3"
+            " ORDER BY task, n LIMIT 500"
+        )
+        after = (task, 0)
+        while rows := await self._database.fetch(sql, *after, task or "~"):
+            for row in rows:
+                yield _decode_dispute(row[2].encode())
+            after = (rows[-1][0], rows[-1][1])
 
     async def terms(self, period: str) -> SettlementTerms:
         """Return the settlement terms at a period's first invoice, or else the current ones."""
@@ -236,9 +279,10 @@ class ChargeStore:
         sql = "SELECT sha256, state FROM charge_grants WHERE exceeded_ms > 0 AND exceeded_ms >= $1"
         return dict(map(tuple, await self._database.fetch(sql, since_ms)))
 
-    async def last_serial(self) -> int:
+    async def last_serial(self, *, up_to: int = 2**62) -> int:
         """Return the serial number of the last invoice or credit note, or 0."""
-        return int((await self._database.fetch("SELECT max(serial) FROM invoices"))[0][0] or 0)
+        sql = "SELECT max(serial) FROM invoices WHERE serial <= $1"
+        return int((await self._database.fetch(sql, up_to))[0][0] or 0)
 
     async def add(
         self,
@@ -248,42 +292,68 @@ class ChargeStore:
         logs: Mapping[str, CompactRange] | None = None,
     ) -> None:
         """Commit charges, together with rows of `charge_grants` and the logs' new positions."""
-        hourly: dict[object, Charge] = {}
-        totals: dict[tuple[str, str, object], Charge] = {}
-        for charge in charges:
-            line = (charge.period, charge.part, charge.payer, charge.line)
-            _merge(hourly, (line, charge.task, charge.hour_ms), charge)
-            for label in (("", ""), *charge.labels.items()):
-                _merge(totals, (*label, line), charge)
-        total_rows = []
-        for (name, value, _), charge in totals.items():
-            total = changed(charge, task="", hour_ms=0, labels={name: value} if name else {})
-            total_rows.append(_to_row(total, name))
         trees = [(region, encode(tree).decode()) for region, tree in (logs or {}).items()]
-        await self._commit(
-            version,
-            (_add_sql("charges"), [_to_row(charge) for charge in hourly.values()]),
-            (_add_sql("charge_totals"), total_rows),
-            (_PUT_GRANT, grants),
-            (_PUT_LOG, trees),
-        )
+        await self._commit(version, *_add_charges(charges), (_PUT_GRANT, grants), (_PUT_LOG, trees))
         for watcher in self.watchers:
             watcher(version, charges)
 
     async def add_close(
-        self, version: int, close: PeriodClose, invoices: Sequence[tuple[int, str, bytes]] = ()
+        self, version: int, close: PeriodClose, invoices: Sequence[SignedInvoice] = ()
     ) -> None:
-        """Commit a close with the serial number, payer and envelope of each of its invoices."""
-        rows = [(serial, payer, close.period, data.decode()) for serial, payer, data in invoices]
+        """Commit a close with its invoices."""
         row = (close.period, close.part, encode(close).decode())
         await self._commit(
             version,
             ("INSERT INTO closes VALUES ($1, $2, $3)", [row]),
-            ("INSERT INTO invoices VALUES ($1, $2, $3, $4)", rows),
+            _add_invoices(invoices),
         )
+
+    async def add_credit_note(
+        self,
+        version: int,
+        note: SignedInvoice,
+        charges: Sequence[Charge],
+        disputes: Sequence[Dispute],
+    ) -> None:
+        """Commit a credit note with its charges and the disputes that it has answered."""
+        await self._commit(
+            version, _add_invoices([note]), *_add_charges(charges), _put_disputes(disputes)
+        )
+
+    async def put_disputes(self, version: int, disputes: Sequence[Dispute]) -> None:
+        """Commit new or changed disputes."""
+        await self._commit(version, _put_disputes(disputes))
 
     async def _commit(self, version: int, *writes: Write) -> None:
         await self._database.write([(_NEXT_VERSION, [(version,)]), *writes])
+
+
+def _add_charges(charges: Sequence[Charge]) -> list[Write]:
+    hourly: dict[object, Charge] = {}
+    totals: dict[tuple[str, str, object], Charge] = {}
+    for charge in charges:
+        line = (charge.period, charge.part, charge.payer, charge.line)
+        _merge(hourly, (line, charge.task, charge.hour_ms), charge)
+        for label in (("", ""), *charge.labels.items()):
+            _merge(totals, (*label, line), charge)
+    total_rows = []
+    for (name, value, _), charge in totals.items():
+        total = changed(charge, task="", hour_ms=0, labels={name: value} if name else {})
+        total_rows.append(_to_row(total, name))
+    return [
+        (_add_sql("charges"), [_to_row(charge) for charge in hourly.values()]),
+        (_add_sql("charge_totals"), total_rows),
+    ]
+
+
+def _add_invoices(invoices: Sequence[SignedInvoice]) -> Write:
+    rows = [(each.serial, each.payer, each.close.period, data.decode()) for each, data in invoices]
+    return "INSERT INTO invoices VALUES ($1, $2, $3, $4)", rows
+
+
+def _put_disputes(disputes: Sequence[Dispute]) -> Write:
+    sql = "INSERT INTO disputes VALUES ($1, $2, $3) ON CONFLICT (task, n) DO UPDATE SET body = $3"
+    return sql, [(each.task, each.number, encode(each).decode()) for each in disputes]
 
 
 def _merge(sums: dict[Any, Charge], key: object, charge: Charge) -> None:

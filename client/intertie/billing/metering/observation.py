@@ -7,6 +7,9 @@ without one allows nothing. See docs/billing/metering.md, "Limits on usage".
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+import msgspec
+
+from intertie.base.values import Value
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.billing.metering.grant import Grant
@@ -26,6 +29,20 @@ def timeout_limit_ms(timeout_ms: int, placements: int) -> int:
     return (timeout_ms + 60_000) * placements if timeout_ms else 0
 
 
+class CancelDelay(Value, frozen=True, kw_only=True, omit_defaults=False):
+    """How long a cancel could not reach the region of a run.
+
+    Attributes:
+        at_ms: UTC time at which the federation accepted the cancel.
+        delay_ms: The time until the region was reachable again, or 0 if no delay is known.
+        lease_ms: The longest part of the delay that is credited.
+    """
+
+    at_ms: int
+    delay_ms: int
+    lease_ms: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunObservation:
     """How long the federation observed a run.
@@ -35,6 +52,7 @@ class RunObservation:
         until_ms: UTC time at which the federation learned of the end, or made this observation.
         ended: Whether the run has ended. If not, a later observation replaces this one.
         billable_ms: The longest time for which the resources may be billed.
+        cancel: Set if a cancel was late, or may still turn out to be.
         labels: The task's labels, for reports. They are not signed.
     """
 
@@ -42,6 +60,7 @@ class RunObservation:
     until_ms: int
     ended: bool
     billable_ms: int
+    cancel: CancelDelay | None = None
     labels: Mapping[str, str] = field(default_factory=dict, compare=False)
 
     def limit(self, meter: str) -> int:
@@ -58,6 +77,7 @@ class RunObservation:
                 "ended": self.ended,
                 "billable_ms": self.billable_ms,
             }
+            | ({"cancel": msgspec.to_builtins(self.cancel)} if self.cancel else {})
         )
         return signer.sign(PAYLOAD_TYPE, payload)
 
@@ -74,7 +94,8 @@ def verify_observation(
     if fields.get("type") == TYPE and fields.get("grant_sha256") == grant.sha256:
         match fields:
             case {"until_ms": int(until), "ended": bool(ended), "billable_ms": int(billable)}:
+                cancel = msgspec.convert(fields.get("cancel"), CancelDelay | None)
                 return RunObservation(
-                    grant=grant, until_ms=until, ended=ended, billable_ms=billable
+                    grant=grant, until_ms=until, ended=ended, billable_ms=billable, cancel=cancel
                 )
     raise PeerError(Reason.GRANT_INVALID, f"observation: expected a {TYPE} of grant {grant.sha256}")

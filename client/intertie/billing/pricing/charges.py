@@ -9,6 +9,7 @@ from decimal import Decimal
 from enum import StrEnum
 
 from intertie.base.values import Value, changed, field
+from intertie.model.meters import METERS
 
 
 class ChargeKind(StrEnum):
@@ -31,7 +32,8 @@ class Charge(Value, frozen=True, kw_only=True, omit_defaults=False):
 
     Attributes:
         period: The billing period, `YYYY-MM`. It is later than `month` for late usage.
-        part: Counts from 1. Each early close of a period starts its next part.
+        part: Counts from 1. Each early close of a period starts its next part. The charges of
+            `bill credit` are a part of their own: minus the serial number of their credit note.
         payer: The account that is billed. A refused record may name any payer, or none.
         month: The UTC month of the usage.
         price_nanos: The price of one pricing unit of the meter, in 1e-9 of the currency.
@@ -74,6 +76,11 @@ class Charge(Value, frozen=True, kw_only=True, omit_defaults=False):
     def pricing_quantity(self) -> Decimal:
         """The quantity in pricing units."""
         return Decimal(f"{self.pricing_nanos}E-9")
+
+    @property
+    def pricing_unit(self) -> str:
+        """The unit of `pricing_quantity`. A goodwill credit has no meter, and counts money."""
+        return METERS[self.meter].pricing_unit if self.meter else self.currency
 
     @property
     def cost(self) -> Decimal:

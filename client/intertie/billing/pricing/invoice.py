@@ -1,19 +1,25 @@
 """Invoices, credit notes, and the close of a billing period (docs/billing/invoices.md)."""
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
+from enum import StrEnum
+from typing import Self
 
 from msgspec.json import Decoder
 
-from intertie.base.values import Value, field
+from intertie.base.values import Value, changed, field
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import Charge, ChargeKind
 from intertie.billing.pricing.packages import Draw
 from intertie.model.account import Package
 from intertie.model.days import month_after
-from intertie.model.meters import METERS
+from intertie.model.money import Money, minor_digits
 
 PAYLOAD_TYPE = "application/vnd.intertie.invoice+json"
+SERIES_SIZE = 1_000_000
+"""A serial number is the series times this, plus the position in the series."""
+_NUMBER = re.compile(r"[A-Z]+-(?:([0-9]{1,11})-)?([0-9]{6})")
 
 
 class LogRoot(Value, frozen=True):
@@ -28,11 +34,13 @@ class PeriodClose(Value, frozen=True, kw_only=True, omit_defaults=False):
 
     Attributes:
         period: The month, `YYYY-MM`.
-        part: Counts from 1. It is higher if the period was closed early before.
+        part: Counts from 1. It is higher if the period was closed early before. It is negative in
+            a credit note of `bill credit`, which closes nothing.
         early: Whether the month had not ended. Later usage then belongs to the next part.
         closed_ms: The UTC time of the close.
         logs: The entries that had been rated, by region.
         limits: The billable time in ms by grant, for the running tasks that had exceeded it.
+        cancel_delays: The delay in ms of a late cancel by grant, for recent runs.
     """
 
     period: str
@@ -41,6 +49,12 @@ class PeriodClose(Value, frozen=True, kw_only=True, omit_defaults=False):
     closed_ms: int
     logs: Mapping[str, LogRoot]
     limits: Mapping[str, int] = field(default_factory=dict)
+    cancel_delays: Mapping[str, int] = field(default_factory=dict)
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether it is one of several closes of its period."""
+        return self.part > 1 or (self.early and self.part == 1)
 
     @property
     def next_open(self) -> tuple[str, int]:
@@ -69,11 +83,45 @@ class Line(Value, frozen=True, kw_only=True):
     last_seq: int
 
 
+class CreditBearer(StrEnum):
+    """Who pays for a credit: the operator of each line's region, or the federation from its fee."""
+
+    OPERATOR = "operator"
+    FEDERATION = "federation"
+
+
+class CreditOrder(Value, frozen=True, kw_only=True, omit_defaults=False):
+    """What `bill credit` was asked to credit.
+
+    Attributes:
+        task: The ID of a task or an array. It is empty for a goodwill credit.
+        region: Only the charges of this region, if it is not empty.
+        start_ms: Only the charges from this UTC hour on.
+        end_ms: Only the charges before this UTC hour, if it is not 0.
+        amount: If it is not set, all that was left of those charges.
+        request_id: The issuer's reference.
+    """
+
+    task: str
+    region: str
+    start_ms: int
+    end_ms: int
+    amount: Money | None
+    borne_by: CreditBearer
+    reason: str
+    request_id: str
+
+
 class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
     """The bill of one payer, in one currency, for a closed period. Amounts are decimal strings.
 
     Attributes:
-        number: Such as `INV-000007`, or `CN-000008` for a credit note. The numbers have no gaps.
+        number: Such as `INV-000007`, or `CN-000008` for a credit note. A restore starts a new
+            series, as in `INV-1798694488-000001`. A series has no gaps.
+        serial: The digits of `number` as an integer. It always increases, and is the cursor.
+        voids_after: Set after a restore. The documents of earlier series with a higher serial
+            number are lost and void, and their usage is invoiced again.
+        credit: Set in a credit note of `bill credit`.
         issuer: The federation's trust domain.
         bill_to: The name and address of the payer's account, as lines of text.
         previous: The close before this one. What it covered is not billed again.
@@ -88,6 +136,9 @@ class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
 
     type: str = "intertie.invoice/v1"
     number: str = ""
+    serial: int = 0
+    voids_after: int | None = None
+    credit: CreditOrder | None = None
     issuer: str
     payer: str
     bill_to: tuple[str, ...] = ()
@@ -108,8 +159,41 @@ class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
         """Whether corrections and credits outweigh the usage."""
         return Decimal(self.exact) < 0
 
+    @property
+    def is_borne_by_federation(self) -> bool:
+        """Whether this is a credit note that reduces no operator's earnings."""
+        return self.credit is not None and self.credit.borne_by is CreditBearer.FEDERATION
+
+    def with_sums(self, sums: Sequence[Charge], draws: Sequence[Draw]) -> Self:
+        """Return it with a line for each sum, these draws, and the totals that follow."""
+        digits = minor_digits(self.currency)
+        lines, exact, total = to_lines(sums, digits)
+        prepaid, due = prepaid_and_due(total, draws, digits)
+        return changed(
+            self,
+            lines=lines,
+            exact=exact,
+            total=total,
+            draws=tuple(draws),
+            prepaid=prepaid,
+            due=due,
+        )
+
+    def numbered(self, serial: int) -> Self:
+        """Return it with a serial number, and the `number` that follows from that and its total."""
+        prefix = "CN" if self.is_credit_note else "INV"
+        series, position = divmod(serial, SERIES_SIZE)
+        number = f"{prefix}-{series}-{position:06}" if series else f"{prefix}-{position:06}"
+        return changed(self, serial=serial, number=number)
+
 
 decode_invoice: Callable[[bytes], Invoice] = Decoder(Invoice).decode
+
+
+def serial_of(number: str) -> int:
+    """Return the serial number of an invoice's number, or 0 if that is malformed."""
+    match = _NUMBER.fullmatch(number)
+    return int(match[1] or 0) * SERIES_SIZE + int(match[2]) if match else 0
 
 
 def to_lines(sums: Sequence[Charge], digits: int) -> tuple[tuple[Line, ...], str, str]:
@@ -127,7 +211,7 @@ def to_lines(sums: Sequence[Charge], digits: int) -> tuple[tuple[Line, ...], str
             price_version=charge.price_version,
             quantity=charge.quantity,
             pricing_quantity=f"{charge.pricing_quantity:f}",
-            pricing_unit=METERS[charge.meter].pricing_unit,
+            pricing_unit=charge.pricing_unit,
             price=f"{charge.price:f}",
             cost=f"{charge.cost:f}",
             amount=_amount(amount, digits),

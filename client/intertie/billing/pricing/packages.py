@@ -33,8 +33,10 @@ class HourlyCost(Value, frozen=True, order=True):
 class HourlyCosts:
     """Sums charges by hour, currency and whether they are for compute units."""
 
-    def __init__(self) -> None:
+    def __init__(self, charges: Iterable[Charge] = ()) -> None:
         self._sums: dict[tuple[int, str, bool], HourlyCost] = {}
+        for charge in charges:
+            self.add(charge)
 
     def __iter__(self) -> Iterator[HourlyCost]:
         return iter(self._sums.values())
@@ -92,7 +94,8 @@ def cover(
         for package in packages if amount > 0 else reversed(packages):
             is_valid = package.created_ms < hour_ms + HOUR_MS and package.is_valid_at(hour_ms)
             before = drawn.get(package.id, Decimal(0))
-            part = max(-before, min(amount, package.amount - before))
+            # `before` is negative if a credit note precedes the invoice that it corrects.
+            part = max(min(-before, Decimal(0)), min(amount, package.amount - before))
             if package.unit == unit and is_valid and part:
                 share = cost if part == amount else (cost * part / amount).quantize(_NANO**2)
                 sums = covered.get((package.id, currency), (0, 0))

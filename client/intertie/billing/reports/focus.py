@@ -15,7 +15,6 @@ from intertie.billing.reports.settlement import SettlementTerms
 from intertie.billing.reports.table import Row, columns_of, number
 from intertie.model.account import BillingAccount
 from intertie.model.days import day_of, month_after
-from intertie.model.meters import METERS
 from intertie.model.units import HOUR_MS
 
 _COSTS = (
@@ -75,9 +74,9 @@ class Exporter:
         self._account_of = account_of
         self._start, self._end = (f"{m}-01T00:00:00Z" for m in (period, month_after(period)))
 
-    def charge_row(self, charge: Charge, invoice: str) -> Row:
-        """Return the row of an hourly charge. `invoice` is empty while the period is open."""
-        unit = METERS[charge.meter].pricing_unit
+    def charge_row(self, charge: Charge, invoice: Invoice | None) -> Row:
+        """Return the row of an hourly charge. `invoice` is None while the period is open."""
+        unit = charge.pricing_unit
         unit, quantity = _UNITS.get(unit, unit), number(charge.pricing_quantity)
         cells = {
             "ChargePeriodStart": _time(charge.hour_ms),
@@ -105,6 +104,11 @@ class Exporter:
         if charge.records:
             cells["x_FirstLeafIndex"] = str(charge.first_seq)
             cells["x_LastLeafIndex"] = str(charge.last_seq)
+        if invoice is not None and invoice.credit is not None:
+            cells["ChargeDescription"] += f": {invoice.credit.reason}"
+            cells["ChargeFrequency"] = "One-Time"
+        if not charge.meter:  # Goodwill has no resource, SKU or price.
+            cells = {n: cell for n, cell in cells.items() if n in _COSTS or n.startswith("Charge")}
         where = (charge.project, charge.region)
         return self._row(cells, charge.payer, charge.currency, invoice, *where)
 
@@ -113,7 +117,7 @@ class Exporter:
         rounding: dict[tuple[str, str], Decimal] = defaultdict(Decimal)
         for line in invoice.lines:
             rounding[line.project, line.region] += Decimal(line.amount) - Decimal(line.cost)
-        account, rows = (invoice.payer, invoice.currency, invoice.number), []
+        account, rows = (invoice.payer, invoice.currency, invoice), []
         for where, amount in rounding.items():
             if amount and project in ("", where[0]):
                 cells = dict.fromkeys(_COSTS, number(amount))
@@ -130,10 +134,11 @@ class Exporter:
         cells: Mapping[str, str],
         payer: str,
         currency: str,
-        invoice: str,
+        invoice: Invoice | None,
         project: str,
         region: str,
     ) -> Row:
+        is_own = not region or (invoice is not None and invoice.is_borne_by_federation)
         row = {
             "BillingPeriodStart": self._start,
             "BillingPeriodEnd": self._end,
@@ -148,10 +153,10 @@ class Exporter:
             "SubAccountType": "Project" if project else "",
             "SubAccountId": project,
             "SubAccountName": project,
-            "InvoiceId": invoice,
+            "InvoiceId": invoice.number if invoice else "",
             "InvoiceIssuerName": self._issuer,
             "ProviderName": self._issuer,
-            "PublisherName": self._terms.operator_of(region) or self._issuer,
+            "PublisherName": self._issuer if is_own else self._terms.operator_of(region),
             "RegionId": region,
             "RegionName": region,
             "ServiceCategory": "Compute",

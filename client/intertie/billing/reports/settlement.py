@@ -13,6 +13,8 @@ from intertie.billing.reports.table import Row, columns_of
 
 BY_OPERATOR = columns_of(text="operator currency", decimal="sold fee earnings owed net")
 BY_PAIR = columns_of(text="debtor creditor currency", decimal="borrowed lent net")
+FEDERATION = "(federation)"
+"""The region and operator of the credits that the federation pays from its fee."""
 _ZERO = Decimal(0)
 
 
@@ -51,7 +53,10 @@ def by_region(
     sold: dict[tuple[str, str], Decimal] = defaultdict(Decimal)
     for sale in sales:
         sold[sale.region, sale.currency] += sale.amount
-    return {key: (amount, terms.fee(amount)) for key, amount in sorted(sold.items())}
+    return {
+        key: (amount, amount if key[0] == FEDERATION else terms.fee(amount))
+        for key, amount in sorted(sold.items())
+    }
 
 
 def by_operator(
@@ -85,7 +90,7 @@ def by_pair(sales: Iterable[Sale], terms: SettlementTerms) -> list[Row]:
     bought: dict[tuple[str, str, str], Decimal] = defaultdict(Decimal)
     for sale in sales:
         buyer, seller = terms.payers.get(sale.payer), terms.operator_of(sale.region)
-        if buyer is not None and buyer != seller:
+        if buyer is not None and seller not in (buyer, FEDERATION):
             bought[buyer, seller, sale.currency] += sale.amount
             bought[seller, buyer, sale.currency] += 0
     rows: list[Row] = []

@@ -10,7 +10,7 @@ import typer
 
 from intertie.base.clock import SystemClock
 from intertie.cli import accounts
-from intertie.cli.billing import metering, reports, tariff
+from intertie.cli.billing import disputes, metering, reports, tariff
 from intertie.cli.billing.invoices import close, invoice, invoices, trace, verify
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, parse_time
@@ -41,6 +41,7 @@ for _command in (close, invoices, invoice, verify, trace):
 
 
 app.add_typer(reports.app)
+app.add_typer(disputes.app)
 app.add_typer(accounts.app, name="account")
 app.add_typer(tariff.app, name="tariff")
 app.add_typer(metering.app, name="metering")
@@ -62,6 +63,7 @@ def statement(
         str, typer.Option("--until", help="End, in the form of --since. Exclusive.")
     ] = "",
     service: Annotated[str, typer.Option(help="Only the replicas of this service.")] = "",
+    task: Annotated[str, typer.Option(help="Only this task or array.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
     """Show the charges so far, whether or not they are invoiced.
@@ -77,9 +79,11 @@ def statement(
 
     async def fetch(client: Client) -> SignedStatement:
         query = f"kind = service AND display_name = {quoted(service)}"
-        groups = [task.id async for task in client.list_tasks(query)] if service else []
+        groups = [each.id async for each in client.list_tasks(query)] if service else []
         if service and not groups:
             raise invalid("--service", f"{client.project} has no revision of {service[:60]!r}")
+        if task:
+            groups.append(await disputes.charged_task_id(client, task))
         return await client.metering.statement(
             payer, start_ms=span[0], end_ms=span[1], groups=groups
         )
@@ -150,6 +154,16 @@ def _print_unbilled(body: dict[str, Any]) -> None:
         f"{meter}: adjustments subtract {quantity} more than was recorded"
         for meter, quantity in sorted(body["below_zero"].items())
     ]
+    for time in body["times"]:
+        if late_ms := time["late_cancel_ms"]:
+            rest = format_duration(time["late_cancel_uncredited_ms"])
+            result = (
+                f"{rest} of it is not credited: see `intertie bill dispute`" if rest else "credited"
+            )
+            messages.append(
+                f"{time['project']}: {format_duration(late_ms)} ran after a cancel, "
+                f"while the region was unreachable; {result}"
+            )
     if messages:
         print_lines(["", *messages])
 

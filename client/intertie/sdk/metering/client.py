@@ -8,16 +8,20 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any
 
+from intertie.api.metering.v1 import dispute_service_pb2 as dispute_pb
 from intertie.api.metering.v1 import metering_service_pb2 as pb
+from intertie.api.metering.v1.dispute_service_pb2_grpc import DisputeServiceStub
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementKey, open_envelope, payload_of
 from intertie.billing.metering.grant import SignedGrant
 from intertie.billing.metering.verify import HiddenLeaf, Leaf
-from intertie.billing.pricing.invoice import Invoice, decode_invoice
+from intertie.billing.pricing.invoice import CreditBearer, Invoice, decode_invoice
 from intertie.billing.pricing.prices import PAYLOAD_TYPE, PriceList
 from intertie.errors import Reason, error
+from intertie.model.disputes import Dispute
 from intertie.sdk.connection import Connection
+from intertie.wire.disputes import dispute_from_pb
 
 MAX_GRANTS = 1_000
 """Maximum number of grants per call."""
@@ -33,6 +37,16 @@ class ClosedPeriod:
     is_new: bool
     invoices: list[Invoice]
     warnings: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class IssuedCredit:
+    """The number and amount of a credit note. If `repeated`, an earlier request had issued it."""
+
+    number: str
+    amount: str
+    borne_by: CreditBearer
+    repeated: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +82,7 @@ class PublishedPrices:
 
 
 class MeteringClient:
-    """Calls MeteringService. The caller owns and closes the connection."""
+    """Calls MeteringService and DisputeService. The caller owns and closes the connection."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -211,6 +225,58 @@ class MeteringClient:
                 if response.last:
                     yield decode_invoice(payload_of(envelope)), envelope
                     envelope = b""
+
+    async def dispute(self, task: str, reason: str, region: str = "") -> list[Dispute]:
+        """Dispute the charge of a task, given by ID, with one region or all that have charged."""
+        request = dispute_pb.OpenDisputeRequest(task=task, region=region, reason=reason)
+        response = await self._connection.unary(DisputeServiceStub, "OpenDispute", request)
+        return [dispute_from_pb(each) for each in response.disputes]
+
+    async def disputes(self) -> AsyncGenerator[Dispute, None]:
+        """Yield the disputes that concern the caller."""
+        request = dispute_pb.PullDisputesRequest()
+        opened = self._connection.stream(DisputeServiceStub, "PullDisputes", request)
+        async with aclosing(opened) as responses:
+            async for response in responses:
+                yield dispute_from_pb(response.dispute)
+
+    async def reject(self, task: str, reason: str, region: str = "") -> list[Dispute]:
+        """Reject the open disputes of a task. Raises NOT_FOUND if there are none."""
+        request = dispute_pb.RejectDisputeRequest(task=task, region=region, reason=reason)
+        response = await self._connection.unary(DisputeServiceStub, "RejectDispute", request)
+        return [dispute_from_pb(each) for each in response.disputes]
+
+    async def credit(
+        self,
+        task: str,
+        reason: str,
+        *,
+        amount: str = "",
+        start_ms: int = 0,
+        end_ms: int = 0,
+        region: str = "",
+        payer: str = "",
+        borne_by: CreditBearer | None = None,
+        request_id: str = "",
+    ) -> IssuedCredit:
+        """Issue a credit note, unless an equal request has. See `CreditOrder` for the arguments.
+
+        Raises:
+            IntertieError: INVALID_FIELD if `amount`, such as `5 EUR`, exceeds the task's charge.
+        """
+        request = dispute_pb.IssueCreditRequest(
+            task=task,
+            reason=reason,
+            amount=amount,
+            start_ms=start_ms,
+            end_ms=end_ms,
+            region=region,
+            payer=payer,
+            borne_by=borne_by,
+            request_id=request_id,
+        )
+        done = await self._connection.unary(DisputeServiceStub, "IssueCredit", request, CLOSE_S)
+        return IssuedCredit(done.number, done.amount, CreditBearer(done.borne_by), done.repeated)
 
     async def archive(self) -> list[tuple[str, int, int]]:
         """Archive the closed periods now. Return each log's origin, size and archived entries."""

@@ -5,8 +5,10 @@ previous close, and then up to the invoice's close. Memory use does not depend o
 """
 
 import json
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from decimal import Decimal
 from functools import cache
 from itertools import islice, zip_longest
 from pathlib import Path
@@ -15,6 +17,7 @@ from tempfile import TemporaryDirectory
 from msgspec import to_builtins
 
 from intertie.base.clock import SystemClock
+from intertie.base.values import changed
 from intertie.billing.charges.closing import (
     SETTLED_MS,
     describe_refused,
@@ -35,12 +38,14 @@ from intertie.billing.metering.verify import HiddenLeaf, Leaf, check_head, check
 from intertie.billing.pricing.charges import Charge, ChargeKind
 from intertie.billing.pricing.invoice import (
     PAYLOAD_TYPE,
+    CreditOrder,
     Invoice,
     LogRoot,
     PeriodClose,
     decode_invoice,
 )
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.arrays import array_id_of
 from intertie.sdk.metering.directory import LogDirectory, read_file
 from intertie.sdk.metering.grants import load_grant, load_prices
 
@@ -117,6 +122,8 @@ class InvoiceVerifier:
                     await self._rate(store, invoice.previous)
                     await store.add_close(await store.version(), invoice.previous)
                 await self._rate(store, close)
+                if invoice.credit is not None:
+                    return InvoiceVerdict(await _credit_errors(invoice, invoice.credit, store))
                 sums = [charge async for each in sums_by_payer(store, close) for charge in each]
                 expected = await with_amounts(invoice, sums, store)
                 refused = [c async for c in store.totals(close.period, kinds=[ChargeKind.REFUSED])]
@@ -176,7 +183,36 @@ def _as_of(close: PeriodClose, observed: RunObservation, digest: str) -> RunObse
     elapsed_ms = with_tolerance(close.closed_ms + SETTLED_MS - observed.grant.assigned_ms)
     billable_ms = close.limits.get(digest, max(observed.billable_ms, elapsed_ms))
     until_ms = min(observed.until_ms, close.closed_ms)
-    return replace(observed, until_ms=until_ms, ended=False, billable_ms=billable_ms)
+    cancel = observed.cancel and changed(
+        observed.cancel, delay_ms=close.cancel_delays.get(digest, 0)
+    )
+    return replace(observed, until_ms=until_ms, ended=False, billable_ms=billable_ms, cancel=cancel)
+
+
+async def _credit_errors(note: Invoice, order: CreditOrder, store: ChargeStore) -> list[str]:
+    """Check the sums of a credit note, and that its task was charged what each line returns."""
+    charged = Counter[object]()
+    async for charge in store.charges(
+        payer=note.payer, kinds=[ChargeKind.USAGE, ChargeKind.CORRECTION]
+    ):
+        if order.task in (charge.task, array_id_of(charge.task)):
+            charged[changed(charge, kind=ChargeKind.CREDIT).line] += charge.pricing_nanos
+    errors = []
+    sums = []
+    for number, line in enumerate(note.lines, 1):
+        names = set(line.__struct_fields__) & set(Charge.__struct_fields__)
+        credit = Charge(
+            period=note.close.period,
+            payer=note.payer,
+            currency=note.currency,
+            price_nanos=int(Decimal(line.price).scaleb(9)),
+            pricing_nanos=int(Decimal(line.pricing_quantity).scaleb(9)),
+            **{name: getattr(line, name) for name in names},
+        )
+        sums.append(credit)
+        if order.task and charged[credit.line] + credit.pricing_nanos < 0:
+            errors.append(f"line {number} (region {line.region}): exceeds the charge of the task")
+    return errors + _differences(note, note.with_sums(sums, note.draws))
 
 
 def _differences(stated: Invoice, expected: Invoice) -> list[str]:

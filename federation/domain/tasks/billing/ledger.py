@@ -12,17 +12,22 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.billing.funds import Funds, Hold
 from federation.domain.tasks.billing.quotas import QuotaTracker, device_millis_of
 from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.timing import MAX_GRANT_MS
+from federation.domain.timing import MAX_GRANT_MS, Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value, changed
 from intertie.billing.metering.grant import Grant
-from intertie.billing.metering.observation import RunObservation, timeout_limit_ms, with_tolerance
+from intertie.billing.metering.observation import (
+    CancelDelay,
+    RunObservation,
+    timeout_limit_ms,
+    with_tolerance,
+)
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import max_hourly_nanos
 from intertie.model.money import NANOS, Money
 from intertie.model.names import USER_LABEL
 from intertie.model.spec import Budget
-from intertie.model.states import FailureClass, OnDisconnect, Outcome
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from intertie.model.units import HOUR_MS
@@ -65,6 +70,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         resynced: whether it was rebuilt from a region's report after a restore.
         labels: the task's labels and its user. Reports need them after the task is deleted.
         fenced: set if a user has fenced the run, which may still compute.
+        cancel: set if the task was cancelled. Only a late cancel is kept in the settlement.
     """
 
     task: str
@@ -83,6 +89,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
     resynced: bool = False
     labels: Mapping[str, str] | None = None
     fenced: FencedDevices | None = None
+    cancel: CancelDelay | None = None
 
     @property
     def nanos(self) -> int:
@@ -100,6 +107,13 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         observed_ms = with_tolerance(self.elapsed_ms(now))
         return min(observed_ms, self.max_ms or observed_ms)
 
+    def with_late_cancel(self, now: Now) -> "RunTimeReservation":
+        """Note that its cancel, if it has one, has not reached the region before now."""
+        if self.cancel is None:
+            return self
+        delay_ms = max(self.cancel.delay_ms, now.utc_ms - self.cancel.at_ms)
+        return changed(self, cancel=changed(self.cancel, delay_ms=delay_ms))
+
     def observe(self, grant: Grant, now: Now) -> RunObservation:
         """Return what can be billed at this moment. Time granted in advance does not count yet."""
         billable_ms = self.granted_ms
@@ -110,6 +124,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
             until_ms=self.ended_ms or now.utc_ms,
             ended=bool(self.ended_ms),
             billable_ms=billable_ms,
+            cancel=self.cancel,
             labels=self.labels or {},
         )
 
@@ -144,18 +159,19 @@ class ReservationLedger:
 
     Args:
         effects: receives the writes to the store.
-        ahead_ms: how much run time is granted in advance.
+        timing: how much run time is granted in advance, and the length of a lease.
         funds: reserves the same run time from prepaid balances and monthly budgets.
         quotas: counts the devices of fenced runs, which their tasks no longer have.
     """
 
     def __init__(
-        self, effects: EffectBuffer, ahead_ms: int, funds: Funds, quotas: QuotaTracker
+        self, effects: EffectBuffer, timing: Timing, funds: Funds, quotas: QuotaTracker
     ) -> None:
         self._quotas = quotas
         self._funds = funds
         self._effects = effects
-        self._ahead_ms = ahead_ms
+        self._ahead_ms = timing.grant_ahead_ms
+        self._lease_ms = timing.lease_ms
         self._open: dict[str, dict[tuple[str, Epoch], RunTimeReservation]] = {}
         self._accounts: dict[str, _Account] = {}
         self._woken: list[str] = []
@@ -173,7 +189,30 @@ class ReservationLedger:
             for region in before.regions:
                 if after.is_final or region not in after.regions:
                     self._settle_unreported(after, region)
+                elif after.state is TaskState.CANCELLING:
+                    self._note_cancel(after, region)
         self._track(after)
+
+    def _note_cancel(self, task: Task, region: str) -> None:
+        run = task.run_at(region)
+        reservation = self.find(region, task.id, run.token.epoch) if run else None
+        if reservation is not None and reservation.cancel is None:
+            cancel = CancelDelay(
+                at_ms=self._effects.now.utc_ms, delay_ms=0, lease_ms=self._lease_ms
+            )
+            self._remove(reservation)
+            self._write(changed(reservation, cancel=cancel))
+
+    def on_session_open(self, region: str, live: Mapping[str, Task]) -> None:
+        """Record the delay of the cancels that a region had not acted on when it was last seen."""
+        for reservation in self.open_at(region):
+            if reservation.cancel is None:
+                continue
+            task = live.get(reservation.task)
+            run = task.run_at(region) if task is not None else None
+            if run is None or run.state is not RunState.STOPPING:
+                self._remove(reservation)
+                self._write(reservation.with_late_cancel(self._effects.now))
 
     def _settle_unreported(self, task: Task, region: str) -> None:
         """Settle rejected and lost runs. One that may be alive waits for its region's report."""
@@ -421,10 +460,14 @@ class ReservationLedger:
             billable_ms = min(billable_ms, reservation.granted_ms)
         if run_ms is not None and (reservation.limited or reservation.resynced):
             billable_ms = min(billable_ms, run_ms)
+        if run_ms is None:
+            reservation = reservation.with_late_cancel(now)
         self._close(reservation, billable_ms, now)
 
     def _close(self, reservation: RunTimeReservation, billable_ms: int, now: Now) -> None:
         settled = changed(reservation, granted_ms=billable_ms, ended_ms=now.utc_ms)
+        if settled.cancel is not None and not settled.cancel.delay_ms:
+            settled = changed(settled, cancel=None)
         task_id, key = settled.task, settled.grant_sha256
         self._remove(reservation)
         self._funds.settle(key, billable_ms)

@@ -33,6 +33,7 @@ class Billing:
         is_synced: Whether a region is connected and has sent what a restored store had lost.
         issuer: Signs invoices.
         clock: Dates a close.
+        check_writable: Raises STORE_BEHIND if the store is known to have lost changes.
     """
 
     def __init__(
@@ -44,6 +45,7 @@ class Billing:
         is_synced: Callable[[RegionRecord], bool],
         issuer: Issuer,
         clock: Clock,
+        check_writable: Callable[[], None],
     ) -> None:
         self.store = store
         self.errors: dict[str, IntertieError] = {}
@@ -51,7 +53,9 @@ class Billing:
         self._logs = logs
         self._trust_domain = issuer.name
         self._regions, self._is_synced = regions, is_synced
-        self._issuer, self._clock = issuer, clock
+        self.issuer = issuer
+        self._clock = clock
+        self._check_writable = check_writable
         self._lock = asyncio.Lock()
 
     async def catch_up(self) -> None:
@@ -64,6 +68,20 @@ class Billing:
         """Pause rating and closing, so that several queries see the same charges."""
         async with self._lock:
             yield
+
+    @asynccontextmanager
+    async def changing(self, *, recheck: bool) -> AsyncIterator[tuple[int, int]]:
+        """Catch up and pause rating for a change. Yield the store's version and the UTC time.
+
+        A change that signs a document needs `recheck`, which applies the current limits.
+        """
+        async with self._lock:
+            self._check_writable()
+            now_ms = self._clock.now().utc_ms
+            await self._rate_logs()
+            if recheck:
+                await self._rater.recheck()
+            yield await self.store.version(), now_ms
 
     async def sweep(self) -> int:
         """Catch up, and bill what a renewed grant now allows. Runs periodically."""
@@ -78,12 +96,17 @@ class Billing:
         Returns:
             The last serial number before the close, or -1 if nothing was closed, and the warnings.
         """
-        async with self._lock:
-            now_ms, serial = self._clock.now().utc_ms, await self.store.last_serial()
-            await self._rate_logs()
-            await self._rater.recheck()
-            is_new = await close_period(self.store, period, self._issuer, now_ms, early=early)
-        return serial if is_new else -1, await self._warnings(period)
+        async with self.changing(recheck=True) as (_, now_ms):
+            serial = await self.store.last_serial()
+            previous = await self.store.closes(1)
+            is_new = await close_period(self.store, period, self.issuer, now_ms, early=early)
+        warnings = await self._warnings(period)
+        if is_new and self.issuer.restored_ms() > (previous[0].closed_ms if previous else 0):
+            warnings.append(
+                "the federation was restored: invoices and credit notes issued between the backup "
+                "and the restore are void, and their usage is invoiced again under new numbers"
+            )
+        return serial if is_new else -1, warnings
 
     async def _rate_logs(self) -> None:
         rated = await self.store.rated()

@@ -83,6 +83,14 @@ class MeteringLogs(Protocol):
         """Return the current state of a log."""
         ...
 
+    async def wait_for_size(self, origin: str, size: int) -> MeteringHead:
+        """Return the state of a log once it has published at least `size` entries."""
+        ...
+
+    async def locate(self, origin: str, cursor: bytes) -> int:
+        """Return the size of a reader's checkpoint, which must be one of this log."""
+        ...
+
     async def push(self, origin: str, start: int, entries: Sequence[bytes]) -> int:
         """Store entries and return the size of the mirror."""
         ...

@@ -1,7 +1,6 @@
 """The federation's MeteringService (docs/billing/metering.md)."""
 
 import json
-import re
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from federation.domain.tasks.billing.payers import project_name_error
@@ -18,11 +17,11 @@ from intertie.billing.metering.log.merkle import leaf_hash
 from intertie.billing.metering.log.tiles import MAX_ENTRY
 from intertie.billing.metering.log.witness import request_origin
 from intertie.billing.metering.record_ids import MONTH
+from intertie.billing.pricing.invoice import serial_of
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.names import PROJECT
-from intertie.model.units import HOUR_MS
 from serverlib.rpc.call import Context, caller
 
 MAX_PUSH = 10_000
@@ -80,6 +79,21 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             async for start, leaves in self._logs.entries(origin, request.start, end):
                 for response in _responses(origin, start, leaves, identity):
                     yield response
+
+    async def FollowEntries(
+        self, request: pb.FollowEntriesRequest, context: Context
+    ) -> AsyncIterator[pb.FollowEntriesResponse]:
+        identity, origin = caller(), request.origin
+        self._origins.check_may_read(origin, identity)
+        size = await self._logs.locate(origin, request.cursor) if request.cursor else 0
+        while True:
+            # Each page is read when the previous one is sent, so a slow reader needs no buffer.
+            head = await self._logs.wait_for_size(origin, size + 1)
+            async for start, leaves in self._logs.entries(origin, size, head.published_size):
+                for page in _responses(origin, start, leaves, identity):
+                    yield pb.FollowEntriesResponse(page=page)
+            yield pb.FollowEntriesResponse(checkpoint=head.published)
+            size = head.published_size
 
     async def GetLogCheckpoint(
         self, request: pb.GetLogCheckpointRequest, context: Context
@@ -142,11 +156,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         self, request: pb.GetStatementRequest, context: Context
     ) -> pb.GetStatementResponse:
         payer = _payer(request.payer, caller(), self._origins)
-        for name in ("start_ms", "end_ms"):
-            if getattr(request, name) < 0 or getattr(request, name) % HOUR_MS:
-                raise invalid(name, "must be a full hour in UTC, because usage is summed by hour")
-        if 0 < request.end_ms <= request.start_ms:
-            raise invalid("end_ms", "must be after start_ms")
+        statements.check_hours(request.start_ms, request.end_ms)
         if len(request.groups) > MAX_GROUPS:
             raise invalid("groups", f"has more than {MAX_GROUPS} entries")
         if any(len(group) > MAX_GROUP_CHARS for group in request.groups):
@@ -184,8 +194,11 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             payer = _payer(payer, caller(), self._origins)
         if request.period and not MONTH.fullmatch(request.period):
             raise invalid("period", f"{request.period[:40]!r} is not a month such as 2026-11")
-        if match := re.fullmatch(r"[A-Z]+-([0-9]{1,15})", number):
-            after = int(match[1]) - 1
+        if not 0 <= after < await self._billing.issuer.next_serial(self._billing.store):
+            remedy = "Check that the cursor belongs to this federation, or start again at 0."
+            raise invalid("after_serial", f"{after} has not been issued", remedy=remedy)
+        if number:
+            after = serial_of(number) - 1
         async for invoice, data in self._billing.store.invoices(request.period, payer, after=after):
             if number not in ("", invoice.number):
                 break

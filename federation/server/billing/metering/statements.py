@@ -10,16 +10,19 @@ from msgspec import to_builtins
 
 from intertie.base.codec import encode
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.charges.usage import PREPARATION_CPU, RUN_TIMES
+from intertie.billing.charges.usage import CANCEL_TIMES, PREPARATION_CPU, RUN_TIMES
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import to_lines
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.billing.reports.usage import Sums
+from intertie.errors import invalid
 from intertie.model.arrays import MEMBER_DIGITS, array_id_of
 from intertie.model.meters import USED_METERS
-from intertie.model.money import Money
+from intertie.model.money import Money, minor_digits
 from intertie.model.names import TASK_ID
+from intertie.model.units import HOUR_MS
 
+TYPE = "intertie.statement/v3"
 PAYLOAD_TYPE = "application/vnd.intertie.statement+json"
 _MAX_LOOKUPS = 600
 """For more tasks than this, all charges of the payer are scanned."""
@@ -36,37 +39,47 @@ class ChargeSelection:
     groups: frozenset[str]
 
 
+def check_hours(start_ms: int, end_ms: int) -> None:
+    """Raise INVALID_FIELD unless these are the bounds of a `ChargeSelection`."""
+    for name, at_ms in (("start_ms", start_ms), ("end_ms", end_ms)):
+        if at_ms < 0 or at_ms % HOUR_MS:
+            raise invalid(name, "must be a full hour in UTC, because usage is summed by hour")
+    if 0 < end_ms <= start_ms:
+        raise invalid("end_ms", "must be after start_ms")
+
+
 async def build(
     store: ChargeStore, prices: Mapping[str, SignedPrices], of: ChargeSelection
 ) -> bytes:
     """Return a statement as JSON. Each currency is rounded to the digits of its tariffs."""
     sums: dict[object, Charge] = {}
     by_group: defaultdict[str, defaultdict[str, Sums]] = defaultdict(lambda: defaultdict(Sums))
-    async for charge in _select(store, of):
+    async for charge in select_charges(store, of):
         if of.groups and charge.kind in BILLED:
             group = charge.task if charge.task in of.groups else array_id_of(charge.task)
             by_group[group][charge.currency].add(charge)
         sums[charge.line] = sums[charge.line].plus(charge) if charge.line in sums else charge
     charges = sum_by_line(sums.values())
-    body = {"type": "intertie.statement/v3", **to_builtins(of), "lines": [], "totals": []}
+    body = {"type": TYPE, **to_builtins(of), "lines": [], "totals": []}
     for currency in sorted({charge.currency for charge in charges if charge.kind in BILLED}):
         billed = [c for c in charges if c.kind in BILLED and c.currency == currency]
-        digits = max(prices[charge.price_version].prices.minor_digits for charge in billed)
+        tariffs = (prices[charge.price_version].prices for charge in billed if charge.meter)
+        digits = max((each.minor_digits for each in tariffs), default=minor_digits(currency))
         lines, exact, total = to_lines(billed, digits)
         body["lines"] += [to_builtins(n) | {"amount": _money(currency, n.amount)} for n in lines]
         body["totals"] += [
             {"amount": _money(currency, total), "exact": exact, "minor_digits": digits}
         ]
-    if of.groups:
-        body["by_group"] = {
-            group: {currency: total.cell("cost") for currency, total in totals.items()}
-            for group, totals in by_group.items()
-        }
+    body["by_group"] = {
+        group: {currency: total.cell("cost") for currency, total in totals.items()}
+        for group, totals in by_group.items()
+    }
     body["logs"] = {region: tree.size for region, tree in (await store.rated()).items()}
     return encode(body | _not_billed(charges))
 
 
-async def _select(store: ChargeStore, of: ChargeSelection) -> AsyncIterator[Charge]:
+async def select_charges(store: ChargeStore, of: ChargeSelection) -> AsyncIterator[Charge]:
+    """Yield the selected charges of all kinds: hourly ones, or totals if those are enough."""
     is_detailed = bool(of.start_ms or of.end_ms or of.groups)
     periods = set()
     async for total in store.totals(payer=of.payer, kinds=ChargeKind):
@@ -88,7 +101,7 @@ async def _select(store: ChargeStore, of: ChargeSelection) -> AsyncIterator[Char
 
 def _not_billed(charges: list[Charge]) -> dict[str, Any]:
     """Return the run times by project, refused records by reason, and quantities by meter."""
-    names = (*RUN_TIMES, PREPARATION_CPU)
+    names = (*RUN_TIMES, *CANCEL_TIMES, PREPARATION_CPU)
     times: dict[str, Counter[str]] = defaultdict(lambda: Counter(dict.fromkeys(names, 0)))
     found: dict[str, Counter[str]] = {k: Counter() for k in ("over_grant", "below_zero")}
     refused, used = Counter[str](), Counter[str]()

@@ -7,8 +7,10 @@ from decimal import Decimal
 from federation.domain.rows import scope_of
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog, MeteringLogs
+from federation.server.billing.metering.statements import ChargeSelection, select_charges
 from federation.server.task.reader import TaskReader
 from intertie.base.interfaces import Clock
+from intertie.billing.charges.credits import cost_of
 from intertie.billing.charges.rater import decode_state
 from intertie.billing.charges.usage import GrantState
 from intertie.billing.metering.audit.reader import RecordReader
@@ -52,6 +54,7 @@ class Reconciler:
         async with self._billing.snapshot():
             rated, accounted = await self._store.rated(), await self._accounted()
             rows = await self._invoice_differences(month)
+            rows += await self._excess_credits(month)
         yield Page(DIFFERENCES, rows, "compared charges with invoices")
         for origin in self._origins.all_origins():
             region = region_of(origin) or ""
@@ -94,10 +97,22 @@ class Reconciler:
         for key in sorted({*hourly, *totals, *invoiced}):
             region, payer, part, currency = key
             costs = {"hourly charges": hourly[key], "totals": totals[key]}
-            costs |= {"invoices": invoiced[key]} if part in closed else {}
+            costs |= {"invoices": invoiced[key]} if part in closed or part < 0 else {}
             if len(set(costs.values())) > 1:
                 each = (f"{n} {number(Decimal(f'{c}E-18'))} {currency}" for n, c in costs.items())
                 rows.append(["invoice_mismatch", region, payer, "", ", ".join(each)])
+        return rows
+
+    async def _excess_credits(self, month: str) -> list[Row]:
+        """Find the tasks whose charge has since fallen below their credit notes."""
+        notes = self._store.invoices(month)
+        credited = {(n.payer, n.credit.task) async for n, _ in notes if n.credit and n.credit.task}
+        rows: list[Row] = []
+        for payer, task in sorted(credited):
+            selection = ChargeSelection(payer, "", 0, 0, frozenset([task]))
+            net = cost_of([charge async for charge in select_charges(self._store, selection)])
+            if net < 0:
+                rows.append(["excess_credit", "", payer, task, f"the net charge is {number(net)}"])
         return rows
 
     async def _log_differences(

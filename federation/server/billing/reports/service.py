@@ -140,8 +140,8 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         if region and region not in self._origins.regions:
             raise region_not_found(region[:80], self._origins.regions)
         costs = (
-            _money("hardware_cost", request.hardware_cost),
-            _money("monthly_cost", request.monthly_cost),
+            parse_amount("hardware_cost", request.hardware_cost),
+            parse_amount("monthly_cost", request.monthly_cost),
         )
         if any(costs) and not region:
             raise invalid("region", "is required with a cost", remedy="Add --region REGION.")
@@ -178,7 +178,8 @@ async def _pages(columns: Columns, rows: AsyncIterator[Row]) -> AsyncIterator[Pa
     yield Page(columns, page)
 
 
-def _money(field: str, text: str) -> money.Money | None:
+def parse_amount(field: str, text: str) -> money.Money | None:
+    """Parse an optional field such as `2400 EUR`. Raises INVALID_FIELD."""
     match = money.TEXT.fullmatch(text)
     if text and match is None:
         raise invalid(field, f"{text[:40]!r} is not an amount", remedy="Write it as '2400 EUR'.")

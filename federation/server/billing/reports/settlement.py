@@ -8,7 +8,7 @@ from decimal import Decimal
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing.charges import Charge, sum_by_line
 from intertie.billing.pricing.invoice import Line, to_lines
-from intertie.billing.reports.settlement import Sale, SettlementTerms, by_region
+from intertie.billing.reports.settlement import FEDERATION, Sale, SettlementTerms, by_region
 from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import Sold, Sums, payback_rows
 from intertie.errors import invalid
@@ -24,9 +24,13 @@ class Period:
     sales: list[Sale] = field(default_factory=list)
     due: list[tuple[str, str, Decimal]] = field(default_factory=list)
 
-    def add(self, payer: str, currency: str, lines: Iterable[Line], due: str) -> None:
-        """Add an invoice."""
-        self.sales += [Sale(payer, line.region, currency, Decimal(line.amount)) for line in lines]
+    def add(
+        self, payer: str, currency: str, lines: Iterable[Line], due: str, seller: str = ""
+    ) -> None:
+        """Add an invoice. `seller` replaces the region of each line."""
+        self.sales += [
+            Sale(payer, seller or line.region, currency, Decimal(line.amount)) for line in lines
+        ]
         self.due.append((payer, currency, Decimal(due)))
 
 
@@ -34,7 +38,8 @@ async def read_period(store: ChargeStore, month: str) -> Period:
     """Read a month's invoices. Charges that are not invoiced are rounded as a close would."""
     period, invoiced = Period(await store.terms(month)), set[tuple[str, str, int]]()
     async for invoice, _ in store.invoices(month):
-        period.add(invoice.payer, invoice.currency, invoice.lines, invoice.due)
+        seller = FEDERATION if invoice.is_borne_by_federation else ""
+        period.add(invoice.payer, invoice.currency, invoice.lines, invoice.due, seller)
         invoiced.add((invoice.payer, invoice.currency, invoice.close.part))
     drafts: dict[tuple[str, str], list[Charge]] = defaultdict(list)
     async for charge in store.totals(month):
@@ -64,7 +69,7 @@ async def read_payback(
     """
     hours: dict[tuple[str, str], dict[str, Sums]] = defaultdict(lambda: defaultdict(Sums))
     async for charge in store.totals():
-        if region in ("", charge.region) and charge.period <= last_month:
+        if charge.region and region in ("", charge.region) and charge.period <= last_month:
             hours[charge.region, charge.currency][charge.period].add(charge)
     currencies = {currency for _, currency in hours}
     for cost in filter(None, costs):

@@ -4,8 +4,10 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
+from intertie.base.values import changed
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
+from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports.focus import Exporter
 from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import SUM_COLUMNS, Sums
@@ -67,12 +69,12 @@ async def focus_rows(
     store: ChargeStore, scope: ReportScope, exporter: Exporter
 ) -> AsyncIterator[Row]:
     """Yield the rows of the period's invoices, and then its hourly charges."""
-    numbers: dict[tuple[str, int, str], str] = {}
+    invoices: dict[tuple[str, int, str], Invoice] = {}
     async for invoice, _ in store.invoices(scope.period, scope.payer):
-        numbers[invoice.payer, invoice.close.part, invoice.currency] = invoice.number
+        invoices[invoice.payer, invoice.close.part, invoice.currency] = changed(invoice, lines=())
         for row in exporter.invoice_rows(invoice, scope.project):
             yield row
     async for charge in store.charges(scope.period, scope.payer):
         if scope.includes(charge):
-            number = numbers.get((charge.payer, charge.part, charge.currency), "")
-            yield exporter.charge_row(charge, number)
+            billed_on = invoices.get((charge.payer, charge.part, charge.currency))
+            yield exporter.charge_row(charge, billed_on)

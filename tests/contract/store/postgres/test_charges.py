@@ -1,11 +1,16 @@
 """The charge store gives the same results on PostgreSQL as on SQLite."""
 
+from dataclasses import replace
+
 import pytest
 
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.billing.charges import store as tables
 from intertie.billing.charges.closing import close_period
+from intertie.billing.charges.credits import issue_credit_note, reverse_charges
 from intertie.billing.pricing.charges import ChargeKind
+from intertie.billing.pricing.invoice import CreditBearer, CreditOrder
+from intertie.model.disputes import Dispute, DisputeState
 from serverlib.store.charges import open_charge_store
 from tests.support.month import DAY_MS, Month
 
@@ -28,7 +33,34 @@ async def results(url: str) -> list[object]:
         with pytest.raises(StoreUnavailableError):
             await store.add(0, [charge async for charge in store.totals()])
         await close_period(store, month.period, month.issuer, month.start_ms + 40 * DAY_MS)
+        task = month.observation(0).grant.task
+        dispute = Dispute(
+            task=task,
+            number=1,
+            region="eu",
+            project="acme",
+            payer="acme",
+            charge="1 EUR",
+            reason="slow",
+            created_ms=1,
+            state=DisputeState.OPEN,
+        )
+        await store.put_disputes(await store.version(), [dispute])
+        order = CreditOrder(
+            task=task,
+            region="",
+            start_ms=0,
+            end_ms=0,
+            amount=None,
+            borne_by=CreditBearer.OPERATOR,
+            reason="slow",
+            request_id="",
+        )
+        charges = reverse_charges(order, [each async for each in store.charges(task_prefix=task)])
+        restored = replace(month.issuer, restored_ms=lambda: month.start_ms)
+        await issue_credit_note(store, await store.version(), restored, order, charges, 1)
         return [
+            [each async for each in store.disputes(task) if each.credit_note],
             [charge async for charge in store.charges(kinds=ChargeKind)],
             [charge async for charge in store.totals(month.period, label="team", kinds=ChargeKind)],
             [invoice async for invoice in store.invoices(payer="acme")],

@@ -223,3 +223,16 @@ def test_finops_validator_accepts_the_export_and_catches_an_error(
     planted = tmp_path / "planted.csv"
     planted.write_text((tmp_path / "focus.csv").read_text().replace(",Usage,", ",Credit,", 1))
     assert "ConsumedQuantity-C-004-C" in failed_rules(planted)
+
+
+@pytest.mark.heavy
+def test_finops_validator_accepts_credit_notes(tmp_path: Path, background: BackgroundLoop) -> None:
+    with billed_month(last_month(tasks=4), tmp_path, background) as billed:
+        billed.close_month()
+        for target in (billed.month.observation(0).grant.task, "--payer=acme"):
+            billed.harness.ok(
+                "bill", "credit", target, "--amount=0.1EUR", "--reason=slow", identity=BILLING
+            )
+        billed.harness.ok("bill", "export", "--out", str(tmp_path / "focus.csv"), identity=BILLING)
+    assert "goodwill" in (tmp_path / "focus.csv").read_text()
+    assert failed_rules(tmp_path / "focus.csv") == set()

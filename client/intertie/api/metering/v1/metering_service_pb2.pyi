@@ -28,6 +28,22 @@ class PullEntriesResponse(_message.Message):
     hashes: _containers.RepeatedScalarFieldContainer[bytes]
     def __init__(self, origin: _Optional[str] = ..., start: _Optional[int] = ..., entries: _Optional[_Iterable[bytes]] = ..., hashes: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
+class FollowEntriesRequest(_message.Message):
+    __slots__ = ("origin", "cursor")
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    origin: str
+    cursor: bytes
+    def __init__(self, origin: _Optional[str] = ..., cursor: _Optional[bytes] = ...) -> None: ...
+
+class FollowEntriesResponse(_message.Message):
+    __slots__ = ("page", "checkpoint")
+    PAGE_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    page: PullEntriesResponse
+    checkpoint: bytes
+    def __init__(self, page: _Optional[_Union[PullEntriesResponse, _Mapping]] = ..., checkpoint: _Optional[bytes] = ...) -> None: ...
+
 class GetLogCheckpointRequest(_message.Message):
     __slots__ = ("origin",)
     ORIGIN_FIELD_NUMBER: _ClassVar[int]

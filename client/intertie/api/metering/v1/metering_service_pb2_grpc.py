@@ -41,6 +41,11 @@ class MeteringServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullEntriesRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullEntriesResponse.FromString,
                 _registered_method=True)
+        self.FollowEntries = channel.unary_stream(
+                '/intertie.api.metering.v1.MeteringService/FollowEntries',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.FollowEntriesRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.FollowEntriesResponse.FromString,
+                _registered_method=True)
         self.GetLogCheckpoint = channel.unary_unary(
                 '/intertie.api.metering.v1.MeteringService/GetLogCheckpoint',
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetLogCheckpointRequest.SerializeToString,
@@ -115,6 +120,14 @@ class MeteringServiceServicer(object):
 
     def PullEntries(self, request, context):
         """Streams entries of a log from the mirror, in order, up to the newest cosigned log checkpoint.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FollowEntries(self, request, context):
+        """Streams the entries of one log after a cursor, and then new ones as they are cosigned. It never
+        ends, and a slow reader misses nothing. See docs/billing/billing-systems.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -219,6 +232,11 @@ def add_MeteringServiceServicer_to_server(servicer, server):
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullEntriesRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullEntriesResponse.SerializeToString,
             ),
+            'FollowEntries': grpc.unary_stream_rpc_method_handler(
+                    servicer.FollowEntries,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.FollowEntriesRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.FollowEntriesResponse.SerializeToString,
+            ),
             'GetLogCheckpoint': grpc.unary_unary_rpc_method_handler(
                     servicer.GetLogCheckpoint,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetLogCheckpointRequest.FromString,
@@ -314,6 +332,33 @@ class MeteringService(object):
             '/intertie.api.metering.v1.MeteringService/PullEntries',
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullEntriesRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullEntriesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FollowEntries(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/FollowEntries',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.FollowEntriesRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.FollowEntriesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,20 @@
+"""Convert disputes to and from their messages."""
+
+from msgspec.structs import asdict
+
+from intertie.api.metering.v1 import dispute_service_pb2 as pb
+from intertie.model.disputes import Dispute, DisputeState
+
+_PREFIX = "DISPUTE_STATE_"
+
+
+def dispute_to_pb(dispute: Dispute) -> pb.Dispute:
+    """Return the message of a dispute."""
+    return pb.Dispute(**asdict(dispute) | {"state": _PREFIX + dispute.state})
+
+
+def dispute_from_pb(message: pb.Dispute) -> Dispute:
+    """Return the dispute in a message."""
+    fields = {name: getattr(message, name) for name in Dispute.__struct_fields__}
+    fields["state"] = DisputeState(pb.DisputeState.Name(message.state).removeprefix(_PREFIX))
+    return Dispute(**fields)

@@ -1,0 +1,165 @@
+"""Disputes, credit notes and restores on a real federation, through the CLI."""
+
+import json
+import shutil
+from collections.abc import Iterator
+from dataclasses import replace
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from federation.adapters.restore.new_generation import start_generation
+from intertie.base.clock import SystemClock
+from intertie.billing.metering.dsse import payload_of
+from intertie.billing.pricing.invoice import Invoice
+from intertie.errors import IntertieError
+from intertie.model.days import day_of, month_after
+from serverlib.store.open import open_store
+from tests.support.billed_month import BILLING, BilledMonth, billed_month, last_month
+from tests.support.cli_harness import BackgroundLoop
+from tests.support.schemas import assert_follows_schema
+from tests.support.waiting import eventually
+
+ACME, EU, US = "project/acme/ann", "eu:operator/olga", "us:operator/uma"
+
+
+@pytest.fixture
+def billed(tmp_path: Path, background: BackgroundLoop) -> Iterator[BilledMonth]:
+    """Task 0 of acme costs 1.38 EUR in its first hour in eu, and 0.23 EUR in its second."""
+    month = replace(last_month(tasks=2), regions=("eu", "us"), minutes=70)
+    with billed_month(month, tmp_path, background) as billed:
+        yield billed
+
+
+def test_dispute_is_credited_once_and_all_totals_agree(
+    billed: BilledMonth, tmp_path: Path, background: BackgroundLoop
+) -> None:
+    def bill(identity: str, *arguments: str) -> Any:
+        return billed.harness.json("bill", *arguments, identity=identity)
+
+    def refusal(identity: str, *arguments: str) -> str:
+        result = billed.harness.cli("bill", *arguments, "--reason", "other", identity=identity)
+        assert result.exit_code != 0
+        return " ".join(result.stderr.split())
+
+    task = billed.month.observation(0).grant.task
+    opened = bill(ACME, "dispute", task, "--reason", "slow")
+    assert bill(ACME, "dispute", task, "--reason", "slow") == opened == bill(EU, "disputes")
+    assert "open dispute" in refusal(ACME, "dispute", task)
+    assert "no charge" in refusal("project/beta/bo", "dispute", task)
+    assert bill(US, "disputes")["disputes"] == bill("project/beta/bo", "disputes")["disputes"] == []
+    assert "no open dispute" in refusal(US, "reject", task)
+    assert "no charge" in refusal(US, "credit", task)
+    assert "only credits that eu bears" in refusal(EU, "credit", task, "--borne-by", "federation")
+    bill(EU, "reject", task, "--reason", "it was fast")
+    bill(ACME, "dispute", task, "--reason", "see the second hour")
+
+    hour = ("credit", task, "--since", f"{day_of(billed.month.start_ms)}T01:00")
+    issued = bill(EU, *hour, "--reason", "throttled")
+    assert (issued["number"], issued["amount"]) == ("CN-000001", "0.23 EUR")
+    assert bill(EU, *hour, "--reason", "throttled") == issued | {"repeated": True}
+    assert "no charge left" in refusal(EU, *hour)
+    answers = [(each["state"], each["credit_note"]) for each in bill(ACME, "disputes")["disputes"]]
+    assert answers == [("REJECTED", ""), ("CREDITED", "CN-000001")]
+
+    billed.close_month()
+    closed = billed.rows("settlement")
+    assert "exceeds" in refusal(BILLING, "credit", task, "--amount", "1.39 EUR")
+    assert "currency" in refusal(BILLING, "credit", task, "--amount", "1 USD")
+    bill(BILLING, "credit", task, "--amount", "1 EUR", "--reason", "sorry", "--id", "t-1")
+    assert "another credit" in refusal(BILLING, "credit", task, "--id", "t-1")
+    assert bill(EU, "credit", task, "--reason", "the rest")["amount"] == "0.38 EUR"
+    account = bill(ACME, "account", "show")
+    bill(BILLING, "credit", "--payer", "acme", "--amount", "50 EUR", "--reason", "outage")
+    assert bill(ACME, "account", "show") == account
+    assert Decimal(bill(ACME, "statement", "--task", task)["statement"]["totals"][0]["exact"]) == 0
+    assert billed.rows("settlement") == closed
+    _assert_totals_agree(billed)
+    following = replace(
+        billed, month=replace(billed.month, period=month_after(billed.month.period))
+    )
+    _assert_totals_agree(following)
+    shares = {
+        row["operator"]: (row["fee"], row["earnings"]) for row in following.rows("settlement")
+    }
+    assert shares == {"(federation)": ("-51.00", "0.00"), "north": ("-0.03", "-0.35")}
+    assert not bill(BILLING, "close", "--early")["closed"]
+
+    bill(ACME, "metering", "pull", str(tmp_path / "logs"))
+    for each in bill(ACME, "invoices")["invoices"]:
+        (file := tmp_path / "note.json").write_text(
+            json.dumps(bill(ACME, "invoice", each["number"]))
+        )
+        assert bill(ACME, "verify", str(file), "--logs", str(tmp_path / "logs"))["ok"]
+    background.run(_assert_documents_follow_schemas(billed))
+
+
+def _assert_totals_agree(billed: BilledMonth) -> None:
+    invoices = json.loads(billed.bill("invoices", "-o", "json"))["invoices"]
+    settled = sum(
+        Decimal(row["fee"]) + Decimal(row["earnings"]) for row in billed.rows("settlement")
+    )
+    assert settled == sum(Decimal(each["total"]) for each in invoices)
+    focus = billed.rows("export")
+    for each in invoices:
+        costs = [Decimal(row["BilledCost"]) for row in focus if row["InvoiceId"] == each["number"]]
+        assert sum(costs) == Decimal(each["due"])
+    assert billed.rows("reconcile") == []
+
+
+async def _assert_documents_follow_schemas(billed: BilledMonth) -> None:
+    async with billed.harness.client(BILLING) as client:
+        async for _, envelope in client.metering.invoices():
+            assert_follows_schema("envelope", envelope)
+            assert_follows_schema("invoice", payload_of(envelope))
+        for grant, observation in await client.metering.grants(list(billed.month.observations)):
+            assert_follows_schema("grant", grant.grant)
+            assert_follows_schema("grant-batch", payload_of(grant.envelope))
+            assert_follows_schema("observation", payload_of(observation))
+        (prices,) = await client.metering.price_lists("eu-1")
+        assert_follows_schema("prices", payload_of(prices.envelope))
+        assert_follows_schema("statement", (await client.metering.statement("acme")).statement)
+    for leaf in list(billed.month.leaves("eu"))[-3:]:
+        assert_follows_schema("record", leaf)
+
+
+def test_restoring_one_backup_twice_reuses_no_number_and_hides_no_invoice(
+    billed: BilledMonth, tmp_path: Path, background: BackgroundLoop
+) -> None:
+    clock = SystemClock()
+
+    async def restore() -> None:
+        await billed.servers.close()
+        shutil.rmtree(tmp_path / "state")
+        shutil.copytree(tmp_path / "backup", tmp_path / "state")
+        store = open_store(f"sqlite:///{tmp_path}/state/store.sqlite")
+        generation = await start_generation(store, clock, "root", "test")
+        await store.close()
+        await billed.start()
+        second = generation.since_ms // 1000
+        await eventually(lambda: clock.now().utc_ms // 1000 > second, what="the next second")
+
+    async def pull(after: int) -> list[Invoice]:
+        async with billed.harness.client(BILLING) as client:
+            return [each async for each, _ in client.metering.invoices(after=after)]
+
+    billed.harness.ok(
+        "bill", "credit", "--payer=acme", "--amount=1EUR", "--reason=a", identity=BILLING
+    )
+    background.run(billed.servers.close())
+    shutil.copytree(tmp_path / "state", tmp_path / "backup")
+    background.run(billed.start())
+    billed.close_month()
+    seen = background.run(pull(0))
+    for _ in range(2):
+        background.run(restore())
+        assert background.run(pull(seen[-1].serial)) == []
+        billed.close_month()
+        seen += background.run(pull(seen[-1].serial))
+    assert len({each.number for each in seen}) == 7
+    assert [each.voids_after for each in seen] == [None] * 3 + [1] * 4
+    assert "voids" in billed.harness.ok("bill", "invoice", seen[-1].number, identity=BILLING)
+    with pytest.raises(IntertieError, match="after_serial"):
+        background.run(pull(seen[-1].serial + 1))
