@@ -138,6 +138,8 @@ class Secrets(pb_grpc.SecretServiceServicer):
     ) -> pb.LocateSecretResponse:
         project, placement = parse_project(request.parent), PLACEMENT.from_pb(request.placement)
         spec = self._bounds(project, RESIDENCY.from_pb(request.residency))
+        if not build_constraints(spec.residency).is_restricted:
+            return pb.LocateSecretResponse()
         regions = self._gateways(project, spec.residency, placement)
         if not regions:
             await self._check_federation(project, spec, placement)

@@ -48,7 +48,7 @@ from intertie.model.outputs import TaskOutput
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.snapshot_choice import as_of_run
-from intertie.model.spec import Residency, RunSpec, TaskSpec
+from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.model.validate import with_defaults
 from intertie.rules.latency import Stats
@@ -982,9 +982,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         Raises:
             IntertieError: INVALID_FIELD; RESIDENCY_VIOLATION if nothing in the area can store it.
         """
-        bounds = TaskSpec(run=RunSpec(), residency=Residency(within=tuple(within)))
-        area = (await self._residency.apply(self._parent, bounds)).residency
-        return await set_secret(self.connection, self._parent, name, value, within, shared, area)
+        return await set_secret(self.connection, self._parent, name, value, within, shared)
 
     async def list_secrets(self) -> list[Secret]:
         """Return your secrets and the shared ones by name, without their values."""

@@ -34,13 +34,12 @@ async def set_secret(
     value: str,
     within: Sequence[str],
     shared: bool,
-    area: Residency,
 ) -> Secret:
-    """Store a secret of the project within `area`. See `Client.set_secret`."""
+    """Store a secret of the project. See `Client.set_secret`."""
     request = _request(parent, name, value)
     request.shared = shared
     request.within.extend(within)
-    regions = await _locate(connection, parent, area) if area.within or area.not_within else ()
+    regions = await _locate(connection, parent, Residency(within=tuple(within)))
     return await _store(connection, request, regions)
 
 
