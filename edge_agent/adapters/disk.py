@@ -70,7 +70,7 @@ def read_with_ballast(directories: Directories, reserve_bytes: int) -> DiskReadi
     runs ended. It is released in steps, because a process that still writes takes the first ones.
     """
     reading = read_disk(directories, reserve_bytes)
-    ballast = directories.state / "ballast"
+    ballast = directories.ballast
     size = min(reading.reserve.size // 4, _MAX_BALLAST_BYTES)
     with suppress(OSError):  # The next call tries again.
         if reading.is_exhausted:

@@ -6,6 +6,7 @@ whoami, ssh, git, Java and Node.js look their user up with getpwuid(3) and fail 
 import json
 import os
 import pwd
+from contextlib import suppress
 from pathlib import Path
 
 from intertie.base.logs import logger
@@ -44,6 +45,17 @@ def register_account(uid: int | None, home: str) -> str:
         remedy = "Enable the sandbox, install libnss-systemd, or create accounts for its user IDs."
         _log.warning("a task's user ID has no name", uid=uid, why=cause, remedy=remedy)
     return host_name or name
+
+
+def remove_accounts(state: Path) -> None:
+    """Delete the accounts whose last run was below an agent's state directory."""
+    for path in USERDB.glob("intertie-*.user"):
+        with suppress(FileNotFoundError, ValueError):  # Another agent is changing its own.
+            user = json.loads(path.read_bytes())
+            if Path(user["homeDirectory"]).is_relative_to(state):
+                for key in (user["uid"], user["userName"]):
+                    for kind in ("group", "user"):
+                        (USERDB / f"{key}.{kind}").unlink(missing_ok=True)
 
 
 def _host_name(uid: int) -> str | None:

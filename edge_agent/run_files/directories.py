@@ -156,9 +156,15 @@ class Directories:
         self.trees = state / "trees"
         self.connections = state / connection_log.DIRECTORY
         self.spare = state / "spare"
+        self.ballast = state / "ballast"
         self.runs = state / "runs"
         self.sandbox = state / "sandbox"
         self.selftest = state / "selftest"
+
+    def entries(self) -> list[Path]:
+        """Return all paths that this object names below the state directory."""
+        paths = (each for each in vars(self).values() if isinstance(each, Path))
+        return [path for path in paths if path != self.state]
 
     def prepare(self) -> None:
         """Create the directories that all runs share."""

@@ -129,9 +129,7 @@ class Sandbox:
         self._cgroup = "none"
         self._pids = MIN_PIDS
         self._max_cpu_millis = sys.maxsize
-        # Several agents can share a cgroup, and each must remove only its own leftovers.
-        owner = hashlib.sha256(os.fsencode(directory)).hexdigest()[:12]
-        self._cgroup_prefix = f"{PREFIX}helper-{owner}-"
+        self._cgroup_prefix = helper_cgroup_prefix(directory)
         self._init_files: list[str] = []
         system, self._links = host.system_files()
         system += host.program_directories(task_path)
@@ -552,6 +550,12 @@ async def _call_launcher(*arguments: str, stdin: int = subprocess.DEVNULL) -> No
     )
     if done.returncode:
         raise OSError(errno.EIO, done.stderr.decode(errors="replace").strip()[-1000:])
+
+
+def helper_cgroup_prefix(directory: Path) -> str:
+    """Return how the cgroups of one agent's helpers are named. Agents can share their parent."""
+    owner = hashlib.sha256(os.fsencode(directory)).hexdigest()[:12]
+    return f"{PREFIX}helper-{owner}-"
 
 
 def program(name: str) -> str:

@@ -59,6 +59,9 @@ _SERVER: Mapping[str, CommandEntry] = {
     "support-bundle": CommandEntry(
         "serverlib.cli.support", "support_bundle", "Collect diagnostics for a bug report."
     ),
+    "uninstall": CommandEntry(
+        "serverlib.cli.uninstall", "uninstall", "Remove a service from this machine."
+    ),
     "rejoin": CommandEntry(
         f"{_JOINING}.rejoin", "rejoin", "Replace a region's lost or expired certificates."
     ),

@@ -66,14 +66,20 @@ def remove_helper_groups(fs: CgroupFs, cgroup: str, prefix: str) -> None:
     backend = helper_backend(fs, cgroup)
     bases = backend.bases if backend else ()
     paths = [f"{at}/{name}" for at in bases for name in fs.groups(at) if name.startswith(prefix)]
+    kill_groups(fs, paths)
+
+
+def kill_groups(fs: CgroupFs, paths: list[str]) -> list[str]:
+    """Kill the processes of some cgroups and remove the cgroups. Return those that remain."""
     for _ in range(_TRIES):
         paths = [path for path in paths if not remove_tree(fs, path)]
         if not paths:
-            return
+            break
         for pid in {pid for path in paths for pid in fs.all_pids(path) if pid}:
             with contextlib.suppress(OSError):
                 os.kill(pid, signal.SIGKILL)
         select.select((), (), (), _PAUSE_S)
+    return paths
 
 
 def _probe(fs: CgroupFs, cgroup: str, supervisor_id: str) -> Backend | None:

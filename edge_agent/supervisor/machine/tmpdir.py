@@ -31,5 +31,15 @@ def remove_link(mark: str) -> None:
             os.unlink(path)
 
 
+def remove_links_into(directory: str) -> None:
+    """Remove the links of all runs below a directory."""
+    for parent in filter(os.path.isdir, _PARENTS):
+        for name in os.listdir(parent):
+            path = f"{parent}/{name}"
+            with contextlib.suppress(OSError):
+                if name.startswith("intertie-") and os.readlink(path).startswith(f"{directory}/"):
+                    os.unlink(path)
+
+
 def _paths(mark: str) -> list[str]:
     return [f"{parent}/intertie-{mark}" for parent in _PARENTS]

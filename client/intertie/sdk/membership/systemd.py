@@ -1,10 +1,12 @@
-"""Install and start the systemd unit of a federation replica, a region or an agent.
+"""Install, start and remove the systemd unit of a federation replica, a region or an agent.
 
 root gets a system unit, and any other user gets a user unit. See systemd.service(5).
 """
 
 import getpass
 import os
+import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -18,6 +20,7 @@ from intertie.model.shutdown import DRAIN_SIGNAL, stop_timeout_s
 Service = Literal["federation", "regional", "agent"]
 """The services in the order in which they start. They stop in the reverse order."""
 
+_REPEAT = "Repeat the command in a login of the user who installed the unit."
 _AGENT_NEEDS = "remote-fs.target nvidia-persistenced.service nvidia-fabricmanager.service"
 _SERVER_SETTINGS = ("LimitNOFILE=65536", "UMask=0077")
 _AGENT_SETTINGS = (
@@ -143,6 +146,38 @@ def install_unit(service: Service, name: str, config: Path) -> list[str]:
     return lines
 
 
+def units_of(config: Path) -> list[Path]:
+    """Return the files of this user's units that serve a configuration."""
+    units = []
+    for unit in sorted(_unit_path("agent", "").parent.glob("intertie-*-*.service")):
+        text = unit.read_text(encoding="utf-8").replace("%%", "%").replace("$$", "$")
+        words = shlex.split(" ".join(re.findall(r"^ExecStart=(.*)", text, re.MULTILINE)))
+        if any(word.startswith("/") and Path(word).resolve() == config.resolve() for word in words):
+            units.append(unit)
+    return units
+
+
+def stop_unit(unit: Path) -> None:
+    """Stop a unit and wait for it, which drains an agent. Raises CONFIG_INVALID."""
+    _systemctl("stop", unit.name, remedy=_REPEAT)
+
+
+def remove_unit(unit: Path) -> None:
+    """Delete a stopped unit, and with the last agent also its slice. Raises CONFIG_INVALID."""
+    files = [unit]
+    if list(unit.parent.glob("intertie-agent-*.service")) == [unit]:
+        for shared in unit.parent.glob("intertie.slice"):
+            stop_unit(shared)
+            files.insert(0, shared)
+    _systemctl("disable", "--no-reload", unit.name, remedy=_REPEAT)
+    # Unlike a name, a pattern may match no loaded unit.
+    _systemctl("reset-failed", f"{unit.name}*", remedy=_REPEAT)
+    for file in files:
+        _systemctl("revert", "--no-reload", file.name, remedy=_REPEAT)  # removes drop-in files
+        file.unlink()
+    _systemctl("daemon-reload", remedy=_REPEAT)
+
+
 def _quote(word: str) -> str:
     """Quote a word of a command line (systemd.syntax(7)), so that nothing in it is expanded."""
     for special, escaped in (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("%", "%%"), ("$", "$$")):
@@ -150,7 +185,7 @@ def _quote(word: str) -> str:
     return f'"{word}"'
 
 
-def _systemctl(*arguments: str) -> None:
+def _systemctl(*arguments: str, remedy: str = "") -> None:
     command = ["systemctl", *(() if os.geteuid() == 0 else ("--user",)), *arguments]
     problem = "systemctl is not installed"
     if shutil.which("systemctl"):
@@ -158,6 +193,8 @@ def _systemctl(*arguments: str) -> None:
         if done.returncode == 0:
             return
         problem = f"`{' '.join(command)}` failed: {' '.join(done.stderr.split())}"
+    if remedy:
+        raise error(Reason.CONFIG_INVALID, problem, remedy=remedy)
     raise error(
         Reason.CONFIG_INVALID,
         f"--systemd: {problem}",
