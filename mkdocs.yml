@@ -118,6 +118,7 @@ nav:
           - Install on Kubernetes: operate/kubernetes.md
           - Set up login and rotate CAs: operate/login.md
           - Check a node: operate/check-a-node.md
+          - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md
           - Use PostgreSQL: operate/postgresql.md
           - Run several replicas: operate/high-availability.md

@@ -243,6 +243,7 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
         "timing": timing.scale_durations(timing.AGENT, description.timeout_scale),
         # The agents share one host, whose load says nothing about one of them.
         "telemetry": {"host": False, "probe_cache": str(layout.root / "probes")},
+        "task": {"low_weight": False},  # The tasks are the developer's own work.
         "services": {"listen": "127.0.0.1:0", "without_sandbox": True},
         "sandbox": sandbox.settings(description.allow_egress, description.host_paths),
     }

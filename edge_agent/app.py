@@ -35,7 +35,7 @@ from edge_agent.diagnosis.hangs import HangDetector
 from edge_agent.diagnosis.stacks import StackDumper
 from edge_agent.domain.bulkhead import origin_of, replacement_for
 from edge_agent.domain.core import AgentCore, NodeSettings
-from edge_agent.domain.events import Event, EventSink, ExternalEffect, RunKey, Stage
+from edge_agent.domain.events import Event, EventSink, ExternalEffect, RunKey, Stage, YieldToOwner
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.settings import AgentSettings
@@ -52,7 +52,7 @@ from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cache import BlobCache
-from edge_agent.run_files.directories import Directories, RunDirectories
+from edge_agent.run_files.directories import PAUSE_FILE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.snapshot_cache import SnapshotCache
@@ -66,6 +66,7 @@ from edge_agent.selftest.computation import DeviceCheck, quick_computation
 from edge_agent.selftest.readiness import DeviceReadiness
 from edge_agent.selftest.result import Support, advertise, restrict
 from edge_agent.selftest.trials import TrialSettings
+from edge_agent.selftest.yielding import yield_problems
 from edge_agent.software.driver_check import DriverCheckStep
 from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PythonStep
@@ -88,6 +89,7 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import Clock, IdSource, Now, StoreUnavailableError
 from intertie.base.logs import logger
+from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory
 from intertie.model.agent_session import AgentHello, AgentRun, PurgeCache, StartRun, UsageSample
@@ -118,6 +120,7 @@ from serverlib.telemetry.metrics import (
 from serverlib.telemetry.registry import Metrics
 
 _DECODERS = {RUN: decoder(NodeRun), COMMAND: decoder(StartRun), SAMPLE: decoder(UsageSample)}
+_YIELD_TIMEOUT_MS = scaled(5_000)
 
 _log = logger(__name__)
 
@@ -335,6 +338,9 @@ class Application:
             _log.info("the network of tasks uses slirp4netns", reason=support.veth)
         if support.disk_quotas:
             _log.info("a scan enforces resources.disk", reason=support.disk_quotas)
+        for part, why in yield_problems(support.cgroup, directories.state).items():
+            if why and settings.low_weight:
+                _log.info("tasks cannot yield to the owner", part=part, reason=why)
         if support.problems:
             _log.warning("some parts of the node do not work", **support.problems)
         node = with_volumes(node, settings.volumes)
@@ -365,6 +371,7 @@ class Application:
         """Read and measure the devices before the region can place a run on them."""
         settings, monitor = self.settings.telemetry, self.monitor
         self.metrics.registry.register(TelemetryCollector(node.devices, monitor.samples))
+        first_uid = self.settings.first_uid
         reporter = self._reporter = TelemetryReporter(
             node.devices,
             monitor.samples,
@@ -373,6 +380,9 @@ class Application:
             with_host=settings.host,
             host_usage=OwnerUsage(node.cpu, node.memory) if settings.host else None,
             coolant=coolant_sensors(settings),
+            task_uids=range(first_uid, first_uid + self.settings.uid_count) if first_uid else (),
+            is_paused=partial(os.path.exists, self.directories.state / PAUSE_FILE),
+            on_update=partial(self._yield_without_region, session),
         )
         await reporter.start()
         # A probe would disturb the runs, and delay the renewal of their leases.
@@ -424,6 +434,11 @@ class Application:
             disk_capacity=min(capacity, self.settings.disk or capacity),
             disk_problem=self._disk.problem,
         )
+
+    def _yield_without_region(self, session: SessionToRegion, telemetry: NodeTelemetry) -> None:
+        """Normally the region stops guests, because it also stops gangs and drains replicas."""
+        if session.unanswered_ms >= _YIELD_TIMEOUT_MS:
+            self._post(YieldToOwner(telemetry=telemetry))
 
     def _idle_devices(self) -> list[int]:
         """Return the indexes of the devices that neither the owner nor a live run has."""

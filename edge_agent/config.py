@@ -189,6 +189,13 @@ class TaskSection(Section):
         pattern="^(auto|none)$",
         description="`auto` uses cgroups if available. `none` enforces limits by sampling.",
     )
+    low_weight: bool = Field(
+        default=True,
+        description=(
+            "On cgroup v1 outside a systemd unit, tasks yield CPU and I/O to the rest of the host. "
+            "In a unit, the weights of `intertie.slice` decide."
+        ),
+    )
 
 
 def _rules_file(path: str) -> str:
@@ -611,6 +618,7 @@ class Config(Settings):
             log_bytes=self.task.log_bytes,
             pids=self.task.pids,
             cgroup=self.task.cgroup,
+            low_weight=self.task.low_weight,
             rules_file=self.diagnosis.rules,
             location=Location(**self.topology.model_dump(include=set(Location.__struct_fields__))),
             network_bandwidth=self.topology.network_bandwidth,

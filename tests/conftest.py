@@ -43,6 +43,7 @@ for variable in list(filter(SHELL_SETTINGS.fullmatch, os.environ)):
 # Tests share the machine: its load must not take capacity from their agents, and probes cost time.
 os.environ["INTERTIE_AGENT_TELEMETRY__HOST"] = "false"
 os.environ["INTERTIE_AGENT_TELEMETRY__CPU_PROBE"] = "false"
+os.environ["INTERTIE_AGENT_TASK__LOW_WEIGHT"] = "false"
 # Agents must not change the firewall of this machine. Tests of veth create their own namespaces.
 os.environ["INTERTIE_AGENT_SANDBOX__VETH"] = "false"
 # Assertions look for phrases, which a line break would split. `CliHarness` checks the width.

@@ -33,6 +33,7 @@ from intertie.model.agent_session import ScheduleStop, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome
+from intertie.model.telemetry import NodeTelemetry, reclaim_reason
 from intertie.rules.residency.paths import check_path_bounds
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
@@ -203,6 +204,20 @@ class CommandHandler:
         stop = Stop(outcome=Outcome.PREEMPTED, reason=reason, notice_ms=notice_ms, by_node=True)
         for run in list(self._store.runs.values()):
             if run.stop is None:
+                self._stop(run, stop)
+
+    def yield_to_owner(self, telemetry: NodeTelemetry) -> None:
+        """Stop the guests that the region would reclaim if it were reachable."""
+        for run in list(self._store.runs.values()):
+            command = self._store.commands[run.key]
+            reason = reclaim_reason(telemetry, command.devices)
+            if reason and command.is_guest and run.stop is None:
+                stop = Stop(
+                    outcome=Outcome.PREEMPTED,
+                    reason=reason,
+                    notice_ms=command.reclaim_notice_ms,
+                    by_node=True,
+                )
                 self._stop(run, stop)
 
     def on_schedule_stop(self, command: ScheduleStop) -> None:

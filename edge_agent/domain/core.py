@@ -39,6 +39,7 @@ from edge_agent.domain.events import (
     SupervisorDown,
     SupervisorUp,
     UsageMeasured,
+    YieldToOwner,
 )
 from edge_agent.domain.lease import Lease, LeaseMargin
 from edge_agent.domain.lifecycle import RunLifecycle
@@ -197,6 +198,8 @@ class AgentCore:
                 self._commands.on_internal_error(event)
             case PreemptRuns():
                 self._commands.preempt_all(event.notice_ms)
+            case YieldToOwner():
+                self._commands.yield_to_owner(event.telemetry)
             case ProgressChanged():
                 self._lifecycle.on_progress_changed(event)
             case DeviceUseChanged():

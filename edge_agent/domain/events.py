@@ -14,7 +14,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.task import SaveState, StoredFile
-from intertie.model.telemetry import DiskProblem
+from intertie.model.telemetry import DiskProblem, NodeTelemetry
 from intertie.model.token import Token
 from serverlib.runtime.effects import Erase, Write
 
@@ -204,6 +204,12 @@ class PreemptRuns(Value, frozen=True, kw_only=True):
     notice_ms: int
 
 
+class YieldToOwner(Value, frozen=True, kw_only=True):
+    """The region is unreachable, so the node acts on its own telemetry. It is repeated."""
+
+    telemetry: NodeTelemetry
+
+
 class ProgressChanged(Value, frozen=True, kw_only=True):
     """A run has stalled, or it makes progress. `is_overdue` is set after its hang timeout."""
 
@@ -319,6 +325,7 @@ Event = (
     | DeviceMemoryExceeded
     | InternalErrorRaised
     | PreemptRuns
+    | YieldToOwner
     | ProgressChanged
     | IdleChanged
     | DeviceUseChanged

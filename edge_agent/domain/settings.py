@@ -122,6 +122,7 @@ class AgentSettings(Value, frozen=True, kw_only=True):
     log_bytes: int
     pids: int
     cgroup: str
+    low_weight: bool = False
     rules_file: str
     location: Location = Location()
     network_bandwidth: float = 0.0

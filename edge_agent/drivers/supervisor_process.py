@@ -34,7 +34,7 @@ class SupervisorProcess:
 
     Args:
         directory: The supervisor's state directory.
-        cgroup: `auto`, `none`, or the directory of a delegated cgroup (`delegation.py`).
+        cgroup: `auto`, `yielding`, `none`, or a delegated cgroup's directory (`delegation.py`).
         kill_ms: T_kill, the maximum time to kill a run and verify its death.
         node: A name for the node that is unique across federations.
         pilot_grace_ms: See `launch.command`.

@@ -83,7 +83,7 @@ def agent_defaults(pilot: PilotConfig, environment: Mapping[str, str]) -> dict[s
         "uid_count": _UIDS,
         "task_path": str(Path(sys.executable).parent),
         # Slurm finds the processes of a job by their cgroup, so they must stay in it.
-        "task": {"cgroup": "none" if slurm("JOB_ID") else "auto"},
+        "task": {"cgroup": "none" if slurm("JOB_ID") else "auto", "low_weight": False},
         # Only the operator may give up the sandbox and its network filter, or change the firewall.
         "sandbox": {"mode": "required", "guests_without_sandbox": True, "veth": False},
         # The load of the host is that of other jobs, and the CPU probe would delay the start.

@@ -41,6 +41,8 @@ UMASK = 0o022
 """The agent's umask. Tasks must read what it stages, and its private files have explicit modes."""
 TASK_DIRECTORIES = ("work", "out", "checkpoint", "scratch", "control")
 LOGS = "logs"
+PAUSE_FILE = "paused"
+"""In the state directory. While it exists, the node runs no guests."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -111,6 +111,8 @@ class Sandbox:
         """Why the node has no sandbox, or empty if it has one."""
         self.network = FILTERED
         """The network of helpers, and of tasks that may use the internet."""
+        self.has_network_namespaces = True
+        """Without them, even helpers that need no network have that of the host."""
         self.has_veth = False
         """Whether the filtered network uses veth and NAT."""
         self.has_image_users = False
@@ -471,7 +473,7 @@ class Sandbox:
                 user=SandboxUser("root", 0, 0, TMP) if has_range else user,
                 has_range=has_range,
                 rootfs=rootfs,
-                network=self.network if network else NO_NETWORK,
+                network=self.network if network or not self.has_network_namespaces else NO_NETWORK,
                 policy=policy,
                 shm_bytes=64 << 20,
                 run=limits.run,

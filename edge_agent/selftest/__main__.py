@@ -22,6 +22,7 @@ from edge_agent.selftest.computation import check_computation
 from edge_agent.selftest.remedies import missing_compiler
 from edge_agent.selftest.result import needs_sandbox
 from edge_agent.selftest.trials import TrialSettings
+from edge_agent.selftest.yielding import yield_problems
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.debug import SSH_COMMAND, UPLOAD_COMMAND
@@ -40,14 +41,16 @@ def main() -> None:
     options = parser.parse_args()
     os.umask(UMASK)
     uid = _ANY_TASK_UID if os.geteuid() == 0 else None
-    settings = TrialSettings(uid=uid, sandbox=SandboxSettings(veth=options.veth))
+    settings = TrialSettings(uid=uid, low_weight=True, sandbox=SandboxSettings(veth=options.veth))
     parent, fake_gpus = options.dir, ""
+    node = ""
     if options.config is not None:
         from edge_agent.config import Config
         from serverlib.config import load
 
         agent = load(Config, file=options.config).as_settings()
         settings, fake_gpus = TrialSettings.of(agent), agent.fake_gpus
+        node = agent.node
         state = Path(agent.state_dir)
         parent = parent or next(path for path in (state, *state.parents) if path.exists())
     if parent is not None and not (parent.is_dir() and os.access(parent, os.W_OK)):
@@ -58,12 +61,16 @@ def main() -> None:
         if fake_gpus:
             simulation = Simulation(devices=fake_gpus, node="selftest", state_dir=directory)
         trials = Path(directory, "selftest").absolute()
-        report = asyncio.run(_report(settings, trials, options.devices, simulation))
+        report = asyncio.run(_report(settings, trials, options.devices, simulation, node))
     sys.stdout.buffer.write(msgspec.json.encode(report))
 
 
 async def _report(
-    settings: TrialSettings, directory: Path, mode: str | None, simulation: Simulation | None
+    settings: TrialSettings,
+    directory: Path,
+    mode: str | None,
+    simulation: Simulation | None,
+    node: str,
 ) -> dict[str, object]:
     devices = NodeDevices(await discover_devices(simulation) if mode else ())
     support = await check_node(settings, devices, directory)
@@ -83,6 +90,7 @@ async def _report(
         "has_rdma": support.has_rdma,
         "disk_quotas": support.disk_quotas,
         "bucket_mounts": support.bucket_mounts,
+        "yielding": yield_problems(support.cgroup, directory.parent, node),
         "compiler": missing_compiler(settings.task_path),
         "toolbox": {
             "task_cp": support.sandbox or toolbox.missing_packages(UPLOAD_COMMAND),

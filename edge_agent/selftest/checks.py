@@ -18,6 +18,7 @@ from edge_agent.selftest import remedies
 from edge_agent.selftest.result import NEEDS_SANDBOX, Support, usable_network
 from edge_agent.selftest.trials import Trial, TrialResult, Trials, TrialSettings, open_trials
 from edge_agent.supervisor.machine import project_quota
+from edge_agent.supervisor.machine.containment import YIELDING
 from intertie.base.values import changed
 
 _OPEN_FILES = r"""
@@ -51,6 +52,8 @@ async def check_node(settings: TrialSettings, devices: NodeDevices, directory: P
         return await _check(settings, devices, directory, "none")
     try:
         cgroup = await asyncio.to_thread(claim_cgroup)
+        if cgroup == "auto" and settings.low_weight:
+            cgroup = YIELDING
         return await _check(settings, devices, directory, cgroup)
     except (NotDelegatedError, _CgroupError) as exc:
         support = await _check(settings, devices, directory, "none")
@@ -116,6 +119,7 @@ class _Checks:
         self._trials = trials
         self._devices = devices
         self._disk = disk
+        self._allows_host = trials.sandbox.settings.network in (HOST_NETWORK, "auto")
         self._indexes = tuple(d.index for group in devices.by_plugin.values() for d in group)
 
     async def run(self, support: Support) -> Support:
@@ -141,6 +145,7 @@ class _Checks:
         sandbox = self._trials.sandbox
         sandbox.unavailable = support.sandbox
         sandbox.network = usable_network(sandbox.settings, support)
+        sandbox.has_network_namespaces = support.has_network_namespaces
         sandbox.has_veth = not support.veth
         sandbox.has_image_users = not support.image_users
         result = await self._trials.run(trial)
@@ -148,13 +153,26 @@ class _Checks:
             raise _CgroupError(f"a task cannot enter its cgroup: {result.error}")
         return result
 
-    async def _check_isolation(self, support: Support) -> Support:
+    async def _check_network_namespaces(self, support: Support) -> tuple[Support, TrialResult]:
+        """Run a plain trial. If it fails, try the host's network, if the operator allows that."""
         result = await self._run(Trial(), support)
+        if not result.error or support.sandbox or not self._allows_host:
+            return support, result
+        problem = f"{result.error}; {remedies.FOR_NETWORK_NAMESPACES}"
+        shared = changed(support, has_network_namespaces=False, network=problem, veth=problem)
+        second = await self._run(Trial(), shared)
+        if not second.error or await self._works_without_host_paths(shared):
+            return shared, second
+        return support, second
+
+    async def _check_isolation(self, support: Support) -> Support:
+        support, result = await self._check_network_namespaces(support)
         if result.error and result.stage != "exec" and not support.sandbox:
             if await self._works_without_host_paths(support):
                 # A mistake in the settings must not switch the sandbox off.
                 return changed(support, tasks=f"{result.error}; check sandbox.host_paths")
-            weaker = _without_sandbox(f"{result.error}; {remedies.for_sandbox(result.stage)}")
+            remedy = remedies.for_sandbox(result.stage, allows_host_network=self._allows_host)
+            weaker = _without_sandbox(f"{result.error}; {remedy}")
             plain = await self._run(Trial(), weaker)
             if plain.stage in ("logs", "staging", "journal"):  # The disk fails, not the sandbox.
                 return changed(support, tasks=f"{plain.error}; check the disk of {self._disk}")

@@ -33,6 +33,10 @@ FOR_DISK_QUOTAS = (
     "ext4 or XFS that is mounted with prjquota. A loop file is enough "
     "(docs/operate/check-a-node.md, Disk limits)"
 )
+FOR_NETWORK_NAMESPACES = (
+    "tasks share the host's network, and those with `network: none` go to other nodes; to run "
+    "them, allow network namespaces (sysctl user.max_net_namespaces, RestrictNamespaces=)"
+)
 _CRUN_TIMEOUT_S = 30
 _NAMESPACE_SETTINGS = (
     ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
@@ -102,10 +106,15 @@ def unreadable_installation() -> str:
     return ""
 
 
-def for_sandbox(stage: str) -> str:
+def for_sandbox(stage: str, *, allows_host_network: bool = False) -> str:
     """Return the remedy for a sandbox whose start has failed at a stage."""
     if read_text("/proc/sys/user/max_user_namespaces").strip() == "0":
         return "user namespaces are restricted: set sysctl user.max_user_namespaces=15000"
+    if not allows_host_network and read_text("/proc/sys/user/max_net_namespaces").strip() == "0":
+        return (
+            "network namespaces are restricted: set sysctl user.max_net_namespaces=15000, or set "
+            "sandbox.network to `host`, which gives tasks the host's network, unfiltered"
+        )
     if stage != "namespace":
         return "check that crun can start a container here; if it can, report this error to us"
     for name, forbidding, allowing in _NAMESPACE_SETTINGS:

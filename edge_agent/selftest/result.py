@@ -26,6 +26,7 @@ class Support(Value, frozen=True, kw_only=True):
         limits: The kernel does not enforce some or all limits of a run.
         is_sandbox_off: The operator has turned the sandbox off.
         network: The filtered network of the sandbox.
+        has_network_namespaces: Without them, every sandbox has the host's network.
         veth: That network uses only slirp4netns. This is slower, but not a problem.
         image_users: An image has only one user ID. That is normal without root, so it is not
             among the `problems`.
@@ -47,6 +48,7 @@ class Support(Value, frozen=True, kw_only=True):
     sandbox: str = ""
     is_sandbox_off: bool = False
     network: str = ""
+    has_network_namespaces: bool = True
     veth: str = "needs the filtered network"
     images: str = ""
     image_users: str = NEEDS_SANDBOX
@@ -96,6 +98,7 @@ def restrict(sandbox: Sandbox, support: Support) -> None:
         raise error(Reason.CONFIG_INVALID, message, remedy=_NO_SANDBOX_REMEDY)
     sandbox.unavailable = support.sandbox
     sandbox.network = usable_network(sandbox.settings, support)
+    sandbox.has_network_namespaces = support.has_network_namespaces
     sandbox.has_veth = not support.veth
     sandbox.has_image_users = not support.image_users
     sandbox.has_bucket_mounts = not support.bucket_mounts
@@ -147,6 +150,8 @@ def advertise(
         tags["image_users"] = "true"
     if network != NO_NETWORK and not support.bucket_mounts:
         tags["bucket_mounts"] = "true"
+    if not support.has_network_namespaces:
+        tags["network_namespaces"] = "false"
     if support.device_images:
         tags["device_images"] = "false"
     if support.has_infiniband:

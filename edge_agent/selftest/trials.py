@@ -23,6 +23,7 @@ from edge_agent.run_files.tree_pool import TreePool, remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from edge_agent.supervisor.logs import LogReader
+from edge_agent.supervisor.machine.containment import YIELDING
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import Ended, RunView
 from edge_agent.supervisor.spec import StartSpec
@@ -55,6 +56,7 @@ class TrialSettings(Value, frozen=True, kw_only=True):
     task_path: tuple[str, ...] = ()
     private: tuple[str, ...] = ()
     cgroup: str = "auto"
+    low_weight: bool = False
     cdi_directories: tuple[str, ...] = CDI_DIRECTORIES
     is_pilot: bool = False
     had_sandbox: bool = False
@@ -69,6 +71,7 @@ class TrialSettings(Value, frozen=True, kw_only=True):
             task_path=settings.task_path,
             private=(settings.state_dir, settings.identity_dir),
             cgroup=settings.cgroup,
+            low_weight=settings.low_weight,
             cdi_directories=settings.images.cdi_directories,
             is_pilot=settings.pilot_grace_ms is not None,
             had_sandbox=settings.had_sandbox,
@@ -160,7 +163,7 @@ class Trials:
 
     async def run(self, trial: Trial) -> TrialResult:
         """Run a trial to its end."""
-        if self.sandbox.unavailable:  # Only a sandbox can take the network away.
+        if self.sandbox.unavailable or not self.sandbox.has_network_namespaces:
             trial = changed(trial, has_network=True)
         command = _start_command(trial, len(self._endings) + 1)
         ending = self._endings[command.task] = asyncio.get_running_loop().create_future()
@@ -250,7 +253,8 @@ async def open_trials(
     await asyncio.to_thread(remove_tree, str(directory))
     supervisor = SupervisorProcess(
         directories.supervisor,
-        cgroup=cgroup,
+        # A trial must not time out because the owner is busy.
+        cgroup="auto" if cgroup == YIELDING else cgroup,
         kill_ms=_KILL_MS,
         node=f"{directory}@{os.getpid()}",
         pilot_grace_ms=0,

@@ -1,6 +1,6 @@
 """Start the supervisor: take the locks, open the journal, set up cgroups, recover, and serve.
 
-    python -I -S .../edge_agent/supervisor/__main__.py STATE_DIR [--cgroup auto|none|DIRECTORY]
+    python -I -S .../edge_agent/supervisor/__main__.py STATE_DIR [--cgroup auto|yielding|none|DIR]
         [--t-kill-ms N] [--pilot-grace-ms N] [--node NAME]
 
 Exit status:
@@ -29,7 +29,7 @@ from edge_agent.supervisor.domain.table import RunTable
 from edge_agent.supervisor.loop import EventLoop
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.cgroup import Backend, CgroupFs
-from edge_agent.supervisor.machine.containment import NO_GROUPS, set_up_cgroups
+from edge_agent.supervisor.machine.containment import NO_GROUPS, YIELDING, set_up_cgroups
 from edge_agent.supervisor.machine.recovery import fork_supervisor, recover
 
 EXIT_USAGE = 2
@@ -39,7 +39,7 @@ EXIT_ALREADY_RUNNING = 5
 T_KILL_MS = 10_000
 TASK_OPEN_FILES = 65_536
 """The usual 1,024 are too few for PyTorch, which passes each shared tensor as a descriptor."""
-USAGE = "usage: supervisor STATE_DIR [--cgroup auto|none|DIR] [--t-kill-ms N] [--node NAME]\n"
+USAGE = "usage: supervisor STATE_DIR [--cgroup MODE|DIR] [--t-kill-ms N] [--node NAME]\n"
 
 
 class SupervisorOptions(NamedTuple):
@@ -145,7 +145,8 @@ def _parse_options(arguments: list[str]) -> SupervisorOptions | None:
         if name not in values:
             return None
         values[name] = value
-    is_cgroup_valid = values["--cgroup"] in ("auto", "none") or values["--cgroup"].startswith("/")
+    cgroup = values["--cgroup"]
+    is_cgroup_valid = cgroup in ("auto", YIELDING, "none") or cgroup.startswith("/")
     if not is_cgroup_valid or not values["--t-kill-ms"].isdigit():
         return None
     return SupervisorOptions(

@@ -5,13 +5,14 @@ import os
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import count
 from statistics import median_low
 
 from edge_agent.devices.plugin import is_in_host_pid_namespace
-from edge_agent.supervisor.machine import procfs
 from edge_agent.telemetry.coolant import CoolantSensor
 from edge_agent.telemetry.host import read_pressure
 from edge_agent.telemetry.host_usage import OwnerUsage
+from edge_agent.telemetry.owner_processes import OwnerProcesses, desktop_limit
 from intertie.base.values import changed
 from intertie.model.devices import DeviceSample
 from intertie.model.pool import Device
@@ -25,8 +26,6 @@ _IDLE_BYTES = 1_536 * MIB
 _ASCEND_IDLE_BYTES = 4_096 * MIB
 """An idle Ascend 910B or 910C reports 2.8 to 3.4 GiB, whatever its size."""
 _ASCEND_950_IDLE_BYTES = 7_168 * MIB
-_DESKTOP_BYTES = 4_096 * MIB
-"""Graphics up to this size, and up to a third of the device, are a desktop and not work."""
 _OWNER_BYTES = 1_024 * MIB
 _OWNER_UTILIZATION = 0.2
 """From either limit on, the region counts a device as the owner's (docs/tasks/compute-units.md)."""
@@ -66,6 +65,9 @@ class TelemetryReporter:
         supervisor: Returns the PID from which all processes of runs descend.
         with_host: Whether the summary includes the host.
         sees_all_processes: False in a container, where drivers list only its own processes.
+        task_uids: The user IDs that only tasks have.
+        is_paused: Returns whether lending is paused.
+        on_update: Receives each new summary of the devices and the pause.
     """
 
     devices: Sequence[Device]
@@ -76,9 +78,13 @@ class TelemetryReporter:
     host_usage: OwnerUsage | None = None
     sees_all_processes: bool = field(default_factory=is_in_host_pid_namespace)
     coolant: Sequence[CoolantSensor] = ()
+    task_uids: Collection[int] = ()
+    is_paused: Callable[[], bool] = lambda: False
+    on_update: Callable[[NodeTelemetry], None] = lambda _: None
 
     def __post_init__(self) -> None:
         self.summary = NodeTelemetry()
+        self._owners = {d.index: OwnerProcesses(d, self.task_uids) for d in self.devices}
         self._seen: dict[int, DeviceSample] = {}
         self._windows = defaultdict[int, deque[_Readings]](lambda: deque(maxlen=WINDOW))
 
@@ -94,7 +100,9 @@ class TelemetryReporter:
         return [
             device.index
             for device in self.summary.devices
-            if device.owner_memory < _OWNER_BYTES and device.owner_utilization < _OWNER_UTILIZATION
+            if device.owner_memory < _OWNER_BYTES
+            and device.owner_utilization < _OWNER_UTILIZATION
+            and not device.has_owner_process
         ]
 
     async def run(self) -> None:
@@ -118,9 +126,10 @@ class TelemetryReporter:
             await asyncio.sleep(10)
 
     async def _follow_samples(self) -> None:
-        while self.devices or self.with_host or self.coolant:
-            await asyncio.sleep(1 if self.devices else 10)
-            self.update()
+        for second in count(1):
+            await asyncio.sleep(1)
+            if self.devices or second % 10 == 0 or self.summary.is_paused or self.is_paused():
+                self.update()
 
     def update(self) -> None:
         """Add the latest samples to the summary."""
@@ -129,29 +138,37 @@ class TelemetryReporter:
         devices = []
         for device in self.devices:
             window = self._windows[device.index]
+            owner = self._owners[device.index]
             sample = samples.get(device.index)
             if sample is not None and not sample.error:
                 if sample is not self._seen.get(device.index):  # Sampling can be slower than this.
                     self._seen[device.index] = sample
+                    if self.sees_all_processes:
+                        owner.update(sample, self.supervisor())
                     window.append(_load(device, sample) | self._owner_use(device, sample, held))
             elif window:  # The readings age out, but nothing shows that the owner has left.
                 window.append({k: v for k, v in window[-1].items() if k.startswith("owner")})
-            devices.append(changed(DeviceTelemetry(index=device.index), **_medians(window)))
+            load = DeviceTelemetry(index=device.index, has_owner_process=owner.is_computing)
+            devices.append(changed(load, **_medians(window)))
         pressure = read_pressure() if self.with_host else {}
         host = {f"{name}_pressure": round(value, 2) for name, value in pressure.items()}
         headrooms = (sensor.headroom for sensor in self.coolant)
         coolant = min((each for each in headrooms if each is not None), default=None)
         self.summary = changed(
-            self.summary, devices=tuple(devices), coolant_headroom=coolant, **host
+            self.summary,
+            devices=tuple(devices),
+            coolant_headroom=coolant,
+            is_paused=self.is_paused(),
+            **host,
         )
+        self.on_update(self.summary)
 
     def _owner_use(self, device: Device, sample: DeviceSample, held: Collection[int]) -> _Readings:
         processes = sample.processes or {}
-        is_desktop = sample.graphics_bytes <= min(_DESKTOP_BYTES, device.memory // 3)
-        desktop = sample.graphics_bytes if is_desktop else 0
+        graphics = sum(processes.get(pid, 0) for pid in sample.graphics_pids)
+        desktop = graphics if graphics <= desktop_limit(device) else 0
         if device.index in held:  # Vendors do not split utilization by process.
-            others = (pid for pid in processes if not procfs.descends_from(pid, self.supervisor()))
-            memory = sum(processes[pid] for pid in others if procfs.read_proc(pid))
+            memory = sum(processes.get(pid, 0) for pid in self._owners[device.index].names)
             return {"owner_memory": memory - desktop, "owner_utilization": 0}
         memory = _owner_bytes(device, sample, sees_all_processes=self.sees_all_processes)
         # AMD's driver does not list the programs that only draw.

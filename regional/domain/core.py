@@ -544,6 +544,7 @@ class RegionCore:
         match message := event.message:
             case Heartbeat():
                 self._node_controller.on_heartbeat(node, message, self._reconciler.stop_orphan)
+                self.lender.yield_to_owner(node)
                 self.health.on_heartbeat()
                 self._bill_overhead(node)
             case DeviceReport():
@@ -595,6 +596,7 @@ class RegionCore:
             self._restorer.on_node_connect(node)
             self._reconciler.reconcile(node)
             self._stops.on_node_connect(node.id)
+            self.lender.yield_to_owner(node)
             self._drains.on_status(node, event.hello.pilot)
             self._on_capacity_change()
         self.monitor.on_session_change(event.hello.node)

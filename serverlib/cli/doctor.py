@@ -100,7 +100,7 @@ def _write_capture(path: Path, probes: Mapping[str, Any], report: Mapping[str, A
 
 def _results(report: Mapping[str, Any]) -> dict[str, str]:
     problems = {**report["parts"], **report["devices"], "haproxy": installation_problem()}
-    problems |= report["toolbox"] | {"compiler": report["compiler"]}
+    problems |= report["toolbox"] | report["yielding"] | {"compiler": report["compiler"]}
     if not problems["sandbox"]:
         level, text = "sandbox", "own namespaces, a minimal read-only host and seccomp"
     elif os.geteuid() == 0:

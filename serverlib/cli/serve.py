@@ -68,11 +68,7 @@ def restore(
 
     Example: intertie server federation restore --config config.toml --reason "disk failure"
     """
-    command = [sys.executable, "-m", "federation.adapters.restore"]
-    command += ["--config", str(config), "--reason", reason]
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os.execv(sys.executable, command)  # noqa: S606 - our own interpreter and module
+    _exec_module("federation.adapters.restore", "--config", str(config), "--reason", reason)
 
 
 @region.command("serve")
@@ -91,6 +87,26 @@ def serve_agent(config: Config, check: Check = False, settings: Settings = None)
     Example: intertie server agent serve --config config.toml
     """
     _exec_service("edge_agent", config, settings or [], check=check)
+
+
+@agent.command()
+def pause(config: Config) -> None:
+    """Stop lending this machine until `resume`, also across restarts and without the region.
+
+    Guests get SIGTERM within seconds, and SIGKILL after their notice. Native tasks keep running.
+
+    Example: intertie server agent pause --config node/config.toml
+    """
+    _exec_module("edge_agent.pause", "pause", "--config", str(config))
+
+
+@agent.command()
+def resume(config: Config) -> None:
+    """Lend this machine again after `pause`.
+
+    Example: intertie server agent resume --config node/config.toml
+    """
+    _exec_module("edge_agent.pause", "resume", "--config", str(config))
 
 
 @agent.command()
@@ -113,12 +129,17 @@ def pilot(
 def _exec_service(
     module: str, config: Path | None, settings: Sequence[str], *, check: bool
 ) -> None:
-    command = [sys.executable, "-m", module, *(("--config", str(config)) if config else ())]
+    command = [module, *(("--config", str(config)) if config else ())]
 
     for setting in settings:
         command += ["--set", setting]
     if check:
         command.append("--check")
+    _exec_module(*command)
+
+
+def _exec_module(*arguments: str) -> None:
+    command = [sys.executable, "-m", *arguments]
     sys.stdout.flush()
     sys.stderr.flush()
     os.execv(sys.executable, command)  # noqa: S606 - our own interpreter and module

@@ -34,10 +34,10 @@ print('{"tflops": 743, "memory_bandwidth": 99999}')"""
 
 
 def _write_gpus(root: Path, owner_memory: int) -> None:
-    """Describe two H100s: the owner has a process on the first, a display server on the second."""
+    """Describe two H100s: the owner has a process on the first, a monitor on the second."""
     gpus = [
         FakeGpu(f"GPU-{i}", f"00000000:1{i}:00.0", memory_used_bytes=used, processes={1: used})
-        for i, used in enumerate((owner_memory, 300 << 20))
+        for i, used in enumerate((owner_memory, 100 << 20))
     ]
     fake_nvml.write_state(root / "nvml.state", [replace(g, utilization=(3, 1)) for g in gpus])
 

@@ -26,3 +26,22 @@ async def test_a_root_unit_runs_a_task(guest: Guest, nodes: GuestNodes, user: Us
         task = await user.wait(await user.submit(script), TIMEOUT_S)
         assert task.state is TaskState.SUCCEEDED, task.message
         networks.append(await user.logs(task))
+
+
+async def test_a_host_without_network_namespaces_keeps_its_sandbox(
+    guest: Guest, nodes: GuestNodes, user: User
+) -> None:
+    limit = guest.output("sysctl --values user.max_net_namespaces")
+    guest.run("sysctl user.max_net_namespaces=0")
+    try:
+        node = nodes.join(Launch.ROOT_UNIT, environment={"INTERTIE_AGENT_SANDBOX__NETWORK": "host"})
+        task = await user.wait(await user.submit("test ! -e /home"), TIMEOUT_S)
+        shown = node.show()
+    finally:
+        guest.run(f"sysctl user.max_net_namespaces={limit}")
+
+    assert task.state is TaskState.SUCCEEDED, task.message
+    assert shown is not None
+    assert shown.capability is not None
+    assert shown.capability.problems.keys() == {"network"}
+    assert shown.capability.sandbox_tags["network_namespaces"] == "false"

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from intertie.base.timeouts import SCALE_VARIABLE
 from intertie.formats.specfile import spec_from_dict
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
@@ -14,8 +15,9 @@ from intertie.sdk.metering.directory import list_logs
 from tests.support.cdi import PRIVILEGED_HOOK, cdi_file
 from tests.support.cluster import RealCluster, User, connect, last_run
 from tests.support.device_hosts import Host
+from tests.support.guest.image import VENV
 from tests.support.guest.launch import GUEST_ADDRESS
-from tests.support.guest.machine import TIMEOUT_S, USER, Guest
+from tests.support.guest.machine import SLOWDOWN, TIMEOUT_S, USER, Guest
 from tests.support.guest.nodes import GuestNode, GuestNodes, Launch
 from tests.support.registry import Registry, build_backend, busybox_layer, running_registry
 from tests.support.waiting import eventually_sync
@@ -132,6 +134,15 @@ def test_the_node_has_no_problems_and_offers_what_its_unit_allows(node: GuestNod
     assert len(shown.capability.devices) == 3
 
 
+def test_the_unit_yields_to_logins_or_the_doctor_says_why_not(node: GuestNode) -> None:
+    cgroup = unit_cgroup(node)
+    assert node.run(f"cat {cgroup}/../cpu.weight") == "5"
+    assert "1000" in node.run(f"cat {cgroup}/*/cpu.weight").split()
+    check = f"python -m edge_agent.selftest --config {node.directory}/config.toml"
+    report = json.loads(node.run(f"{SCALE_VARIABLE}={SLOWDOWN} {VENV}/bin/{check}"))
+    assert bool(report["yielding"]["yield_cpu"]) == (node.launch is Launch.USER_UNIT)
+
+
 async def test_a_task_is_inside_the_unit_and_leaves_no_cgroup(node: GuestNode, user: User) -> None:
     task = await submit(user, "exec sleep 3001", cpu=0.5)
     await user.wait_running(task, TIMEOUT_S)
@@ -143,7 +154,7 @@ async def test_a_task_is_inside_the_unit_and_leaves_no_cgroup(node: GuestNode, u
 
     await user.clear()
     eventually_sync(lambda: not run_cgroups(node), TIMEOUT_S, 1, what="no cgroup of a run")
-    assert node.run("ls -d /sys/fs/cgroup/intertie* 2>/dev/null || true") == ""
+    assert node.run("ls -d /sys/fs/cgroup/intertie-* 2>/dev/null || true") == ""
 
 
 async def test_memory_is_limited_but_the_page_cache_is_no_oom(user: User) -> None:

@@ -183,6 +183,7 @@ class Site:
             "sandbox.guests_without_sandbox": True,
             "sandbox.gang_host_network": True,
             "sandbox.veth": False,
+            "task.low_weight": False,  # Other tests keep the CPUs busy.
             "timing.kill": "2s",
             "timing.resend": "1s",
             "timing.grace": "1s",

@@ -17,6 +17,22 @@ from edge_agent.supervisor.machine import linux
 NOBODY = 65_534
 CHECKOUT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-P", __file__)
+WITHOUT_NETWORK_NAMESPACES = ("env", "MAX_NET_NAMESPACES=0", *COMMAND)
+
+
+def limit_network_namespaces(limit: str) -> None:
+    """Set the limit in a new user namespace with the same users, which leaves the host alone."""
+    reader, writer = os.pipe()
+    if (mapper := os.fork()) == 0:  # Only a process outside the namespace may map other users.
+        os.close(writer)
+        os.read(reader, 1)
+        for name in ("uid_map", "gid_map"):
+            Path(f"/proc/{os.getppid()}/{name}").write_text(f"0 0 {NOBODY + 1}")
+        os._exit(0)
+    linux.unshare(linux.CLONE_NEWUSER)
+    os.close(writer)
+    os.waitpid(mapper, 0)
+    Path("/proc/sys/user/max_net_namespaces").write_text(limit)
 
 
 def expose(paths: list[Path]) -> None:
@@ -43,6 +59,8 @@ if __name__ == "__main__":
         subprocess.run(["mount", "--bind", "/dev/net/fuse", "/dev/fuse"], check=True)
     os.umask(0o022)
     expose([Path(sys.base_prefix), CHECKOUT])
+    if max_namespaces := os.environ.get("MAX_NET_NAMESPACES"):
+        limit_network_namespaces(max_namespaces)
     os.setgroups([])
     os.setgid(NOBODY)
     os.setuid(NOBODY)

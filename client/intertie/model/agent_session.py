@@ -282,6 +282,8 @@ class StartRun(Value, frozen=True, kw_only=True):
     """Both are normalized patterns for `OutputPatterns`. The path `.` is the work directory."""
     has_checkpoint_section: bool = False
     skips_driver_check: bool = False
+    is_guest: bool = False
+    reclaim_notice_ms: int = 0
     links: tuple[Link, ...] = ()
     principal: str = ""
 

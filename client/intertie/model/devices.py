@@ -45,7 +45,8 @@ class DeviceSample(Value, frozen=True, kw_only=True):
         temperature_limit_c: The temperature at which it slows down.
         throttling: Why clocks are reduced: `power` (the normal cap), `thermal` or `hardware`.
         processes: The bytes of device memory that each process holds, by host PID.
-        graphics_bytes: The part of `processes` that belongs to programs that only draw.
+        graphics_pids: Those of `processes` that only draw.
+        mixed_pids: Those that both draw and compute.
         unavailable: Why no new program can use a device that has no fault, and the remedy.
         conditions: The errors that persist. The monitor reports each as an event when it appears.
         error: Why there are no readings, for example because a vendor call hangs.
@@ -73,7 +74,8 @@ class DeviceSample(Value, frozen=True, kw_only=True):
     temperature_limit_c: float | None = None
     fan_percent: float | None = None
     processes: Mapping[int, int] | None = None
-    graphics_bytes: int = 0
+    graphics_pids: tuple[int, ...] = ()
+    mixed_pids: tuple[int, ...] = ()
     unavailable: str = ""
     conditions: tuple[DeviceEvent, ...] = ()
     error: str = ""

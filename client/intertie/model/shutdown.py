@@ -1,5 +1,7 @@
 """What an agent and its service manager agree on for the shutdown of a node."""
 
+AGENT_SLICE = "intertie.slice"
+"""The top-level slice of agents and their tasks."""
 DRAIN_SIGNAL = "SIGUSR1"
 """Makes an agent drain its node and exit. SIGTERM stops only the agent, as a restart needs."""
 

@@ -89,6 +89,9 @@ TAGS: Mapping[str, Tag] = {
         "Network of a gang. `host` is weaker isolation. With `none`, the node runs no gangs.",
         default="host",
     ),
+    "network_namespaces": Tag(
+        Flag(), "A sandbox can have its own network, as `run.network: none` needs.", default="true"
+    ),
     "infiniband": Tag(Flag(), "The node has an active InfiniBand port.", default="false"),
     "images": Tag(Flag(), "The node can run container images.", default="true"),
     "device_images": Tag(
@@ -115,7 +118,8 @@ TAGS: Mapping[str, Tag] = {
     ),
     "guests": Tag(
         Flag(),
-        "The node runs the federation's tasks: it has a sandbox, or its operator opted in.",
+        "The node runs the federation's tasks: it has a sandbox, or its operator opted in. "
+        "It is false while lending is paused.",
         default="true",
     ),
     "device_architecture": Tag(Word(), "Device architecture as named by the driver."),
@@ -170,6 +174,7 @@ TAGS: Mapping[str, Tag] = {
 SANDBOX_TAGS = (
     "task_network",
     "gang_network",
+    "network_namespaces",
     "infiniband",
     "images",
     "device_images",

@@ -3,6 +3,7 @@
 See docs/tasks/compute-units.md.
 """
 
+from collections.abc import Collection
 from enum import StrEnum
 from functools import cache
 
@@ -48,6 +49,7 @@ class DeviceTelemetry(Value, frozen=True, kw_only=True):
         clock: The clock of the compute units in MHz.
         owner_memory: The bytes that processes outside Intertie use.
         owner_utilization: The utilization that those processes cause.
+        has_owner_process: Whether one of them is proven to compute on the device.
         pcie: The used share of its PCIe link, in the busier direction.
         thermal_headroom: Degrees Celsius below the temperature at which it slows down.
     """
@@ -62,6 +64,7 @@ class DeviceTelemetry(Value, frozen=True, kw_only=True):
     clock: float | None = None
     owner_memory: int = 0
     owner_utilization: float = 0.0
+    has_owner_process: bool = False
     pcie: float | None = None
     thermal_headroom: float | None = None
 
@@ -85,6 +88,18 @@ class NodeTelemetry(Value, frozen=True, kw_only=True):
     disk_capacity: int | None = None
     """The bytes for all runs together. It replaces `NodeCapability.disk`."""
     disk_problem: DiskProblem | None = None
+    is_paused: bool = False
+    """Whether a person at the machine has paused lending."""
+
+
+def reclaim_reason(telemetry: NodeTelemetry, devices: Collection[int]) -> str:
+    """Return why a guest with these device indices must leave the node, or "" if it may stay."""
+    if telemetry.is_paused:
+        return "the node's owner has paused lending"
+    for device in telemetry.devices:
+        if device.has_owner_process and device.index in devices:
+            return f"the node's owner has started a program on device {device.index}"
+    return ""
 
 
 @cache

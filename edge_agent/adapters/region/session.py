@@ -20,7 +20,7 @@ from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
-from intertie.base.interfaces import Clock
+from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, PeerError, Reason, error
@@ -99,6 +99,7 @@ class SessionToRegion:
         self._number = 0
         self._seq = 0
         self._unanswered = 0
+        self._received_ns = clock.now().boot_ns
         self._outbox: Outbox[session_pb2.AgentMessage] | None = None
         self._reads: LogReads | None = None
         self._dial_backs: DialBacks | None = None
@@ -115,6 +116,11 @@ class SessionToRegion:
         self.is_up = asyncio.Event()
         self.last_error: IntertieError | None = None
         """Why the last session ended or could not be opened."""
+
+    @property
+    def unanswered_ms(self) -> int:
+        """The time since the region's last message, or since the agent's start."""
+        return (self._clock.now().boot_ns - self._received_ns) // NS_PER_MS
 
     def serve_logs(self, reads: LogReads) -> None:
         """Set the handler of live log reads. Call this before `start`."""
@@ -275,6 +281,7 @@ class SessionToRegion:
             self._handle(await _next(responses), start=0)
 
     def _handle(self, response: pb.AttachResponse, *, start: int) -> None:
+        self._received_ns = self._clock.now().boot_ns
         self._unanswered = 0
         for envelope in response.messages[start:]:
             message = scheduler_message_from_pb(envelope)

@@ -37,6 +37,8 @@ def sample_nvidia(uuid: str, gpu: Handle, instance: Handle) -> DeviceSample:
     link_rx, link_tx, *link_errors = _link_counters(gpu)
     pcie = pynvml.nvmlDeviceGetPcieThroughput
     compute = _processes(pynvml.nvmlDeviceGetComputeRunningProcesses_v3, instance)
+    if compute is not None:  # That list has the MPS server, but may lack its clients.
+        compute |= _processes(pynvml.nvmlDeviceGetMPSComputeRunningProcesses_v3, instance) or {}
     graphics = _processes(pynvml.nvmlDeviceGetGraphicsRunningProcesses_v3, instance) or {}
     return DeviceSample(
         uuid=uuid,
@@ -61,7 +63,8 @@ def sample_nvidia(uuid: str, gpu: Handle, instance: Handle) -> DeviceSample:
         fan_percent=query(pynvml.nvmlDeviceGetFanSpeed, gpu),
         # A process with both kinds of context is in both lists, each time with all of its memory.
         processes=None if compute is None else compute | graphics,
-        graphics_bytes=sum(size for pid, size in graphics.items() if pid not in (compute or ())),
+        graphics_pids=tuple(pid for pid in graphics if pid not in (compute or ())),
+        mixed_pids=tuple(pid for pid in graphics if pid in (compute or ())),
         conditions=remapping_conditions(is_pending=is_pending, has_failed=has_failed),
     )
 

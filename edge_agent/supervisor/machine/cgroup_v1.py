@@ -8,6 +8,7 @@ The cgroups of an ended run are renamed and reused for a run with the same limit
 than recreating them. They must have no process, child cgroup or OOM kill, and almost no memory.
 """
 
+import contextlib
 import os
 import signal
 from typing import Final
@@ -20,6 +21,7 @@ from edge_agent.supervisor.machine.cgroup import (
     RunCgroup,
 )
 from edge_agent.supervisor.machine.cgroup_v2 import remove_tree
+from edge_agent.supervisor.machine.weights import YIELDING_GROUP
 from edge_agent.supervisor.report import Usage
 from edge_agent.supervisor.spec import Limits
 
@@ -71,6 +73,10 @@ class GroupV1:
             except ProcessLookupError:
                 continue
         self.thaw()  # A frozen process does not die, and a dead supervisor may have frozen it.
+        if "cpu" in self._paths:
+            self.bounds = None
+            with contextlib.suppress(OSError):  # See `GroupV2.kill`.
+                self._fs.write(f"{self._paths['cpu']}/cpu.shares", "102400")
         return pids
 
     def _block_forks(self) -> None:
@@ -187,7 +193,7 @@ class BackendV1:
     ) -> "BackendV1 | None":
         """Create the supervisor's directory below its own cgroup in each writable hierarchy."""
         bases = {}
-        for controller in CONTROLLERS:
+        for controller in (*CONTROLLERS, *_weighted(mounts)):
             for mount in mounts:
                 base = f"{mount.own_directory}/{PREFIX}{supervisor_id}"
                 if controller in mount.controllers and _usable(fs, base):
@@ -206,7 +212,7 @@ class BackendV1:
             controller: mount.own_directory
             for mount in mounts
             for controller in mount.controllers
-            if controller in ("pids", "memory", "cpu", "cpuacct")
+            if controller in ("pids", "memory", "cpu", "cpuacct", *_weighted(mounts))
             and os.access(mount.own_directory, os.W_OK)
         }
         return cls(fs, bases) if any(name in bases for name in _ANCHORS) else None
@@ -279,6 +285,13 @@ class BackendV1:
             group.remove()
         for base in self._bases.values():
             self._fs.rmdir(base)
+
+
+def _weighted(mounts: list[CgroupMount]) -> list[str]:
+    """Return the controllers that have a low weight. blkio is not worth joining without one."""
+    return [
+        name for each in mounts if each.own.endswith(YIELDING_GROUP) for name in each.controllers
+    ]
 
 
 def _bounds(limits: Limits) -> _Bounds:

@@ -28,6 +28,8 @@ MOVED_LEAF: Final = "intertie_moved"
 """The leaf into which the agent has moved itself, because it was started in the cgroup above."""
 _CONTROLLERS: Final = ("cpu", "memory", "pids")
 _PERIOD_US: Final = 100_000
+_AGENT_WEIGHT: Final = "1000"
+"""Ten times that of all runs, so that the agent gets most of what a busy owner leaves."""
 
 
 class GroupV2:
@@ -54,6 +56,9 @@ class GroupV2:
             self._fs.write(f"{self._path}/cgroup.kill", "1")
         except OSError:
             self._kill_frozen()
+        # A process needs CPU time to die, and a busy owner leaves little of it to all runs.
+        with contextlib.suppress(OSError):
+            self._fs.write(f"{self._path}/cpu.weight", "10000")
         return pids
 
     def _kill_frozen(self) -> None:
@@ -186,6 +191,9 @@ class BackendV2:
             self._fs.mkdir(self._base)
             _enable_controllers(self._fs, self._parent)
             self.controllers = _enable_controllers(self._fs, self._base)
+        for leaf in (LEAF, MOVED_LEAF):
+            with contextlib.suppress(OSError):  # At most one of them exists.
+                self._fs.write(f"{self._parent}/{leaf}/cpu.weight", _AGENT_WEIGHT)
         if self.controllers != before:
             for path, limits in self._limits.values():
                 with contextlib.suppress(OSError):  # The run has just ended.

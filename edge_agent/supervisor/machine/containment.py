@@ -10,8 +10,11 @@ from edge_agent.supervisor.machine.cgroup import Backend, CgroupFs, CgroupMount,
 from edge_agent.supervisor.machine.cgroup_v1 import BackendV1
 from edge_agent.supervisor.machine.cgroup_v2 import BackendV2, remove_tree
 from edge_agent.supervisor.machine.procfs import read
+from edge_agent.supervisor.machine.weights import with_low_weight
 
 NO_GROUPS = "rlimit"
+YIELDING = "yielding"
+"""Like the `cgroup` argument `auto`, but the cgroups yield CPU and I/O to the rest of the host."""
 
 
 def machine_mounts() -> list[CgroupMount]:
@@ -30,7 +33,8 @@ def set_up_cgroups(fs: CgroupFs, cgroup: str, supervisor_id: str) -> Backend | N
 
     Args:
         fs: The cgroup file system.
-        cgroup: The directory of a delegated version 2 cgroup, `auto` for version 1, or `none`.
+        cgroup: The directory of a delegated version 2 cgroup, `auto` or `yielding` for version 1,
+            or `none`.
         supervisor_id: Names the supervisor's directories.
 
     Returns:
@@ -55,8 +59,8 @@ def helper_backend(fs: CgroupFs, cgroup: str) -> Backend | None:
     """
     if cgroup == "none":
         return None
-    if cgroup == "auto":
-        return BackendV1.beside(fs, machine_mounts())
+    if cgroup in ("auto", YIELDING):
+        return BackendV1.beside(fs, _v1_mounts(fs, cgroup))
     backend = BackendV2.beside(fs, cgroup)
     return backend if os.access(cgroup, os.W_OK) else None
 
@@ -85,6 +89,11 @@ def kill_groups(fs: CgroupFs, paths: list[str]) -> list[str]:
 def _probe(fs: CgroupFs, cgroup: str, supervisor_id: str) -> Backend | None:
     if cgroup == "none":
         return None
-    if cgroup == "auto":
-        return BackendV1.probe(fs, machine_mounts(), supervisor_id)
+    if cgroup in ("auto", YIELDING):
+        return BackendV1.probe(fs, _v1_mounts(fs, cgroup), supervisor_id)
     return BackendV2.probe(fs, cgroup, supervisor_id)
+
+
+def _v1_mounts(fs: CgroupFs, cgroup: str) -> list[CgroupMount]:
+    mounts = machine_mounts()
+    return [with_low_weight(fs, mount) for mount in mounts] if cgroup == YIELDING else mounts

@@ -14,6 +14,7 @@ from intertie.model.requires import (
     INPUT_SPACE,
     INTERNET,
     LINKS,
+    NETWORK_NAMESPACES,
     OWN_PORTS,
     PYTHON_BUILDS,
     SANDBOX,
@@ -64,6 +65,9 @@ _TAG_ADVICE = {
     BUCKET_MOUNTS: f"The closest node cannot mount buckets: remove `mode: mount`, or {_DOCTOR}",
     SANDBOX: (
         f"The closest node has no sandbox, which a workspace or `network: none` needs: {_DOCTOR}"
+    ),
+    NETWORK_NAMESPACES: (
+        f"The closest node has no network namespaces, which `network: none` needs: {_DOCTOR}"
     ),
     SERVICES: (
         "The closest node runs no replicas of services: its operator can install HAProxy, and set "
@@ -143,7 +147,7 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
         if not satisfies_requirements((condition,), c.tags):
             yield _TAG_ADVICE.get(condition) or _requirement_advice(condition, c)
     if not accepts_guests(c.tags):
-        yield f"The closest node has no sandbox, so it takes no guests: {_DOCTOR}"
+        yield f"The closest node is paused or has no sandbox, so it takes no guests: {_DOCTOR}"
 
 
 def _requirement_advice(condition: str, c: NodeClass) -> str:

@@ -17,7 +17,7 @@ from intertie.model.federation_session import (
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
 from intertie.model.preparations import is_preparation
-from intertie.model.requires import SANDBOX
+from intertie.model.requires import NETWORK_NAMESPACES, SANDBOX
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
@@ -186,7 +186,9 @@ class Assignments:
         resources = variants[max(assignment.variant, 0)]
         offline = self.lender.policy.network == "none"
         if offline:
-            resources = changed(resources, requires=(*resources.requires, SANDBOX))
+            resources = changed(
+                resources, requires=(*resources.requires, SANDBOX, NETWORK_NAMESPACES)
+            )
         if resources.sharing:
             pool = self.lender.pool
             resources = changed(resources, max_share=max(0, assignment.max_share))
@@ -202,6 +204,7 @@ class Assignments:
                 spec=event.spec,
                 resources=resources,
                 offline=offline,
+                notice_ms=self.lender.policy.notice,
                 variant=assignment.variant,
                 index=assignment.index,
                 principal=assignment.principal,

@@ -16,6 +16,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import LendingTerms, NodeClass
 from intertie.model.states import Outcome, Party
+from intertie.model.telemetry import reclaim_reason
 from intertie.model.units import format_bytes
 from regional.domain.admission.lending_rules import (
     USER_BANNED,
@@ -32,8 +33,10 @@ from regional.domain.admission.lending_rules import (
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.moves.delayed_stops import DelayedStops
-from regional.domain.nodes.pool import NodePool
+from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.rows import LENDING, POOL, RECLAIM, RECLAIMS, SHARD, SINGLETON_KEY
+from regional.domain.runs.commands import stop_command
+from regional.domain.runs.credits import RUNS_WITH_RECLAIM_ALLOWANCE
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Write
@@ -203,6 +206,26 @@ class Lender:
             if self._reclaim_expiries_ns.get(reclaim.name, math.inf) <= now_ns:
                 self._end_reclaim(reclaim)
         self._reconcile()
+
+    def yield_to_owner(self, node: PoolNode) -> None:
+        """Signal the guests of a paused node, and those on a device that its owner computes on."""
+        if not (node.load.is_paused or node.load.owner_devices):
+            return
+        for run in self.pool.runs_on(node.id):
+            reason = reclaim_reason(node.telemetry, run.placement.devices)
+            if not reason or run.native or run.holds_only_disk:
+                continue
+            if run.stop is not None:
+                if stop_command(run, self.timing.notice_ms).notice_ms > self.policy.notice:
+                    shorter = changed(run.stop, notice_ms=self.policy.notice)
+                    self.stops.controller.stop_rank(run, shorter)
+                continue
+            intent = _reclaim_intent(reason, self.policy.notice)
+            # A task that runs as the agent's user could pose as the owner.
+            is_proven = node.hello.capability.isolation != "none"
+            if not is_proven or run.token.epoch.n > RUNS_WITH_RECLAIM_ALLOWANCE:
+                intent = changed(intent, credit_percent=0)
+            self.stops.stop_within(run, intent, 0)
 
     def update_reclaims(self) -> None:
         """Update the progress of the reclaims that still wait for guests to end."""

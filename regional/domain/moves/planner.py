@@ -212,6 +212,8 @@ class PreparationPlanner:
             return False
         if run.native:
             return True
+        if self.pool.nodes[node].load.is_paused:
+            return False
         if run.request.principal in self.lender.policy.banned_users:
             return False
         if rejection_reason(self.lender.policy, run.variant_spec, run.project):

@@ -31,6 +31,7 @@ class NodeLoad(Value, frozen=True):
     saturated: tuple[str, ...] = ()
     owner_cpu: int = 0
     owner_memory: int = 0
+    is_paused: bool = False
 
     def owner_claims(self) -> tuple[Claim, ...]:
         """Return what the owner uses, as if it were a run that never ends."""
@@ -53,7 +54,7 @@ def assess_load(telemetry: NodeTelemetry, before: NodeLoad) -> NodeLoad:
     owned = (device.index for device in telemetry.devices if _is_owners(device, before))
     cpu = _settle(telemetry.owner_cpu, before.owner_cpu, 500)
     memory = _settle(telemetry.owner_memory, before.owner_memory, 512 << 20)
-    return NodeLoad(tuple(owned), tuple(saturated), cpu, memory)
+    return NodeLoad(tuple(owned), tuple(saturated), cpu, memory, telemetry.is_paused)
 
 
 def assess_signals(
@@ -107,4 +108,4 @@ def _settle(reported: int, before: int, step: int) -> int:
 
 def _is_owners(device: DeviceTelemetry, before: NodeLoad) -> bool:
     use = max(device.owner_memory / OWNER_MEMORY, device.owner_utilization / OWNER_UTILIZATION)
-    return use >= (0.75 if device.index in before.owner_devices else 1)
+    return device.has_owner_process or use >= (0.75 if device.index in before.owner_devices else 1)

@@ -116,6 +116,8 @@ class NodeMonitor:
         if (connected := self.pool.connected(node_id)) is not None:
             if connected.is_simulation_refused:
                 return SIMULATION_REFUSED, 0
+            if connected.load.is_paused and not is_leaving:
+                return "lending is paused: run `intertie server agent resume` on the node", 0
             return "is shutting down: its runs are preempted" if is_leaving else "", 0
         if is_leaving and not runs:
             return "was shut down: gets work again when its agent starts", 0

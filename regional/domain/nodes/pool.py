@@ -309,9 +309,8 @@ class NodePool:
         capability = hello.capability
         if node.telemetry.disk_capacity is not None:
             capability = changed(capability, disk=node.telemetry.disk_capacity)
-        hardware = Hardware.of(
-            node.id, capability, node.tags, hello.address, location, node.reliability
-        )
+        tags = {**node.tags, "guests": "false"} if node.load.is_paused else node.tags
+        hardware = Hardware.of(node.id, capability, tags, hello.address, location, node.reliability)
         signals = None if node.signals == NO_SIGNALS else node.signals
         node.hardware = replace(
             hardware,
@@ -340,6 +339,8 @@ class NodePool:
 
     def is_blocked_by_owner(self, request: ResourceRequest) -> bool:
         """Return whether a request that `capacity` cannot hold would fit if the owner left."""
+        if any(node.load.is_paused for node in self.nodes.values()):
+            request = changed(request, native=True)  # A pause stops only guests.
         capacity = self.capacity()
         with capacity.what_if():
             for node in [node for node in capacity.nodes.values() if node.claims]:

@@ -87,6 +87,8 @@ def start_command(
         has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,
         principal=run.request.principal,
+        is_guest=not run.native,
+        reclaim_notice_ms=run.request.notice_ms,
         has_other_copy=_may_have_other_copy(run, checkpoint),
     )
 

@@ -99,6 +99,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """The inputs of the queue order, as of `queued_ms`."""
     offline: bool = False
     """Whether the lending policy gave guests no network when the run was admitted."""
+    notice_ms: int = 0
+    """The policy's notice at that time. A node uses it while the region is unreachable."""
 
 
 class RunPlacement(Value, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ import pytest
 from tests.support import unprivileged
 from tests.support.cdi import FAILING_HOOK, PRIVILEGED_HOOK, cdi_file
 from tests.support.device_hosts import RENDER_GROUP, Host, npu_910b, npu_table
+from tests.support.unprivileged import WITHOUT_NETWORK_NAMESPACES
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can choose an agent's user")
 
@@ -186,3 +187,20 @@ def test_infiniband_without_device_files_has_a_remedy(host: Host) -> None:
     port = "sys/class/infiniband/mlx5_0/ports/1"
     host.write({f"{port}/state": "4: ACTIVE\n", f"{port}/link_layer": "InfiniBand\n"})
     assert "ib_uverbs" in selftest(host, "sandbox.gang_host_network = true")["parts"]["rdma"]
+
+
+@pytest.mark.parametrize("network", ["host", pytest.param("auto", marks=pytest.mark.heavy)])
+def test_the_sandbox_works_without_network_namespaces(host: Host, network: str) -> None:
+    settings = f'sandbox.mode = "required"\nsandbox.network = "{network}"'
+
+    parts = selftest(host, settings, WITHOUT_NETWORK_NAMESPACES)["parts"]
+
+    assert (parts["tasks"], parts["sandbox"], parts["images"]) == ("", "", "")
+    assert "`network: none`" in parts["network"]
+
+
+@pytest.mark.heavy
+def test_the_hosts_network_needs_the_operators_consent(host: Host) -> None:
+    parts = selftest(host, 'sandbox.mode = "required"', WITHOUT_NETWORK_NAMESPACES)["parts"]
+
+    assert "set sandbox.network to `host`" in parts["tasks"]

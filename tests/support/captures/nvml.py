@@ -123,6 +123,7 @@ _DEVICE_CALLS: dict[str, Callable[..., object]] = {
         gpu, f"ecc_errors/volatile/dram_{'un' * is_uncorrected}correctable"
     ),
     "ComputeRunningProcesses_v3": lambda gpu: _processes(gpu, "C"),
+    "MPSComputeRunningProcesses_v3": lambda gpu: _processes(gpu, "M"),
     "GraphicsRunningProcesses_v3": lambda gpu: _processes(gpu, "G"),
     "MigMode": lambda gpu: [_text(gpu, "mig_mode/current_mig", "mig_mode/current") == "Enabled"],
     "MaxMigDeviceCount": lambda gpu: 4 if "A30" in _text(gpu, "product_name") else 7,

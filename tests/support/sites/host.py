@@ -38,6 +38,7 @@ _log = logging.getLogger(__name__)
 _SHARED_CPUS = {
     "INTERTIE_AGENT_TELEMETRY__HOST": "false",
     "INTERTIE_AGENT_TELEMETRY__CPU_PROBE": "false",
+    "INTERTIE_AGENT_TASK__LOW_WEIGHT": "false",
 }
 """The only settings of the bed. Without them, a node would see the load of all hosts as its own."""
 _FREQUENT_COMMAND = re.compile(r"intertie (bill|pool|region|status|task (list|logs|show|wait))\b")

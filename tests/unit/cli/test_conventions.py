@@ -19,7 +19,7 @@ WITHOUT_RESULT = {
     *("task logs", "task exec", "task ssh", "service logs"),  # the task's own output
     "bill trace",  # always JSON Lines
     *("server federation serve", "server federation restore", "server region serve"),
-    *("server agent serve", "server agent pilot"),
+    *("server agent serve", "server agent pilot", "server agent pause", "server agent resume"),
 }
 SHORT_FLAGS = {
     "-f": "--follow",

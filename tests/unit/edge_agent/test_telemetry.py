@@ -32,7 +32,9 @@ def _summary(*samples: dict[str, Any], allocated: bool = False) -> DeviceTelemet
     """Return the summary after some samples. This process plays the supervisor."""
     stream = iter([{0: DeviceSample(uuid=GPU.uuid, **each)} for each in samples])
     held = [0] if allocated else []
-    reporter = TelemetryReporter([GPU], stream.__next__, lambda: held, os.getpid, with_host=True)
+    reporter = TelemetryReporter(
+        [GPU], stream.__next__, lambda: held, os.getpid, with_host=True, sees_all_processes=True
+    )
     for _ in samples:
         reporter.update()
     assert not telemetry_error(reporter.summary, {0})

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Literal, get_args
 
 from intertie.errors import Reason, error
-from intertie.model.shutdown import DRAIN_SIGNAL, stop_timeout_s
+from intertie.model.shutdown import AGENT_SLICE, DRAIN_SIGNAL, stop_timeout_s
 
 Service = Literal["federation", "regional", "agent"]
 """The services in the order in which they start. They stop in the reverse order."""
@@ -25,6 +25,7 @@ _AGENT_NEEDS = "remote-fs.target nvidia-persistenced.service nvidia-fabricmanage
 _SERVER_SETTINGS = ("LimitNOFILE=65536", "UMask=0077")
 _AGENT_SETTINGS = (
     "LimitNOFILE=65536",
+    f"Slice={AGENT_SLICE}",
     "# The supervisor and the tasks keep running while the agent restarts.",
     "KillMode=process",
     "# The supervisor creates a cgroup for each run, and a run may exceed its memory limit.",
@@ -64,6 +65,24 @@ def unit_text(
         "",
         "[Install]",
         f"WantedBy={'multi-user' if is_system else 'default'}.target",
+    )
+    return "\n".join(lines) + "\n"
+
+
+def slice_text(cores: int) -> str:
+    """Return the slice in which agents and their tasks yield to the rest of a host.
+
+    Logins and services have the weight 100. When they use every core, the slice gets 5% of a small
+    host, or about 0.4 cores of a larger one. An idle slice would starve the agent.
+    """
+    weight = min(5, max(1, 40 // cores))
+    lines = (
+        "[Unit]",
+        "Description=Intertie agents and their tasks",
+        "",
+        "[Slice]",
+        f"CPUWeight={weight}",
+        "IOWeight=5",
     )
     return "\n".join(lines) + "\n"
 
@@ -134,6 +153,8 @@ def install_unit(service: Service, name: str, config: Path) -> list[str]:
     installed = [path.name for path in directory.glob("intertie-*-*.service")]
     text = unit_text(service, config, is_system=is_system, installed=installed)
     unit.write_text(text, encoding="utf-8")
+    if service == "agent":
+        (directory / AGENT_SLICE).write_text(slice_text(os.cpu_count() or 1), encoding="utf-8")
     _systemctl("daemon-reload")
     _systemctl("enable", unit.name)
     _systemctl("restart", unit.name)

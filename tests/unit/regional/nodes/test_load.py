@@ -7,14 +7,16 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.agent_session import Heartbeat, StartRun
+from intertie.model.agent_session import Heartbeat, StartRun, StopRun
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.pool import NodeCapability, Performance
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
+from intertie.model.states import Outcome
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.model.validate import resource_requests
+from regional.domain.events import CreateNative
 from regional.server.agent.validation import check_telemetry
-from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, new_region, sent
+from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, new_region, sent, task_name
 
 GIB = 1 << 30
 TWO_GPUS = changed(CAPABILITY, devices=gpus(2, 80 * GIB))
@@ -137,3 +139,53 @@ def test_host_memory_of_the_owner_is_not_free() -> None:
     _report(region, "n1", owner_memory=CAPABILITY.memory)
     assert not sent(region.assign(gpu_spec(1))[1], StartRun)
     assert sent(_report(region, "n1"), StartRun)
+
+
+@pytest.mark.parametrize(("isolation", "credit"), [("sandbox", 100), ("none", 0)])
+def test_owners_process_reclaims_all_shares_of_only_its_device(isolation: str, credit: int) -> None:
+    region = _region("n1", capability=changed(TWO_GPUS, isolation=isolation))
+    whole = gpu_spec(1)
+    half = changed(
+        whole, resources=changed(whole.resources, accelerators=Accelerators(fraction=400))
+    )
+    starts = [sent(region.assign(spec)[1], StartRun)[0] for spec in (half, half, whole)]
+    loads = [{"has_owner_process": index in starts[0].devices} for index in range(2)]
+
+    stops = sent(_report(region, "n1", *loads) + _report(region, "n1", *loads), StopRun)
+
+    expected = [(start.task, Outcome.RECLAIMED, start.reclaim_notice_ms) for start in starts[:2]]
+    assert [(stop.task, stop.outcome, stop.notice_ms) for stop in stops] == expected
+    for start in starts[:2]:
+        intent = region.run(start.task).stop
+        assert intent is not None
+        assert intent.credit_percent == credit
+        region.report_ended("n1", start)
+    assert not sent(region.assign(half)[1], StartRun)
+
+
+def test_a_pause_affects_only_guests(spec: TaskSpec) -> None:
+    region = _region("n1")
+    guest, _ = region.assign(spec)
+    assert [stop.task for stop in sent(_report(region, "n1", is_paused=True), StopRun)] == [guest]
+    assert "owner" in _offer(region, spec).refusal
+    native = CreateNative(
+        correlation_id=1,
+        task=task_name(99).replace("vision", "eu"),
+        spec=spec,
+        principal="op",
+        request_id="n",
+        request_digest="d",
+    )
+    assert [start.is_guest for start in sent(region.handle(native), StartRun)] == [False]
+    assert not sent(_report(region, "n1", is_paused=True), StopRun)
+    assert not sent(region.assign(spec)[1], StartRun)
+    assert sent(_report(region, "n1"), StartRun)
+
+
+def test_an_offline_task_avoids_a_node_without_network_namespaces(spec: TaskSpec) -> None:
+    sandboxed = changed(CAPABILITY, isolation="sandbox")
+    hardened = changed(sandboxed, sandbox_tags={"network_namespaces": "false"})
+    offline = changed(spec, run=changed(spec.run, network="none"))
+    assert _offer(_region("n1", capability=sandboxed), offline).units
+    assert _offer(_region("n1", capability=hardened), spec).units
+    assert not _offer(_region("n1", capability=hardened), offline).units

@@ -19,7 +19,7 @@ DISK_PROBLEM_NO_INODES: DiskProblem
 DISK_PROBLEM_NOT_WRITABLE: DiskProblem
 
 class DeviceTelemetry(_message.Message):
-    __slots__ = ("index", "utilization", "memory", "memory_bandwidth", "power", "throttled", "temperature", "clock", "owner_memory", "owner_utilization", "pcie", "thermal_headroom")
+    __slots__ = ("index", "utilization", "memory", "memory_bandwidth", "power", "throttled", "temperature", "clock", "owner_memory", "owner_utilization", "pcie", "thermal_headroom", "has_owner_process")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     UTILIZATION_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class DeviceTelemetry(_message.Message):
     OWNER_UTILIZATION_FIELD_NUMBER: _ClassVar[int]
     PCIE_FIELD_NUMBER: _ClassVar[int]
     THERMAL_HEADROOM_FIELD_NUMBER: _ClassVar[int]
+    HAS_OWNER_PROCESS_FIELD_NUMBER: _ClassVar[int]
     index: int
     utilization: float
     memory: float
@@ -44,10 +45,11 @@ class DeviceTelemetry(_message.Message):
     owner_utilization: float
     pcie: float
     thermal_headroom: float
-    def __init__(self, index: _Optional[int] = ..., utilization: _Optional[float] = ..., memory: _Optional[float] = ..., memory_bandwidth: _Optional[float] = ..., power: _Optional[float] = ..., throttled: _Optional[float] = ..., temperature: _Optional[float] = ..., clock: _Optional[float] = ..., owner_memory: _Optional[int] = ..., owner_utilization: _Optional[float] = ..., pcie: _Optional[float] = ..., thermal_headroom: _Optional[float] = ...) -> None: ...
+    has_owner_process: bool
+    def __init__(self, index: _Optional[int] = ..., utilization: _Optional[float] = ..., memory: _Optional[float] = ..., memory_bandwidth: _Optional[float] = ..., power: _Optional[float] = ..., throttled: _Optional[float] = ..., temperature: _Optional[float] = ..., clock: _Optional[float] = ..., owner_memory: _Optional[int] = ..., owner_utilization: _Optional[float] = ..., pcie: _Optional[float] = ..., thermal_headroom: _Optional[float] = ..., has_owner_process: bool = ...) -> None: ...
 
 class NodeTelemetry(_message.Message):
-    __slots__ = ("devices", "cpu_pressure", "memory_pressure", "io_pressure", "owner_cpu", "owner_memory", "coolant_headroom", "disk_capacity", "disk_problem")
+    __slots__ = ("devices", "cpu_pressure", "memory_pressure", "io_pressure", "owner_cpu", "owner_memory", "coolant_headroom", "disk_capacity", "disk_problem", "is_paused")
     DEVICES_FIELD_NUMBER: _ClassVar[int]
     CPU_PRESSURE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_PRESSURE_FIELD_NUMBER: _ClassVar[int]
@@ -57,6 +59,7 @@ class NodeTelemetry(_message.Message):
     COOLANT_HEADROOM_FIELD_NUMBER: _ClassVar[int]
     DISK_CAPACITY_FIELD_NUMBER: _ClassVar[int]
     DISK_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
     devices: _containers.RepeatedCompositeFieldContainer[DeviceTelemetry]
     cpu_pressure: float
     memory_pressure: float
@@ -66,4 +69,5 @@ class NodeTelemetry(_message.Message):
     coolant_headroom: float
     disk_capacity: int
     disk_problem: DiskProblem
-    def __init__(self, devices: _Optional[_Iterable[_Union[DeviceTelemetry, _Mapping]]] = ..., cpu_pressure: _Optional[float] = ..., memory_pressure: _Optional[float] = ..., io_pressure: _Optional[float] = ..., owner_cpu: _Optional[int] = ..., owner_memory: _Optional[int] = ..., coolant_headroom: _Optional[float] = ..., disk_capacity: _Optional[int] = ..., disk_problem: _Optional[_Union[DiskProblem, str]] = ...) -> None: ...
+    is_paused: bool
+    def __init__(self, devices: _Optional[_Iterable[_Union[DeviceTelemetry, _Mapping]]] = ..., cpu_pressure: _Optional[float] = ..., memory_pressure: _Optional[float] = ..., io_pressure: _Optional[float] = ..., owner_cpu: _Optional[int] = ..., owner_memory: _Optional[int] = ..., coolant_headroom: _Optional[float] = ..., disk_capacity: _Optional[int] = ..., disk_problem: _Optional[_Union[DiskProblem, str]] = ..., is_paused: bool = ...) -> None: ...
