@@ -88,6 +88,12 @@ class Outbox(Generic[M]):
         self._wake.set()
         self._idle.set()
 
+    def close_after_queued(self, exc: IntertieError) -> None:
+        """End the stream with `exc`, but send the queued messages first."""
+        if not self._closed:
+            self.close()
+            self.error = exc
+
     async def batches(self) -> AsyncIterator[list[M]]:
         """Yield batches in order, until the outbox is closed and empty."""
         while True:

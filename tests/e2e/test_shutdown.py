@@ -6,9 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from edge_agent.config import Config
+from edge_agent.uninstall import count_unsent
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.pool import PoolClient
+from serverlib.config import load
 from tests.support.cluster import RealCluster, User
 from tests.support.waiting import eventually
 
@@ -55,6 +58,7 @@ async def test_task_resumes_on_another_node_from_its_final_checkpoint(
     await _assert_resumed(user, task)
     async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
         assert "was shut down" in (await pool.get_node(node)).next
+    assert await count_unsent(load(Config, file=cluster.layout.config(node))) == 0
 
 
 @pytest.mark.heavy

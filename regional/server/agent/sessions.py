@@ -121,7 +121,8 @@ class AgentSessions:
         if session is None or session.number != number:
             return
         if not run:
-            session.outbox.close(
+            # The node keeps its last runs in its journal until it has their acknowledgements.
+            session.outbox.close_after_queued(
                 pilot_ended_error(node) if is_pilot(node) else _drained_error(node)
             )
         else:
