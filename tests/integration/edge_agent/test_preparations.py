@@ -181,7 +181,7 @@ async def test_preparations_neither_flush_nor_block_the_cache(site: Site, tmp_pa
 async def test_run_saves_until_a_scheduled_stop_that_needs_no_agent(
     site: Site, agent: Agent
 ) -> None:
-    code = "trap '' TERM; sleep 1; seq 200000 > $INTERTIE_CHECKPOINT_DIR/s; sleep 600"
+    code = "trap '' TERM; while sleep 2; do seq 200000 > $INTERTIE_CHECKPOINT_DIR/s; done"
     run = site.command(code, shell=True, checkpoint_interval_ms=60_000, checkpoint_settle_ms=500)
     site.region.send("n1", run)
     site.region.send(
@@ -189,8 +189,10 @@ async def test_run_saves_until_a_scheduled_stop_that_needs_no_agent(
     )
     pid = await site.host_pid(run)
     await site.region.committed(run, 1)
-    offer = site.region.record(run).offers[0]
-    assert min(offer.write_ms, offer.upload_ms) > 0
+    offers = site.region.record(run).offers
+    # The first snapshot can be taken before the first save is known to be complete.
+    offer = (await eventually(lambda: [each for each in offers if each.write_ms]))[0]
+    assert offer.upload_ms > 0
     assert offer.write_ms < 600_000, "it counts from a scan of the empty directory"
     await agent.down()
     await eventually(lambda: not alive(pid))
