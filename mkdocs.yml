@@ -122,7 +122,7 @@ nav:
           - Size the machines: operate/sizing.md
           - Use PostgreSQL: operate/postgresql.md
           - Run several replicas: operate/high-availability.md
-          - Connect through a proxy: operate/http-proxies.md
+          - Work behind a proxy: operate/closed-sites.md
           - Networks and timeouts: operate/networks.md
       - How-to guides:
           - Check health: operate/check-health.md

@@ -112,5 +112,5 @@ def _start(cluster: RealCluster, index_url: str) -> None:
         # As on a GPU server, a task leaves CPUs and memory free.
         cluster.change(node, "capacity", cpu="8", memory="12GiB", disk="20GiB")
         cluster.change(node, "sandbox", veth=True, allow_egress=[index_url.removeprefix("http://")])
-        cluster.change(node, "python", index_url=index_url)
+        cluster.change(node, "network", mirrors={"packages": index_url})
     cluster.up()

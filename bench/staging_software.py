@@ -118,7 +118,8 @@ async def environment_figures(scale: float = 1.0) -> AsyncIterator[Figure]:
         _node() as node,
     ):
         publish_packages(Path(directory))
-        node.python = {"index_url": url}
+        node.python = {}
+        node.mirrors = {"packages": url}
         cold_s, cold_text = await _measure(node.stage(python=PythonSpec(requirements=(package,))))
         python = PythonSpec(requirements=(package, "extra"))
         warm_s, text = await _measure(node.stage(python=python))

@@ -245,6 +245,7 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
         "telemetry": {"host": False, "probe_cache": str(layout.root / "probes")},
         "task": {"low_weight": False},  # The tasks are the developer's own work.
         "services": {"listen": "127.0.0.1:0", "without_sandbox": True},
+        "network": sandbox.network(),
         "sandbox": sandbox.settings(description.allow_egress, description.host_paths),
     }
 

@@ -10,16 +10,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+from urllib.request import getproxies
 
+from intertie.errors import IntertieError
 from intertie.model.egress import parse_egress_rule
 from intertie.sdk.membership.selftest import host_problems
+from intertie.sdk.membership.site_network import proxy_settings
 
 _PASSED = re.compile(
     r"(PIP|UV)_((EXTRA_)?INDEX(_URL)?|DEFAULT_INDEX|FIND_LINKS|NO_INDEX|(TRUSTED|INSECURE)_HOST)"
     r"|PIP_(CERT|DEFAULT_TIMEOUT)|UV_(HTTP_TIMEOUT|NATIVE_TLS|PYTHON_INSTALL_MIRROR)"
     r"|HF_ENDPOINT|HF_HUB_(\w+_TIMEOUT|DISABLE_\w+)"
     r"|SSL_CERT_(FILE|DIR)|(REQUESTS|CURL|AWS)_CA_BUNDLE|GIT_SSL_CAINFO|NODE_EXTRA_CA_CERTS"
-    r"|(?i:(https?|all|no)_proxy)"
 )
 """Tokens are absent, because `submit --secret` delivers them to one task. So are cache paths."""
 _PIP_OPTIONS = ("index-url", "extra-index-url", "find-links", "trusted-host", "cert")
@@ -33,12 +35,7 @@ def settings(
     env |= {name: value for name, value in os.environ.items() if _PASSED.fullmatch(name) and value}
     if bundle := env.get("PIP_CERT") or env.get("REQUESTS_CA_BUNDLE"):
         env.setdefault("SSL_CERT_FILE", bundle)  # uv reads only this variable.
-    values = [
-        word if "://" in word or not name.lower().endswith("_proxy") else f"http://{word}"
-        for name, value in env.items()
-        for word in re.split(r"[\s,]+", value)
-        if name.lower() != "no_proxy"
-    ]
+    values = [word for value in env.values() for word in re.split(r"[\s,]+", value)]
     paths = [word.removeprefix("file://") for word in values]
     paths += list(_package_directories(paths))
     paths = [path for path in paths if path.startswith("/") and os.access(path, os.F_OK)]
@@ -53,8 +50,20 @@ def settings(
     }
 
 
+def network() -> dict[str, Any]:
+    """Return an agent's `[network]` table. The tasks are the user's own, so they may name hosts."""
+    if not getproxies().keys() & {"http", "https"}:  # `grpc_proxy` alone is not meant for tasks.
+        return {}
+    try:
+        table = proxy_settings()
+    except IntertieError as exc:
+        sys.stderr.write(f"warning: tasks get no proxy: {exc.message}\n")
+        return {}
+    return table and table | {"trust_proxy_dns": True}
+
+
 def _servers(urls: Sequence[str]) -> Iterator[str]:
-    """Yield an egress rule for each URL, because an index or proxy often has a private address."""
+    """Yield an egress rule for each URL, because an index often has a private address."""
     for text in urls:
         with suppress(ValueError):
             url = urlsplit(re.sub(r"^[\w-]+=", "", text))  # uv allows NAME=URL

@@ -67,6 +67,7 @@ from edge_agent.selftest.readiness import DeviceReadiness
 from edge_agent.selftest.result import Support, advertise, restrict
 from edge_agent.selftest.trials import TrialSettings
 from edge_agent.selftest.yielding import yield_problems
+from edge_agent.site_network.monitor import SiteMonitor
 from edge_agent.software.driver_check import DriverCheckStep
 from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PythonStep
@@ -176,6 +177,7 @@ class Application:
         self._disk_checks: asyncio.Task[None] | None = None
         self._proxy = NodeProxy(settings, self._running)
         self._user_caches: UserCaches | None = None
+        self._site: SiteMonitor | None = None
         self._links: LinkListeners | None = None
         self._store: JournalStore | None = None
         self._commit_loop: CommitLoop[Event, ExternalEffect] | None = None
@@ -234,6 +236,7 @@ class Application:
             self._preparer,
             self._dispatcher,
             self._remote_inputs,
+            self._site,
             self.supervisor,
             self._telemetry,
             self._commit_loop,
@@ -470,7 +473,7 @@ class Application:
         self.supervisor = SupervisorSession(process, directories, commit_loop.post)
         connection = self._connect(identity)
         self.session = self._make_session(connection, commit_loop.post)
-        blobs = self._blobs = connection.blobs(self._rng)
+        blobs = self._blobs = await self._open_site(connection, self.session)
         trees = self._trees = TreePool(directories, has_quotas=not self.support.disk_quotas)
         await asyncio.to_thread(trees.start)
         cache = self._blob_cache
@@ -530,6 +533,17 @@ class Application:
             post=commit_loop.post,
         )
 
+    async def _open_site(
+        self, connection: RegionConnection, session: SessionToRegion
+    ) -> RegionBlobs:
+        """Start following the `[network]` table, and return a client of blobs that uses it."""
+        sandbox = self.sandbox
+        assert sandbox is not None, "not started"
+        self._site = SiteMonitor(self.settings, sandbox, session.reconnect)
+        await self._site.start()
+        session.on_network = self._site.inherit
+        return connection.blobs(self._rng, lambda: sandbox.site)
+
     def _connect(self, identity: IdentityDirectory) -> RegionConnection:
         settings = self.settings
         channels = self._channels = monitored_channels(identity, self._clock, self.metrics)
@@ -579,6 +593,7 @@ class Application:
         task_settings: TaskSettings,
     ) -> Stager:
         assert self.session is not None, "not connected"
+        assert self._site is not None, "not connected"
         settings, cache = self.settings, self._blob_cache
         uploads = asyncio.Semaphore(MAX_UPLOADS)
         site_input = partial(SiteInput, connection.site_cache_stub, blobs, uploads)
@@ -608,6 +623,7 @@ class Application:
             settings.staging_ms,
             self.session.is_up.is_set,
             work_directory,
+            self._site.find_outage,
         )
         self._preparer = self.session.preparer = Preparer(
             stager,
@@ -783,7 +799,8 @@ class Application:
         ]
         if core := self._core():
             listed += core.orphans.inventory
-        capability = self._capability
+        assert self._site is not None, "not started"
+        capability = self._site.advertise(self._capability)
         if not self.support.sandbox:
             tags = {**capability.sandbox_tags, LINKS: "true"}
             capability = changed(capability, sandbox_tags=tags)

@@ -39,6 +39,7 @@ from serverlib.config import (
     Endpoint,
     ListenAddress,
     Millis,
+    MirroredNetworkSection,
     RegionId,
     Section,
     Settings,
@@ -235,6 +236,12 @@ def _host_path(text: str) -> str:
     return text
 
 
+def _variable(name: str) -> str:
+    if name.lower() in ("http_proxy", "https_proxy", "all_proxy"):
+        raise ValueError("would let tasks evade the egress policy; set network.proxy instead")
+    return name
+
+
 class SandboxSection(Section):
     """What tasks and staging can reach (docs/tasks/sandbox.md)."""
 
@@ -300,9 +307,9 @@ class SandboxSection(Section):
         default=[],
         description="Host paths that all tasks see. They are read-only, unless written `PATH:rw`.",
     )
-    env: dict[str, str] = Field(
+    env: dict[Annotated[str, AfterValidator(_variable)], str] = Field(
         default={},
-        description="Default variables of tasks and staging, such as `https_proxy`. Not secret.",
+        description="Default variables of tasks and staging, such as `NCCL_DEBUG`. Not secret.",
     )
 
     @model_validator(mode="after")
@@ -341,10 +348,6 @@ class ImageSection(Section):
     auth_projects: list[str] = Field(
         default=[], description="Projects whose pulls use `auth_file`. Empty means all."
     )
-    insecure_registries: list[str] = Field(
-        default=[],
-        description="Registries (`host:port`) that may use plain HTTP or any certificate.",
-    )
     cdi_directories: list[str] = Field(
         default=list(CDI_DIRECTORIES),
         description="Directories with the CDI files of the accelerators. Later ones take priority.",
@@ -358,7 +361,6 @@ class ImageSection(Section):
         return ImageSettings(
             auth_file=self.auth_file,
             auth_projects=tuple(self.auth_projects),
-            insecure_registries=tuple(self.insecure_registries),
             cdi_directories=tuple(self.cdi_directories),
             max_bytes=self.max_size,
         )
@@ -373,11 +375,6 @@ def _directory(text: str) -> str:
 class PythonSection(Section):
     """How the node builds the environments of `run.python` (docs/tasks/environments.md)."""
 
-    index_url: str = Field(
-        default="",
-        pattern=r"^(|none|(https?|file)://\S+)$",
-        description="Package index that replaces PyPI, or `none` to use only `wheel_dir`.",
-    )
     wheel_dir: Annotated[str, AfterValidator(_directory)] = Field(
         default="", description="World-readable directory of wheels, searched with the index."
     )
@@ -387,7 +384,6 @@ class PythonSection(Section):
     def as_settings(self) -> PythonSettings:
         """Convert to plain values."""
         return PythonSettings(
-            index_url=self.index_url,
             wheel_dir=self.wheel_dir,
             max_bytes=self.max_size,
             timeout_ms=self.timeout,
@@ -561,6 +557,7 @@ class Config(Settings):
     timing: TimingSection = TimingSection()
     task: TaskSection = TaskSection()
     diagnosis: DiagnosisSection = DiagnosisSection()
+    network: MirroredNetworkSection = MirroredNetworkSection()
     sandbox: SandboxSection = SandboxSection()
     services: ServicesSection = ServicesSection()
     images: ImageSection = ImageSection()
@@ -628,6 +625,7 @@ class Config(Settings):
             check_timeout_ms=self.timing.check,
             services_listen=self.services.listen,
             services_without_sandbox=self.services.without_sandbox,
+            network=self.network.as_settings(),
             sandbox=self.sandbox.as_settings(),
             images=self.images.as_settings(),
             python=self.python.as_settings(),

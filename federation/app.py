@@ -664,7 +664,9 @@ class Application(BaseApplication):
             origins=origins,
             billing=billing,
             spending=SpendingReader(commit_loop, tasks, billing, self._clock),
-            notifier=Notifier(commit_loop, self.config.notifications, keys.secrets),
+            notifier=Notifier(
+                commit_loop, self.config.notifications, self.config.network, keys.secrets
+            ),
             snapshots=snapshots,
             settings=self._settings,
             gate=ChangeGate(self._settings.store, snapshots.capture, self.config.gate, self._clock),

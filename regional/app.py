@@ -465,6 +465,7 @@ class Application(BaseApplication):
             jurisdiction=config.jurisdiction,
             hello_timeout_s=config.timing.hello_timeout / 1000,
             idle_timeout_s=config.timing.session_timeout / 1000,
+            network=config.network.as_settings(),
             has_service_gateway=bool(self._services.address),
             on_offer=data.snapshots.on_offer,
             before_report=data.link_traffic.flush,

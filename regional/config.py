@@ -43,6 +43,7 @@ from serverlib.config import (
     Endpoint,
     ListenAddress,
     Millis,
+    MirroredNetworkSection,
     RegionId,
     Section,
     ServiceSettings,
@@ -707,6 +708,7 @@ class Config(ServiceSettings):
     )
     federation: FederationSection = FederationSection()
     placement: PlacementSection = PlacementSection()
+    network: MirroredNetworkSection = MirroredNetworkSection()
     grid: GridSection = GridSection()
     health: HealthSection = HealthSection()
     timing: TimingSection = Field(default=TimingSection(), validate_default=True)

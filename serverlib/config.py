@@ -8,6 +8,7 @@ import difflib
 import ipaddress
 import os
 import re
+import ssl
 import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -35,7 +36,9 @@ from pydantic_settings import (
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.model.changes import MAX_REHEARSAL_MS
 from intertie.model.names import REGION, TRUST_DOMAIN
+from intertie.model.site_network import MIRROR_KINDS, NO_INDEX, PACKAGES, SiteNetwork
 from intertie.model.units import format_millis, parse_bytes, parse_millis
+from intertie.transport.proxy import parse_proxy
 
 NESTED = "__"
 """Separates the parts of a key in an environment variable: INTERTIE_FEDERATION_TIMING__LEASE."""
@@ -50,6 +53,9 @@ lost packets.
 _ADDRESS = re.compile(
     r"(?:\[(?P<v6>[^\]]+)\]|(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?):(?P<port>\d{1,5})", re.ASCII
 )
+_REGISTRY = re.compile(r"[a-z0-9-]+(?=[.:])(\.[a-z0-9-]+)*(:\d{1,5})?")
+_MIRROR = re.compile(r"https?://([^/@\s]+@)?[\w.-]+(:\d+)?(/[\w./~%+@:=-]*)?", re.ASCII)
+_CERTIFICATE = re.compile(r"-+BEGIN CERTIFICATE-+[\w\s+/=]+-+END CERTIFICATE-+", re.ASCII)
 
 
 def _reader(parse: Any) -> BeforeValidator:  # noqa: ANN401 - any of the parsers of units
@@ -197,6 +203,67 @@ class ConsoleSection(Section):
         if not is_loopback and not (self.cert_file and self.url.startswith("https:")):
             raise ValueError("listen is not on loopback, so set cert_file and an https url")
         return self
+
+
+def _proxy(url: str) -> str:
+    try:
+        return url and parse_proxy(url, "proxy").url
+    except IntertieError:
+        raise ValueError("must be http://[USER:PASSWORD@]HOST:PORT, percent-encoded") from None
+
+
+def _mirrors(mirrors: dict[str, str]) -> dict[str, str]:
+    for name, url in mirrors.items():
+        if name not in MIRROR_KINDS and not _REGISTRY.fullmatch(name):
+            kinds = ", ".join(MIRROR_KINDS)
+            raise ValueError(f'{name[:80]!r} is not {kinds} or a registry, such as "docker.io"')
+        is_local = name == PACKAGES and (url == NO_INDEX or url.startswith("file:///"))
+        has_login = name != PACKAGES and "@" in url
+        if not is_local and (has_login or not _MIRROR.fullmatch(url) or urlsplit(url).port == 0):
+            raise ValueError(f"{name} must be a URL of the form http[s]://HOST[:PORT][/PATH]")
+    return mirrors
+
+
+class NetworkSection(Section):
+    """How the site reaches the internet (docs/operate/closed-sites.md)."""
+
+    proxy: Annotated[str, AfterValidator(_proxy)] = Field(
+        default="", repr=False, description="The HTTP proxy: http://[USER:PASSWORD@]HOST:PORT."
+    )
+    no_proxy: tuple[Annotated[str, Field(pattern=r"^[^\s,]+$")], ...] = Field(
+        default=(), description="Domains, addresses and CIDR ranges that are reached directly."
+    )
+    trust_proxy_dns: bool = Field(
+        default=False,
+        description="Give the proxy the host names that tenants choose, not checked addresses. The "
+        "proxy itself must then deny the site's network.",
+    )
+    ca_file: Path | None = Field(
+        default=None, description="PEM file with CAs that are trusted in addition to the host's."
+    )
+
+    def as_settings(self) -> SiteNetwork:
+        """Convert to plain values. Raises CONFIG_INVALID if the CA file is unusable."""
+        pem = ""
+        if self.ca_file is not None:
+            try:
+                # The file may also hold a private key, which must not reach the nodes.
+                found = _CERTIFICATE.findall(self.ca_file.read_text(encoding="latin-1"))
+                pem = "\n".join([*found, ""])
+                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
+            except (OSError, ValueError) as exc:
+                message = f"network.ca_file: cannot read certificates from {self.ca_file}: {exc}."
+                raise _invalid(message, "Name a PEM file.") from None
+        return SiteNetwork(**self.model_dump(exclude={"ca_file"}), ca_pem=pem)
+
+
+class MirroredNetworkSection(NetworkSection):
+    """How the site reaches the internet. Nodes inherit it (docs/operate/closed-sites.md)."""
+
+    mirrors: Annotated[dict[str, str], AfterValidator(_mirrors)] = Field(
+        default={},
+        description='URLs of mirrors for `packages`, `hub` and registries, such as `"docker.io"`.',
+    )
 
 
 class EtcdSection(Section):
@@ -363,6 +430,7 @@ class ServiceSettings(Settings):
     audit: AuditSection = AuditSection()
     backup: BackupSection = BackupSection()
     gate: GateSection = GateSection()
+    network: NetworkSection = NetworkSection()
     enrollment: EnrollmentSection = EnrollmentSection()
 
     @property

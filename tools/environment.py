@@ -157,7 +157,7 @@ for package in "$@"; do
     [ -d /run/systemd/system ] || continue
     case "$package" in
         etcd-server) systemctl disable --quiet --now etcd || true ;;
-        containerd | munge | slurmctld | slurmd)
+        containerd | munge | slurmctld | slurmd | squid)
             systemctl disable --quiet --now "$package" || true ;;
         postgresql | prometheus) systemctl disable --quiet --now "$package" || true ;;
     esac
@@ -291,7 +291,7 @@ def missing_packages(purpose: str) -> list[str]:
     if purpose == "test" and not (buf_program().exists() and MERMAID.exists()):
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
     if purpose == "heavy":
-        programs |= BROWSER_PROGRAMS | {"mmdebstrap": ("mmdebstrap",)}
+        programs |= BROWSER_PROGRAMS | {"mmdebstrap": ("mmdebstrap",), "squid": ("squid",)}
     if purpose == "hosts":
         programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | GUEST_PROGRAMS
     search = f"{os.environ.get('PATH', '')}:/usr/sbin"  # Only root has it in PATH on Debian.

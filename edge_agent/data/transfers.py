@@ -23,6 +23,7 @@ from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.steps import Mount
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
+from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.values import changed
 from intertie.errors import Reason, error
@@ -126,7 +127,7 @@ class Transfers:
         if sandbox.network == NO_NETWORK:
             raise error(Reason.UNREACHABLE, f"{field}: this node's sandbox has no network.")
         secrets = await self._secrets.get(command)
-        env = transfer_variables(command, secrets)
+        env = sandbox.variables(proxy_user(command)) | transfer_variables(command, secrets)
         meter = TransferMeter(field)
 
         def on_line(line: str) -> None:
@@ -158,7 +159,7 @@ class Transfers:
         limits = HelperLimits.of(command, field, MIN_TRANSFER_BYTES)
         env["TOKIO_WORKER_THREADS"] = str(limits.workers)
         if sandbox.unavailable:
-            env = {"HOME": "/nonexistent", **sandbox.settings.env, **env}
+            env = {"HOME": "/nonexistent", **env}
             result = await sandbox.run_process(
                 _COMMAND, limits=limits, env=env, stdin=stdin, on_line=on_line
             )

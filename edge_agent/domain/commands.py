@@ -157,6 +157,8 @@ class CommandHandler:
         run = self._lifecycle.finish_staging(event.key)
         if run is not None:
             needs = {Evidence.RUNTIME: event.runtime} if event.runtime else {}
+            if event.build_ms:
+                needs[Evidence.BUILD_MS] = str(event.build_ms)
             self._lifecycle.end_unstarted(run, {event.evidence: event.message, **needs})
 
     def on_device_memory_exceeded(self, event: DeviceMemoryExceeded) -> None:

@@ -182,6 +182,7 @@ class StagingFailed(Value, frozen=True, kw_only=True):
     message: str
     evidence: Evidence = Evidence.STAGING
     runtime: str = ""
+    build_ms: int = 0
 
 
 class DeviceMemoryExceeded(Value, frozen=True, kw_only=True):

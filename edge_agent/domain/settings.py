@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from intertie.base.values import Value, field
 from intertie.model.egress import EgressRule
 from intertie.model.pool import Location
+from intertie.model.site_network import SiteNetwork
 
 CDI_DIRECTORIES = ("/etc/cdi", "/var/run/cdi")
 
@@ -45,7 +46,6 @@ class ImageSettings(Value, frozen=True, kw_only=True):
 
     auth_file: str
     auth_projects: tuple[str, ...]
-    insecure_registries: tuple[str, ...]
     cdi_directories: tuple[str, ...]
     max_bytes: int
 
@@ -53,7 +53,6 @@ class ImageSettings(Value, frozen=True, kw_only=True):
 class PythonSettings(Value, frozen=True, kw_only=True):
     """The `[python]` section."""
 
-    index_url: str
     wheel_dir: str
     max_bytes: int
     timeout_ms: int
@@ -138,6 +137,8 @@ class AgentSettings(Value, frozen=True, kw_only=True):
     """Whether the sandbox worked before the agent restarted itself. It then never runs without."""
     failed_devices: Mapping[str, str] = field(default_factory=dict)
     """Why devices failed their computation before the agent restarted itself, by UUID."""
+    network: SiteNetwork = SiteNetwork()
+    """The node's own table, which overrides its region's."""
     sandbox: SandboxSettings
     images: ImageSettings
     python: PythonSettings

@@ -11,6 +11,7 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.steps import BucketMount, Mount, Prepared
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.runtime import Sandbox, program
+from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.container.spec import MountServer
 from intertie.model.agent_session import StartRun
 from intertie.tree.s3 import endpoint_of, is_virtual_hosted
@@ -71,7 +72,7 @@ def mount_servers(
         run = run_name(command.task, command.run)
         container = sandbox.describe_sidecar(state_dir, uid, rclone, run)
         container.config["linux"]["seccomp"]["syscalls"].append(_KEEP_SIGTERM_IGNORED)
-        operator = sandbox.settings.env
+        operator = sandbox.variables(proxy_user(command))
         env = {
             # rclone fails with AWS_CA_BUNDLE. Like the transfer helper, it reads SSL_CERT_FILE.
             **{name: value for name, value in operator.items() if not name.startswith("AWS_")},

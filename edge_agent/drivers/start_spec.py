@@ -35,7 +35,7 @@ from edge_agent.drivers.environment import (
     task_environment,
     with_host_port,
 )
-from edge_agent.drivers.peers import rank_aliases, with_launcher
+from edge_agent.drivers.peers import rank_addresses, rank_aliases, with_launcher
 from edge_agent.drivers.rank_address import host_rank_address, with_rank_variables
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
 from edge_agent.run_files.image_users import allow_host_access
@@ -44,6 +44,7 @@ from edge_agent.sandbox.addresses import with_own_address
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.image import SandboxUser, read_file
 from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
+from edge_agent.sandbox.site import proxy_user
 from edge_agent.software.python import setup_venv_of
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.supervisor.container.spec import ContainerSpec
@@ -198,7 +199,10 @@ class StartSpecBuilder:
         self, command: StartRun, container: ContainerSpec | None
     ) -> dict[str, str]:
         address = host_rank_address(command, self._settings.address)
-        operator = self._sandbox.settings.env
+        is_offline = network_of(command, self._sandbox) == NO_NETWORK if container else False
+        peers = [*rank_addresses(command), *(f"rank-{rank}" for rank in range(command.nodes))]
+        has_proxy = self._sandbox.site.proxy and not is_offline
+        operator = self._sandbox.variables(proxy_user(command) if has_proxy else "", peers)
         return with_rank_variables(operator, command, address, has_sandbox=container is not None)
 
     def _limits(self, command: StartRun, directories: RunDirectories) -> Limits:

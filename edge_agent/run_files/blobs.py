@@ -26,6 +26,7 @@ from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.site_network import SiteNetwork
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from serverlib.store.durable import write_all
 
@@ -69,12 +70,18 @@ class RegionBlobs:
     Args:
         stub: Returns the service stub on the current channel.
         rng: Source of retry jitter.
+        network: Returns how the node reaches the region's S3 store.
     """
 
-    def __init__(self, stub: Callable[[], BlobServiceStub], rng: random.Random) -> None:
+    def __init__(
+        self,
+        stub: Callable[[], BlobServiceStub],
+        rng: random.Random,
+        network: Callable[[], SiteNetwork] = SiteNetwork,
+    ) -> None:
         self._stub = stub
         self._rng = rng
-        self._direct = DirectStore()
+        self._direct = DirectStore(network)
         self._accepts_direct = False
         self._shared_slots = asyncio.Semaphore(MAX_TRANSFERS)
 

@@ -2,13 +2,16 @@
 
 import asyncio
 import logging
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cached_property
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from intertie.base.logs import logger
 from intertie.base.system_trust import system_tls_context
+from intertie.model.site_network import SiteNetwork
+from intertie.transport.proxy import is_bypassed
 from serverlib.blobs.upload_urls import required_headers
 
 if TYPE_CHECKING:
@@ -35,7 +38,10 @@ class StoreRequestError(Exception):
 class DirectStore:
     """An HTTP client for presigned URLs. `get` and `put` block, and raise StoreRequestError."""
 
-    def __init__(self) -> None:
+    def __init__(self, network: Callable[[], SiteNetwork]) -> None:
+        self._network = network
+        self._clients: dict[tuple[str, str], httpx.Client] = {}
+        self._lock = threading.Lock()
         self._paused_until_s = 0.0
 
     @property
@@ -56,7 +62,10 @@ class DirectStore:
     def get(self, url: str, offset: int, size: int) -> bytes:
         """Return `size` bytes of an object."""
         headers = {"Range": f"bytes={offset}-{offset + size - 1}", "Accept-Encoding": "identity"}
-        with _translating_errors(), self._client.stream("GET", url, headers=headers) as response:
+        with (
+            _translating_errors(),
+            self._client(url).stream("GET", url, headers=headers) as response,
+        ):
             _check(response)
             if response.headers.get("Content-Length") != str(size):
                 raise StoreRequestError(f"{response.url.host} did not send the requested range")
@@ -66,20 +75,28 @@ class DirectStore:
         """Write an object of `size` bytes. An error of `content` is raised as it is."""
         headers = {"Content-Length": str(size), **required_headers(url)}
         with _translating_errors():
-            _check(self._client.put(url, content=content, headers=headers))
+            _check(self._client(url).put(url, content=content, headers=headers))
 
     def close(self) -> None:
         """Close the idle connections."""
-        if "_client" in vars(self):
-            self._client.close()
+        for client in list(self._clients.values()):
+            client.close()
 
-    @cached_property
-    def _client(self) -> "httpx.Client":
+    def _client(self, url: str) -> "httpx.Client":
         import httpx  # Only the nodes of a region with S3 need it.
 
         logging.getLogger("httpx").setLevel(logging.WARNING)  # It logs each URL.
         timeout = httpx.Timeout(IDLE_TIMEOUT_S, connect=CONNECT_TIMEOUT_S, pool=None)
-        return httpx.Client(timeout=timeout, verify=system_tls_context())
+        network = self._network()
+        proxy = "" if is_bypassed(urlsplit(url).netloc, network.no_proxy) else network.proxy
+        key = (proxy, network.ca_pem)
+        with self._lock:
+            if key not in self._clients:
+                tls = system_tls_context(added_pem=network.ca_pem)
+                self._clients[key] = httpx.Client(
+                    timeout=timeout, verify=tls, proxy=proxy or None, trust_env=not network.proxy
+                )
+            return self._clients[key]
 
 
 def _check(response: "httpx.Response") -> None:

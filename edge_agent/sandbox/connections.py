@@ -66,18 +66,21 @@ class ConnectionLog:
                 await asyncio.sleep(0)  # A flood must not starve the rest of the agent.
 
     async def _record(self, packet: bytes) -> None:
-        """Log the destination of an IPv4 packet (RFC 791), once a minute for each run."""
-        now_ms = self._clock.now().utc_ms
-        if now_ms // 60_000 != self._minute:
-            self._minute = now_ms // 60_000
-            self._destinations.clear()
+        """Log the destination of an IPv4 packet (RFC 791)."""
         run = "unknown"
         with suppress(OSError):
             run = str((self.owners / socket.inet_ntoa(packet[12:16])).readlink())
         protocol = _PROTOCOLS.get(packet[9], str(packet[9]))
         payload = packet[(packet[0] & 0xF) * 4 :]
         port = int.from_bytes(payload[2:4]) if protocol in ("tcp", "udp") else 0
-        destination = (socket.inet_ntoa(packet[16:20]), protocol, port)
+        await self.add(run, (socket.inet_ntoa(packet[16:20]), protocol, port))
+
+    async def add(self, run: str, destination: tuple[str, str, int]) -> None:
+        """Log an IPv4 address, a protocol and a port, once a minute for each run."""
+        now_ms = self._clock.now().utc_ms
+        if now_ms // 60_000 != self._minute:
+            self._minute = now_ms // 60_000
+            self._destinations.clear()
         seen = self._destinations.setdefault(run, set())
         if destination in seen or len(seen) >= MAX_DESTINATIONS_PER_MINUTE:
             return

@@ -6,7 +6,7 @@ and port 25. Documentation ranges (RFC 5737) count as public. A restricted polic
 addresses too, and DNS, through which data could leave.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import (
     IPv4Address,
@@ -90,6 +90,16 @@ class EgressPolicy:
     def _denied_in(self, network: IpNetwork) -> list[IpNetwork]:
         narrower = (each for each in self.denied if each.prefixlen > network.prefixlen)
         return [each for each in narrower if each[0] in network]
+
+    def allows_name(self, host: str, port: int, addresses: Sequence[str]) -> bool:
+        """Return whether all addresses of a name are allowed. Without any, it counts as public."""
+        if addresses:
+            return all(self.allows(address, port, host) for address in addresses)
+        return port != SMTP_PORT and (not self.is_restricted or self.names(host, port))
+
+    def names(self, host: str, port: int) -> bool:
+        """Return whether a rule allows a server by its name."""
+        return any(r.host == host and r.first_port <= port <= r.last_port for r in self.rules)
 
     def restricted_to(self, servers: "EgressPolicy") -> "EgressPolicy":
         """Return a policy for only those of some servers that this one allows.

@@ -28,7 +28,7 @@ from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import Mount
 from edge_agent.run_files.tree_pool import remove_tree
-from edge_agent.sandbox import host, image, oci
+from edge_agent.sandbox import host, image, oci, site
 from edge_agent.sandbox.connections import ConnectionLog
 from edge_agent.sandbox.egress import SUBNET, EgressPolicy, IpNetwork
 from edge_agent.sandbox.image import SandboxUser
@@ -53,8 +53,10 @@ from edge_agent.supervisor.machine.linux import memory_file
 from edge_agent.supervisor.spec import Limits
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
+from intertie.base.system_trust import write_trusted_cas
 from intertie.errors import Reason, error
-from intertie.model.egress import EgressRule
+from intertie.model.egress import EgressRule, parse_egress_rule
+from intertie.model.site_network import CA_VARIABLES, SiteNetwork, proxy_variables
 
 NO_NETWORK, FILTERED, HOST_NETWORK = "none", "filtered", "host"
 TMP = "/tmp"  # noqa: S108 - a private mount point
@@ -120,10 +122,13 @@ class Sandbox:
         self.has_bucket_mounts = False
         self.has_rdma = True
         """Whether gangs get the node's RDMA devices. NCCL would choose them even if they fail."""
+        self.site = SiteNetwork()
+        """The node's `[network]` table. See `use_site`."""
+        self.relay = site.RelayAddress()
         self.policy: EgressPolicy = self._load_policy()
         """The current egress policy. Code that connects from the agent itself must obey it."""
         self._directory = directory
-        self._connections: ConnectionLog | None = None
+        self.connections: ConnectionLog | None = None
         self._helper_states: set[str] = set()
         self._closed_subnets: dict[str, frozenset[IpNetwork]] = {}
         """What each container is known to deny, by its state directory."""
@@ -132,6 +137,7 @@ class Sandbox:
         self._pids = MIN_PIDS
         self._max_cpu_millis = sys.maxsize
         self._cgroup_prefix = helper_cgroup_prefix(directory)
+        self._site_files: list[oci.Config] = []
         self._init_files: list[str] = []
         system, self._links = host.system_files()
         system += host.program_directories(task_path)
@@ -182,8 +188,48 @@ class Sandbox:
 
     def _load_policy(self) -> EgressPolicy:
         settings = self.settings
-        policy = host.load_policy(settings.allow_egress, is_restricted=settings.is_restricted)
-        return replace(policy, denied=tuple(map(ip_network, settings.deny_egress)))
+        mirrors = filter(None, map(site.server_of, self.site.mirrors.values()))
+        rules = (*settings.allow_egress, *mirrors, *self._relay_rules)
+        policy = host.load_policy(rules, is_restricted=settings.is_restricted)
+        denied = list(map(ip_network, settings.deny_egress))
+        if proxy := site.server_of(self.site.proxy):  # Tasks must not get around the relay.
+            denied += host.load_policy((proxy,)).networks(proxy)
+        return replace(policy, denied=tuple(denied))
+
+    @property
+    def _relay_rules(self) -> list[EgressRule]:
+        return [parse_egress_rule(f"127.0.0.1:{self.relay.port}")] if self.site.proxy else []
+
+    def use_site(self, network: SiteNetwork) -> None:
+        """Apply a `[network]` table to later containers. A proxy needs `relay`. Blocks."""
+        directory = self._directory / "site"
+        registries = directory / site.REGISTRIES_FILE
+        registries.parent.mkdir(parents=True, exist_ok=True)
+        if host.read_text(registries) != (text := site.registries_conf(network)):
+            registries.write_text(text)
+        write_trusted_cas(directory / site.CA_FILE, network.ca_pem)
+        for path in (directory, *directory.rglob("*")):
+            path.chmod(0o755 if path.is_dir() else 0o644)
+        self._site_files = [oci.bind(str(directory), site.SITE_DIRECTORY)]
+        self.site = network
+        self.policy = self._load_policy()
+
+    def variables(self, proxy_user: str = "", direct: Iterable[str] = ()) -> dict[str, str]:
+        """Return the operator's variables for a task or a helper.
+
+        Args:
+            proxy_user: From `site.proxy_user`. Without it, the process cannot use the proxy.
+            direct: Further hosts that it reaches without the proxy.
+        """
+        env = site.with_mirrors(self.settings.env, self.site)
+        if self.site != SiteNetwork():
+            directory = self._directory / "site" if self.unavailable else site.SITE_DIRECTORY
+            trust = dict.fromkeys(CA_VARIABLES, f"{directory}/{site.CA_FILE}")
+            env = env | trust if self.site.ca_pem else trust | env
+        if self.site.proxy and proxy_user:
+            direct = (HOSTNAME, *direct, *self.site.no_proxy)
+            env |= proxy_variables(self.relay.url(proxy_user), direct)
+        return env
 
     def protect_site(self, directories: Directories, clock: Clock) -> list[asyncio.Task[None]]:
         """Start to follow the host's subnets and to log connections. Return the tasks to cancel."""
@@ -194,8 +240,8 @@ class Sandbox:
             _log.warning("sandbox.deny_egress does not bind unfiltered tasks", remedy=remedy)
         if is_filtered and self.has_veth:
             try:
-                self._connections = ConnectionLog(directories.connections, clock)
-                tasks.append(asyncio.create_task(self._connections.run()))
+                self.connections = ConnectionLog(directories.connections, clock)
+                tasks.append(asyncio.create_task(self.connections.run()))
             except OSError as exc:
                 _log.warning("the connections of tasks are not logged", error=str(exc))
         elif self.settings.max_bandwidth:
@@ -222,7 +268,8 @@ class Sandbox:
 
     async def policy_for(self, servers: Iterable[EgressRule]) -> EgressPolicy:
         """Return a policy that allows only some servers, as far as the operator's policy does."""
-        return self.policy.restricted_to(await asyncio.to_thread(host.load_policy, tuple(servers)))
+        rules = (*servers, *self._relay_rules)
+        return self.policy.restricted_to(await asyncio.to_thread(host.load_policy, rules))
 
     async def probe_veth(self) -> str:
         """Return why the filtered network cannot use veth and NAT, or "" if it can."""
@@ -296,11 +343,8 @@ class Sandbox:
         if has_range:
             groups = {gid for gid in user.groups if gid < id_ranges.BLOCK_SIZE - 1}
             config["process"]["user"]["additionalGids"] = sorted({user.gid, *groups})
-        binds = [
-            oci.bind(program("catatonit"), oci.INIT),
-            *(() if rootfs else self._system),
-            *mounts,
-        ]
+        system = () if rootfs else self._system
+        binds = [oci.bind(program("catatonit"), oci.INIT), *system, *self._site_files, *mounts]
         if self._init_files:
             binds += self._use_shell_as_init(config)
         binds += self._hide_private(binds)
@@ -361,9 +405,9 @@ class Sandbox:
             annotations = config["annotations"] = {}
             if self.settings.max_bandwidth:
                 spec = with_bandwidth_limit(spec, self.settings.max_bandwidth)
-            if self._connections is not None:
-                spec = with_connection_log(spec, self._connections.group)
-                owner = (str(self._connections.owners), run or "agent")
+            if self.connections is not None:
+                spec = with_connection_log(spec, self.connections.group)
+                owner = (str(self.connections.owners), run or "agent")
                 annotations[veth.OWNER_ANNOTATION] = json.dumps(owner)
             annotations[veth.ANNOTATION] = json.dumps(spec)
         rules = policy.nftables(gang.egress if gang else ())
@@ -434,7 +478,7 @@ class Sandbox:
         """Run a program in a container under the egress policy, and wait for it.
 
         The helper sees the minimal host with the agent's Python and packages, or else an image. It
-        also gets the operator's `host_paths` and `env`, and a private /tmp, which is its home.
+        also gets the operator's `host_paths` and `variables`, and a private /tmp as its home.
         Cancelling the call kills the helper. Use `asyncio.timeout` to limit its time.
 
         Args:
@@ -480,7 +524,7 @@ class Sandbox:
                 mounts=self._helper_binds(mounts, has_image=bool(rootfs)),
             )
             defaults = {"PATH": host.SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
-            command = ContainerCommand(argv, {**defaults, **self.settings.env, **(env or {})}, cwd)
+            command = ContainerCommand(argv, {**defaults, **self.variables(), **(env or {})}, cwd)
             return await self._run(command, spec, uid, limits, stdin, on_line)
         finally:
             await asyncio.to_thread(remove_tree, directory)

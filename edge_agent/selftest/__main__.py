@@ -14,18 +14,21 @@ import msgspec
 
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.devices.monitor import discover_devices
-from edge_agent.domain.settings import SandboxSettings
+from edge_agent.domain.settings import AgentSettings, SandboxSettings
 from edge_agent.run_files.directories import TRAVERSABLE, UMASK
 from edge_agent.sandbox import toolbox
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.computation import check_computation
 from edge_agent.selftest.remedies import missing_compiler
-from edge_agent.selftest.result import needs_sandbox
+from edge_agent.selftest.result import Support, needs_sandbox, usable_network
 from edge_agent.selftest.trials import TrialSettings
 from edge_agent.selftest.yielding import yield_problems
+from edge_agent.site_network.monitor import SavedSite
+from edge_agent.site_network.probes import probe_sources
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.debug import SSH_COMMAND, UPLOAD_COMMAND
+from intertie.model.site_network import PROXY, SOURCE_TAGS
 from intertie.rules.capability.simulated import Simulation
 
 _ANY_TASK_UID = 60_999
@@ -44,6 +47,7 @@ def main() -> None:
     settings = TrialSettings(uid=uid, low_weight=True, sandbox=SandboxSettings(veth=options.veth))
     parent, fake_gpus = options.dir, ""
     node = ""
+    agent = None
     if options.config is not None:
         from edge_agent.config import Config
         from serverlib.config import load
@@ -62,7 +66,22 @@ def main() -> None:
             simulation = Simulation(devices=fake_gpus, node="selftest", state_dir=directory)
         trials = Path(directory, "selftest").absolute()
         report = asyncio.run(_report(settings, trials, options.devices, simulation, node))
+        report["sources"] = asyncio.run(_sources(agent, Path(directory, "sources")))
     sys.stdout.buffer.write(msgspec.json.encode(report))
+
+
+async def _sources(agent: AgentSettings | None, directory: Path) -> dict[str, str]:
+    """Probe all sources. Returns nothing until the agent has received its region's table."""
+    if agent is None or (saved := SavedSite.read(agent.state_dir)) is None:
+        return {}
+    sandbox = TrialSettings.of(agent).create_sandbox(directory)
+    sandbox.network = usable_network(agent.sandbox, Support())
+    sandbox.relay = saved.relay
+    sandbox.use_site(agent.network.inheriting(saved.inherited))
+    sources = {*SOURCE_TAGS, *sandbox.site.mirrors}
+    return await probe_sources(
+        sandbox, sorted(sources if sandbox.site.proxy else sources - {PROXY})
+    )
 
 
 async def _report(

@@ -30,10 +30,11 @@ from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox
+from edge_agent.sandbox.site import INDEX_ONLY, proxy_user, server_of
 from edge_agent.software import outage, probe
 from edge_agent.software.build_output import BuildProgress, remedies_for, warnings_in
 from edge_agent.software.build_plan import BUILD_HOME, BuildPlan
-from edge_agent.software.index import PYPI_SERVERS, index_servers, server_of
+from edge_agent.software.index import PYPI_SERVERS, index_servers
 from edge_agent.software.interpreters import content_digest
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
@@ -43,6 +44,7 @@ from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.egress import EgressRule
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.site_network import PACKAGES
 from intertie.model.spec import Resources
 
 ROOT = "/intertie/python"
@@ -315,6 +317,11 @@ class PythonBuilder:
         text = f"run.python: uv failed: {_shortened(message)}"
         if outage.is_network_error(message) and self._offline_servers(build) is not None:
             text += "\nThe task has no network, so its build reaches only the node's package index."
+        elif mirror := server_of(self._sandbox.site.mirrors.get(PACKAGES, "")):
+            text += (
+                f"\nThis site replaces PyPI with a mirror ({mirror.host or mirror.network}). If it "
+                "lacks a package, ask its operator, name another index, or use another region."
+            )
         raise error(Reason.INVALID_FIELD, "\n".join([text, *remedies_for(message)]))
 
     async def _is_source_down(self, build: PythonBuild, message: str) -> bool:
@@ -322,9 +329,9 @@ class PythonBuilder:
         sandbox = self._sandbox
         options, variables = self.sources(build)
         sources = [*options, *variables.values(), *build.variables.values()]
-        sources += sandbox.settings.env.values()
+        sources += sandbox.variables().values()
         has_index = build.plan.has_index or "--no-index" in options
-        if not has_index and _INDEX_VARIABLES.isdisjoint({*variables, *sandbox.settings.env}):
+        if not has_index and _INDEX_VARIABLES.isdisjoint({*variables, *sandbox.variables()}):
             sources += PYPI_SERVERS
         if build.request.python.version or build.plan.project:
             sources += _INTERPRETER_SOURCES
@@ -336,11 +343,13 @@ class PythonBuilder:
             return False  # The request itself could carry the task's data out.
         argv, limits = (*_PROBE, url), build_limits(build.run)
         if sandbox.unavailable:
-            result = await sandbox.run_process(argv, limits=limits, env=sandbox.settings.env)
+            result = await sandbox.run_process(
+                argv, limits=limits, env=self._operator_variables(build)
+            )
         else:
             ca = system_ca_file()
             mounts = [Mount(source=ca, target=f"{TOOLS}/ca.pem")] if ca else []
-            env = {"SSL_CERT_FILE": f"{TOOLS}/ca.pem"} | dict(sandbox.settings.env)
+            env = {"SSL_CERT_FILE": f"{TOOLS}/ca.pem"} | self._operator_variables(build)
             result = await sandbox.run_helper(argv, limits=limits, mounts=mounts, env=env)
         return result.code == probe.DOWN
 
@@ -490,7 +499,13 @@ class PythonBuilder:
         settings = self._sandbox.settings
         if NO_NETWORK not in (build.run.command.execution.network, settings.network):
             return None
-        return index_servers(self._settings.index_url, settings.env)
+        return index_servers(self._sandbox.variables())
+
+    def _operator_variables(self, build: PythonBuild) -> dict[str, str]:
+        """Return them without uv's index, which `sources` chooses."""
+        scope = "" if self._offline_servers(build) is None else INDEX_ONLY
+        env = self._sandbox.variables(proxy_user(build.run.command) + scope)
+        return env | dict.fromkeys(_INDEX_VARIABLES & env.keys(), "")
 
     async def _egress_policy(self, build: PythonBuild) -> EgressPolicy | None:
         servers = self._offline_servers(build)
@@ -502,7 +517,7 @@ class PythonBuilder:
         uv ignores pip's variables, so they are translated. The task's replace the operator's. URLs
         are passed as variables, because they may have passwords.
         """
-        settings, env = self._settings, self._sandbox.settings.env
+        settings, env = self._settings, self._sandbox.variables()
         links = [f"{TOOLS}/wheels"] if settings.wheel_dir else env.get("PIP_FIND_LINKS", "").split()
         options = [f"--find-links={each}" for each in links]
         options += [
@@ -512,11 +527,8 @@ class PythonBuilder:
         variables = _uv_variables(env) | own
         if build.plan.has_index:
             variables.pop("UV_DEFAULT_INDEX", None)
-        elif "UV_DEFAULT_INDEX" not in own:
-            if settings.index_url == "none" or (env.get("PIP_NO_INDEX") and not settings.index_url):
-                options.append("--no-index")
-            elif settings.index_url:
-                variables["UV_DEFAULT_INDEX"] = settings.index_url
+        elif "UV_DEFAULT_INDEX" not in own and env.get("PIP_NO_INDEX"):
+            options.append("--no-index")
         return options, variables
 
     def _environment(self, build: PythonBuild, *, has_ca: bool) -> dict[str, str]:
@@ -525,7 +537,7 @@ class PythonBuilder:
             **{name: value for name, value in base.items() if not name.startswith("UV_")},
             **({"SSL_CERT_FILE": f"{TOOLS}/ca.pem"} if has_ca else {}),
             **dict.fromkeys(_WORKER_VARIABLES, str(build_limits(build.run).workers)),
-            **self._sandbox.settings.env,
+            **self._operator_variables(build),
             **self.sources(build)[1],
             **build.variables,
             "HOME": BUILD_HOME,

@@ -26,7 +26,8 @@ from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox.layer_writer import WHITEOUT
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
-from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.sandbox.runtime import TMP, Sandbox
+from edge_agent.sandbox.site import SITE_DIRECTORY, proxy_user
 from edge_agent.software import unpack
 from edge_agent.software.image_manifest import (
     ImageDescription,
@@ -69,7 +70,7 @@ _USER_ERRORS = (
     (
         r"HTTP response to HTTPS|x509: ",
         Reason.PERMISSION_DENIED,
-        "The operator must trust the registry's CA, or list it in images.insecure_registries.",
+        "The operator must add its CA to network.ca_file, or its HTTP URL to network.mirrors.",
     ),
     (r"unsupported|is blocked", Reason.INVALID_FIELD, ""),
 )
@@ -78,16 +79,12 @@ _USER_ERRORS = (
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """An image, the content of a containers-auth.json(5) file for it, and its helpers' limits."""
+    """An image, the content of a containers-auth.json(5) file for it, and how its helpers run."""
 
     image: ImageReference
     auth: bytes
     limits: HelperLimits
-
-    @property
-    def env(self) -> dict[str, str]:
-        """Skopeo would size its buffers by the host's cores."""
-        return {"GOMAXPROCS": str(self.limits.workers)}
+    env: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,7 +137,11 @@ class ImageStep:
             prepared = changed(prepared, device_edits=edits)
         scope, auths = self._credentials(run, image)
         limits = HelperLimits.of(run.command, "run.image", MIN_TRANSFER_BYTES)
-        source = _Source(image, json.dumps({"auths": auths}).encode(), limits)
+        env = self._sandbox.variables(proxy_user(run.command))
+        env["GOMAXPROCS"] = str(limits.workers)  # Skopeo sizes its buffers by the host's cores.
+        if self._sandbox.site.mirrors:  # It reads them from its home.
+            env |= {"HOME": SITE_DIRECTORY, "XDG_DATA_HOME": TMP}
+        source = _Source(image, json.dumps({"auths": auths}).encode(), limits, env)
         manifest = b""
         if not image.digest:
             run.progress(StagingProgress(ProgressStep.RESOLVING, "run.image"))
@@ -331,8 +332,7 @@ class ImageStep:
         # As in Docker, a registry on the node itself needs no TLS: its traffic crosses no network.
         registry = source.image.registry
         is_local = registry.partition(":")[0] in ("localhost", "127.0.0.1")
-        is_insecure = is_local or registry in self._settings.insecure_registries
-        return [f"{option}=false"] if is_insecure else []
+        return [f"{option}=false"] if is_local else []
 
     async def _inspect(self, source: _Source, what: str) -> bytes:
         options = (*self._tls_options(source, "--tls-verify"), "--authfile=/dev/stdin", "--no-tags")

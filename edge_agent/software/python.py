@@ -88,10 +88,6 @@ class PythonStep:
         if settings.wheel_dir:
             mounts.append(Mount(source=settings.wheel_dir, target=f"{TOOLS}/wheels"))
             env["PIP_FIND_LINKS"] = f"{TOOLS}/wheels"
-        if settings.index_url == "none":
-            env["PIP_NO_INDEX"] = "1"
-        elif settings.index_url:
-            env["PIP_INDEX_URL"] = settings.index_url
         if venv:
             script = Path(__file__).with_name("setup_venv.py")
             mounts.append(Mount(source=str(script), target=SETUP_SCRIPT))

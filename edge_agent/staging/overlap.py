@@ -35,6 +35,8 @@ class Overlap:
         self._tasks: list[asyncio.Task[Prepared]] = []
         self._progress: dict[int, StagingProgress] = {}
         self._shown = 0
+        self.build_ms = 0
+        """How long the steps of `environment` took, which can run the task's code."""
 
     async def run(
         self, steps: StagingSteps, optional: Callable[[], Awaitable[object]] | None = None
@@ -79,8 +81,14 @@ class Overlap:
         async def work() -> Prepared:
             prepared = Prepared() if after is None else await asyncio.shield(after)
             async with self._slots:
-                for step in steps:
-                    prepared = await step.prepare(replace(run, progress=report), prepared)
+                now_s = asyncio.get_running_loop().time
+                started_s = now_s()
+                try:
+                    for step in steps:
+                        prepared = await step.prepare(replace(run, progress=report), prepared)
+                finally:
+                    if after is not None and run.command.execution.python is not None:
+                        self.build_ms = round((now_s() - started_s) * 1000)
             return prepared
 
         self._tasks.append(asyncio.create_task(work()))

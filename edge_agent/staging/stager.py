@@ -7,7 +7,7 @@ the region is unreachable, because the run has already been accepted.
 import asyncio
 import errno
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -96,7 +96,9 @@ class Stager:
         limit_ms: int,
         is_attached: Callable[[], bool],
         find_work: FindWork,
+        find_outage: Callable[[StartRun, IntertieError], Awaitable[str]],
     ) -> None:
+        self._find_outage = find_outage
         self._find_work = find_work
         self._limit_ms = limit_ms
         self._is_attached = is_attached
@@ -197,9 +199,10 @@ class Stager:
         await self._write_files(context)
         # A restore must come last, because it can replace files of the work directory.
         prefetch = partial(self.prefetch_snapshot, replace(context, progress=lambda _: None))
+        overlap = Overlap(context)
         try:
             secrets.update(await self._secrets.get(start, progress))
-            prepared = await Overlap(context).run(self._steps, prefetch)
+            prepared = await overlap.run(self._steps, prefetch)
             prepared = await self._steps.last.prepare(context, prepared)
         except DriverMismatchError as exc:
             message = mask_text(str(exc), secrets.values())
@@ -208,7 +211,13 @@ class Stager:
             )
         except IntertieError as exc:
             message = mask_text(str(exc), secrets.values())
-            return StagingFailed(key=request.key, message=message, evidence=_step_evidence(exc))
+            failed = StagingFailed(key=request.key, message=message, evidence=_step_evidence(exc))
+            if failed.evidence is not Evidence.INPUT and (
+                why := await self._find_outage(start, exc)
+            ):
+                failed = changed(failed, evidence=Evidence.SITE_NETWORK, build_ms=overlap.build_ms)
+                return changed(failed, message=f"the site's network failed: {why}. {message}")
+            return failed
         if prepared != Prepared():
             await asyncio.to_thread(prepared.write, directories)
         await asyncio.to_thread(mark_staged, directories)

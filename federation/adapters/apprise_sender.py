@@ -8,14 +8,19 @@ import json
 import logging
 import resource
 import signal
+import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
+from functools import partial
 from ipaddress import IPv6Address, ip_address, ip_network
 from pkgutil import resolve_name
 from typing import Any
 
 from apprise import AppriseAsset, LogCapture
+
+from intertie.transport.proxy import is_bypassed, join_host_port, parse_proxy
 
 _MAIL = ("email:NotifyEmail", ("to", "from", "name", "user", "pass", "smtp", "mode"))
 _WEBHOOK = ("custom_json:NotifyJSON", ("+authorization", "-*"))
@@ -54,19 +59,50 @@ class _ConnectionGuard:
     def __init__(self, hosts: Sequence[str], internal_hosts: Sequence[str]) -> None:
         self._hosts = hosts
         self._internal_hosts = internal_hosts
+        self._is_calling_proxy = False
         self.server = ""
 
     def __call__(self, event: str, args: tuple[Any, ...]) -> None:
+        if self._is_calling_proxy:
+            return
         if event == "socket.getaddrinfo":
             host = str(args[0]).lower()
-            self.server = f"[{host}]:{args[1]}" if ":" in host else f"{host}:{args[1]}"
+            self.server = join_host_port(host, args[1])
             if self.server not in self._internal_hosts and not _matches(host, self._hosts):
                 raise _RefusedError(f"{self.server} is not in notifications.hosts")
-        elif event == "socket.connect" and self.server not in self._internal_hosts:
-            if not self.server or not is_public(args[1][0]):
-                raise _RefusedError(
-                    f"{self.server} is internal, and is not in notifications.internal_hosts"
-                )
+        elif event == "socket.connect":
+            self._check_address(args[1][0])
+
+    def _check_address(self, address: str) -> None:
+        if self.server not in self._internal_hosts and not (self.server and is_public(address)):
+            raise _RefusedError(
+                f"{self.server} is internal, and is not in notifications.internal_hosts"
+            )
+
+    def connect(
+        self, network: Mapping[str, Any], server: tuple[str, int], timeout_s: float, **_: object
+    ) -> socket.socket:
+        """Connect through the proxy. It gets the checked address of a name that a user chose."""
+        host, port = server
+        target = join_host_port(host, port)
+        if target in self._internal_hosts or is_bypassed(target, network["no_proxy"]):
+            return socket.create_connection(server, timeout_s)
+        addresses = []
+        with suppress(socket.gaierror):
+            addresses = [str(each[4][0]) for each in socket.getaddrinfo(host, port)]
+        for address in addresses:
+            self._check_address(address)
+        if not (network["trust_proxy_dns"] or host in self._hosts):
+            if not addresses:
+                raise _RefusedError(f"{host} has no address here; see network.trust_proxy_dns")
+            host = addresses[0]
+        self._is_calling_proxy = True
+        try:
+            return parse_proxy(network["proxy"], "network.proxy").connect(host, port, timeout_s)
+        except OSError as exc:
+            raise _RefusedError(f"cannot reach {target} through network.proxy: {exc}") from None
+        finally:
+            self._is_calling_proxy = False
 
 
 def _matches(name: str, patterns: Sequence[str]) -> bool:
@@ -94,12 +130,15 @@ def _send(scheme: str, url: str, title: str, body: str) -> bool:
 
 
 def main() -> None:
-    """Read `url`, `title`, `body`, `timeout_s` and the hosts. Print `address` and `problem`."""
+    """Read `url`, `title`, `body`, `timeout_s` and settings. Print `address` and `problem`."""
     request = json.load(sys.stdin)
     signal.alarm(request["timeout_s"])  # It also ends a sender whose replica was killed.
     resource.setrlimit(resource.RLIMIT_DATA, (_MAX_DATA_BYTES, _MAX_DATA_BYTES))
     guard = _ConnectionGuard(request["hosts"], request["internal_hosts"])
     sys.addaudithook(guard)
+    if request["network"]["proxy"]:  # With `https_proxy`, the guard would see only the proxy.
+        connections = resolve_name("urllib3.util.connection")
+        connections.create_connection = partial(guard.connect, request["network"])
     scheme = request["url"].partition("://")[0].lower()
     problem = ""
     with LogCapture(level=logging.WARNING, fmt="%(message)s") as log:  # type: ignore[no-untyped-call]  # no hints

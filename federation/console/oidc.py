@@ -29,6 +29,7 @@ from starlette.responses import RedirectResponse, Response
 from federation.config import OidcSection
 from federation.server.enrollment.oidc import login_of, roles_of
 from intertie.base.interfaces import Clock
+from intertie.base.system_trust import system_tls_context
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.check import read_leaf
 from intertie.identity.identity import ANONYMOUS
@@ -144,7 +145,7 @@ class OidcLogin:
 
     @cached_property
     def _tls(self) -> SSLContext:
-        return httpx.create_ssl_context()  # Loading the CAs blocks the event loop, so do it once.
+        return system_tls_context()  # Loading the CAs blocks the event loop, so do it once.
 
     def _client(self) -> AsyncOAuth2Client:
         return AsyncOAuth2Client(

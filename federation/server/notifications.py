@@ -23,6 +23,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.sealing import seal, unseal
 from intertie.model.notifications import MAX_URL_BYTES, NotificationTarget
 from intertie.wire.projects import NOTIFICATION_TARGET
+from serverlib.config import NetworkSection
 from serverlib.rpc.call import Context, caller
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.sweeper import Sweeper
@@ -38,13 +39,20 @@ _TESTS_PER_MINUTE = 5
 _log = logger(__name__)
 
 
-async def send(settings: NotificationsSection, url: str, title: str, body: str) -> tuple[str, str]:
+async def send(
+    settings: NotificationsSection,
+    url: str,
+    title: str,
+    body: str,
+    network: NetworkSection,
+) -> tuple[str, str]:
     """Send a message. Return the target's address, and why that failed or ""."""
     # Without NETRC, `requests` would give this host's passwords to the target.
     env = {"NETRC": os.devnull, "PYTHONPATH": os.pathsep.join(sys.path)}
     if ca_file := system_ca_file():
         env |= {"SSL_CERT_FILE": ca_file, "REQUESTS_CA_BUNDLE": ca_file}
     request = dict(settings) | {"url": url, "title": title, "body": body, "timeout_s": TIMEOUT_S}
+    request["network"] = network.model_dump(exclude={"ca_file"})
     command = (sys.executable, "-P", "-m", "federation.adapters.apprise_sender")
     process = await asyncio.create_subprocess_exec(
         *command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, env=env
@@ -66,10 +74,17 @@ async def send(settings: NotificationsSection, url: str, title: str, body: str) 
 class Notifier(NotificationServiceServicer):
     """Stores targets, encrypted with `key`, and delivers each committed line at least once."""
 
-    def __init__(self, commit_loop: CommitLoop, settings: NotificationsSection, key: bytes) -> None:
+    def __init__(
+        self,
+        commit_loop: CommitLoop,
+        settings: NotificationsSection,
+        network: NetworkSection,
+        key: bytes,
+    ) -> None:
         self._commit_loop = commit_loop
         self._settings = settings
         self._permitted_hosts = (*settings.hosts, *settings.internal_hosts)
+        self._network = network
         self._key = key
         self._sweeper = Sweeper("notifications", self._review, REVIEW_S)
         self._deliveries: dict[str, asyncio.Task[None]] = {}
@@ -124,7 +139,9 @@ class Notifier(NotificationServiceServicer):
         try:
             async with self._test_slots:
                 body = f"Messages for {own.key} will arrive here."
-                address, problem = await send(self._settings, url, "Intertie: a test", body)
+                address, problem = await send(
+                    self._settings, url, "Intertie: a test", body, self._network
+                )
         finally:
             self._testing.remove(own.key)
         if problem:
@@ -185,7 +202,9 @@ class Notifier(NotificationServiceServicer):
         title = f"Intertie {row.project}: {summary}{' and more' if lines[1:] else ''}"
         problem = "the federation's secret.key has changed; set the target again"
         if url := unseal(self._key, row.sealed_url, row.key):
-            _, problem = await send(self._settings, url.decode(), title, "\n".join(lines))
+            _, problem = await send(
+                self._settings, url.decode(), title, "\n".join(lines), self._network
+            )
         sent = (row.key, row.sealed_url, len(row.pending), row.omitted)
         await self._commit_loop.call(lambda id_: DeliveryEnded(id_, *sent, problem))
         return problem

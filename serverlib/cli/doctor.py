@@ -101,6 +101,7 @@ def _write_capture(path: Path, probes: Mapping[str, Any], report: Mapping[str, A
 def _results(report: Mapping[str, Any]) -> dict[str, str]:
     problems = {**report["parts"], **report["devices"], "haproxy": installation_problem()}
     problems |= report["toolbox"] | report["yielding"] | {"compiler": report["compiler"]}
+    problems |= {f"source {name}": why for name, why in report["sources"].items()}
     if not problems["sandbox"]:
         level, text = "sandbox", "own namespaces, a minimal read-only host and seccomp"
     elif os.geteuid() == 0:
@@ -121,6 +122,8 @@ def _results(report: Mapping[str, Any]) -> dict[str, str]:
         else:
             text = "not tried" if untried.get(name) else "works"
         results[_NAMES.get(name, name)] = text
+    if not report["sources"]:
+        results["sources"] = "not tried: pass the --config of an agent that has reached its region"
     results["bucket_mounts"] = "inputs can have `mode: mount`"
     if why := report["bucket_mounts"]:
         results["bucket_mounts"] = f"not offered: {why}"

@@ -11,6 +11,15 @@ from intertie.cli.printing import print_result, print_text, progress_to_stderr
 from intertie.errors import invalid
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN
 
+_Directory = Annotated[
+    Path, typer.Option("--dir", metavar="DIR", help="New directory for keys and configuration.")
+]
+_Hosts = Annotated[
+    list[str], typer.Option("--host", help="Host name at which members reach it. Repeatable.")
+]
+_JoinHost = Annotated[
+    str, typer.Option(help="Host name of --join-listen, so that both listeners can use port 443.")
+]
 _ConsoleUrl = Annotated[
     str,
     typer.Option(
@@ -28,19 +37,10 @@ _ConsoleKey = Annotated[
 
 
 def init(
-    directory: Annotated[
-        Path, typer.Option("--dir", metavar="DIR", help="New directory for keys and configuration.")
-    ],
-    hosts: Annotated[
-        list[str],
-        typer.Option("--host", help="Host name at which members reach it. Repeatable."),
-    ],
-    jurisdiction: Annotated[
-        str, typer.Option("--jurisdiction", help="Where it runs, such as DE/DE-HE.")
-    ],
-    currency: Annotated[
-        str, typer.Option("--currency", help="The currency of all prices, such as EUR.")
-    ],
+    directory: _Directory,
+    hosts: _Hosts,
+    jurisdiction: Annotated[str, typer.Option(help="Where it runs, such as DE/DE-HE.")],
+    currency: Annotated[str, typer.Option(help="The currency of all prices, such as EUR.")],
     trust_domain: Annotated[
         str, typer.Option(help="The domain in all identities. It needs no DNS entry.")
     ] = DEFAULT_TRUST_DOMAIN,
@@ -50,6 +50,7 @@ def init(
     join_listen: Annotated[
         str, typer.Option("--join-listen", metavar="HOST:PORT", help="Listen address for joining.")
     ] = "0.0.0.0:7444",
+    join_host: _JoinHost = "",
     console: _ConsoleUrl = "",
     console_cert: _ConsoleCert = None,
     console_key: _ConsoleKey = None,
@@ -67,9 +68,12 @@ def init(
     from intertie.sdk.membership.config_file import read_config
     from intertie.sdk.membership.identity_files import write_context
     from intertie.sdk.membership.ports import describe_ports, federation_ports
+    from intertie.sdk.membership.site_network import network_settings
     from intertie.sdk.membership.values import FederationAccess
 
-    _check(hosts, jurisdiction, currency, {"--listen": listen, "--join-listen": join_listen})
+    listeners = {"--listen": listen, "--join-listen": join_listen}
+    _check(hosts, join_host, jurisdiction, currency, listeners)
+    network, notes = network_settings(hosts, with_mirrors=False)
     if systemd:
         units.require_systemd()
     settings = federation_setup.FederationSettings(
@@ -80,6 +84,8 @@ def init(
         currency=currency,
         listen=listen,
         join_listen=join_listen,
+        join_host=join_host,
+        network=network,
         console=_console_settings(console, console_cert, console_key),
     )
     config = federation_setup.create_federation(settings)
@@ -88,6 +94,7 @@ def init(
         f"created the federation {trust_domain} in {directory}",
         f"move {directory / 'root'} off this machine, and back up {directory / 'keys'}",
         *write_context(context, directory / "admin", access),
+        *notes,
         *describe_ports(federation_ports(read_config(config))),
     ]
     if systemd:
@@ -120,7 +127,9 @@ def _console_settings(url: str, cert: Path | None, key: Path | None) -> dict[str
     return {"listen": f"127.0.0.1:{port}", "url": url} if url else {}
 
 
-def _check(hosts: list[str], jurisdiction: str, currency: str, listeners: dict[str, str]) -> None:
+def _check(
+    hosts: list[str], join_host: str, jurisdiction: str, currency: str, listeners: dict[str, str]
+) -> None:
     import pycountry
 
     from intertie.identity.hosts import check_host_syntax
@@ -129,6 +138,8 @@ def _check(hosts: list[str], jurisdiction: str, currency: str, listeners: dict[s
     Jurisdiction.parse(jurisdiction, "--jurisdiction")
     for host in hosts:
         check_host_syntax(host, "--host")
+    if join_host:
+        check_host_syntax(join_host, "--join-host")
     if currency != currency.upper() or pycountry.currencies.get(alpha_3=currency) is None:
         raise invalid("--currency", f"{currency[:20]!r} is not an ISO 4217 code, such as EUR.")
     for option, address in listeners.items():

@@ -250,8 +250,8 @@ async def test_files_packages_and_upstream_outputs_reach_a_pilot(
     wheels = site.cluster.layout.root / "wheels"
     wheels.mkdir(exist_ok=True)
     write_wheel(wheels, "alpha")
-    index = {"INDEX_URL": "none", "WHEEL_DIR": str(wheels)}
-    env = env | {f"INTERTIE_AGENT_PYTHON__{name}": value for name, value in index.items()}
+    index = {"NETWORK__MIRRORS": '{"packages": "none"}', "PYTHON__WHEEL_DIR": str(wheels)}
+    env = env | {f"INTERTIE_AGENT_{name}": value for name, value in index.items()}
     first = await site.start(env)
     producer = await site.user.submit('echo upstream > "$INTERTIE_OUTPUT_DIR/x"')
     assert (await site.user.wait(producer, within_s=90)).state is TaskState.SUCCEEDED
@@ -284,7 +284,8 @@ async def test_pilot_without_tun_builds_on_the_hosts_network_or_not_at_all(
     )
     with package_index(tmp_path) as url:
         consent = {"INTERTIE_AGENT_SANDBOX__NETWORK": "auto"}
-        await site.start({"TUN_MODE": "600", "INTERTIE_AGENT_PYTHON__INDEX_URL": url, **consent})
+        index = {"INTERTIE_AGENT_NETWORK__MIRRORS": f'{{"packages": "{url}"}}'}
+        await site.start({"TUN_MODE": "600", **index, **consent})
         [node] = [each for each in await site.pilots(2) if each.id != strict.id]
         assert node.capability.isolation == "sandbox"
         assert node.capability.sandbox_tags["task_network"] == "host"

@@ -13,7 +13,7 @@ from intertie.sdk.client import Client
 from tests.support.cluster import User
 from tests.support.examples import EXAMPLES
 from tests.support.registry import SYSTEM_PYTHON, busybox_layer, entry, layer, python_layer
-from tests.support.software_cluster import SoftwareCluster, software_cluster
+from tests.support.software_cluster import Settings, SoftwareCluster, software_cluster
 
 TOOLS = EXAMPLES.with_name(".tools")
 WHEELS = TOOLS / "wheels"
@@ -32,9 +32,9 @@ def site() -> Iterator[SoftwareCluster]:
         [SYSTEM_PYTHON, "-c", "import torch"], capture_output=True, check=False
     )
     assert has_torch.returncode, "the nodes must not have PyTorch"
-    settings = {
+    settings: Settings = {
+        "network": {"mirrors": {}},
         "python": {
-            "index_url": "",
             "wheel_dir": str(WHEELS.resolve()),
         },
         "capacity": {"memory": "6GiB", "disk": "16GiB"},

@@ -74,7 +74,7 @@ def two_nodes(network: str, wheels: Path) -> Iterator[Submit]:
         with software_cluster({"west": 2}, tables) as site:
             yield lambda file: site.cluster.cli("submit", file, *OPTIONS, timeout_s=LONG_S)
         return
-    settings = {"python.index_url": "none", "python.wheel_dir": str(wheels)}
+    settings = {"network.mirrors.packages": "none", "python.wheel_dir": str(wheels)}
     if network == "host_network":
         settings |= {"sandbox.network": "host", **WITH_PYTORCH}
     with open_bed() as bed:

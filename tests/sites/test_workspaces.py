@@ -31,7 +31,10 @@ def add_region(bed: Bed, federation: Host, name: str, devices: str) -> Host:
     region = bed.add_site(name).add_host(name)
     node = bed.add_site(f"{name}lab", nat=True).add_host(f"{name}1")
     join_region(federation, region, name)
-    packages = {"python.index_url": "none", "python.wheel_dir": str(NOTEBOOK_WHEELS.resolve())}
+    packages = {
+        "network.mirrors.packages": "none",
+        "python.wheel_dir": str(NOTEBOOK_WHEELS.resolve()),
+    }
     join_node(region, node, settings={"fake_gpus": devices, **packages})
     return region
 

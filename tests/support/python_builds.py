@@ -26,6 +26,7 @@ from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.python import PythonStep
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
+from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.token import Epoch, Token
 from intertie.sdk.membership.selftest import host_problems
@@ -126,7 +127,8 @@ class BuildNode:
         self.trees = directories.trees
         self._runs = 0
         cache = DirectoryCache(directories, 8 << 30, "boot")
-        settings = PythonSection(index_url=index_url).as_settings()
+        sandbox.use_site(SiteNetwork(mirrors={"packages": index_url}))
+        settings = PythonSection().as_settings()
         self._step = PythonStep(settings, sandbox, cache, SYSTEM_PATH)
 
     async def build(

@@ -74,7 +74,8 @@ def software_cluster(
         wheels.mkdir()
         added: Tables = {
             "sandbox": sandbox.settings(addresses, ()),
-            "python": {"index_url": "none", "wheel_dir": str(wheels)},
+            "network": {"mirrors": {"packages": "none"}},
+            "python": {"wheel_dir": str(wheels)},
         }
 
         site = SoftwareCluster(cluster, registries[0], registries[1], wheels)

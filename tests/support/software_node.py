@@ -21,6 +21,7 @@ from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PythonStep
 from intertie.base.values import changed
+from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import RunSpec
 from intertie.model.token import Epoch, Token
 from intertie.sdk.membership.selftest import host_problems
@@ -44,7 +45,8 @@ class SoftwareNode:
         self.wheels.mkdir()
         self.cache = DirectoryCache(directories, 1024 * MIB, "boot")
         self.images: dict[str, Any] = {}
-        self.python: dict[str, Any] = {"index_url": "none", "wheel_dir": str(self.wheels)}
+        self.python: dict[str, Any] = {"wheel_dir": str(self.wheels)}
+        self.mirrors = {"packages": "none"}
         self.resources: dict[str, Any] = {}
         self._runs = 0
 
@@ -73,6 +75,7 @@ class SoftwareNode:
             secrets={"LOGIN": secret},
         )
         write_files(Path(run.directories.work), work or {})
+        self.sandbox.use_site(SiteNetwork(mirrors=dict(self.mirrors)))
         settings = ImageSection(**self.images).as_settings()
         prepared = await ImageStep(settings, self.sandbox, self.cache, {}).prepare(run, Prepared())
         python = PythonSection(**self.python).as_settings()

@@ -55,7 +55,8 @@ measures them. |
 | `task_isolation`, `task_network`, `gang_network`, `guests` | A sandbox shares the node's kernel, \
 and does not hide a task from the operator. |
 | `images`, `device_images`, `image_users`, `python_builds`, `services`, `shared_ports` | The \
-agent reports what it can do. They do not say that a given registry or index is reachable. |
+agent reports what it can do. |
+| `reaches_*` | The agent [probes its sources](../operate/closed-sites.md#when-a-source-is-down). |
 """
 
 

@@ -13,6 +13,7 @@ from intertie.model.health import CheckDevices, DeviceReport
 from intertie.model.pilots import PilotStatus
 from intertie.model.pool import NodeCapability
 from intertie.model.run_conditions import RunCondition, StagingProgress
+from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, SaveState, StoredFile
@@ -204,6 +205,7 @@ class AgentWelcome(Value, frozen=True, kw_only=True):
     jurisdiction: str
     kill_ms: int = 0
     delta_ms: int = 0
+    network: SiteNetwork | None = None
 
 
 class AgentLease(Value, frozen=True, kw_only=True):

@@ -17,6 +17,8 @@ class Evidence(StrEnum):
     STAGING_SPACE = "staging_space"  # Its files did not fit on the node's disk.
     STAGING_USER = "staging_user"  # An error in the task.
     STAGING_TRANSIENT = "staging_transient"  # A source is down, or a cache is full.
+    SITE_NETWORK = "site_network"  # The node's own probe could not reach a source of the run.
+    BUILD_MS = "build_ms"  # With SITE_NETWORK: how long the task's code may have run in a build.
     CONTAINER = "container"  # The runtime could not create the container of its image.
     CHECKPOINT = "checkpoint"  # No snapshot could be restored.
     INPUT = "input"  # The outputs of another task are unreachable.

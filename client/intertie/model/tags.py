@@ -11,6 +11,7 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value
 from intertie.model.runtimes import VENDOR_RUNTIMES
+from intertie.model.site_network import SOURCE_TAGS
 
 
 class Flag(Value, frozen=True):
@@ -103,6 +104,10 @@ TAGS: Mapping[str, Tag] = {
     "python_builds": Tag(
         Flag(), "The node can build the environment of `run.python`.", default="true"
     ),
+    **{
+        tag: Tag(Flag(), f"False while the node cannot reach the source `{name}`.", default="true")
+        for name, tag in SOURCE_TAGS.items()
+    },
     "bucket_mounts": Tag(Flag(), "An input can have `mode: mount`.", default="false"),
     "input_space": Tag(
         Number("MiB"), "Space for the inputs of a run, rounded up.", default=str(1 << 60)
@@ -180,6 +185,7 @@ SANDBOX_TAGS = (
     "device_images",
     "image_users",
     "python_builds",
+    *SOURCE_TAGS.values(),
     "bucket_mounts",
     "input_space",
     "services",

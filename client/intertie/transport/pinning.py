@@ -9,13 +9,9 @@ import asyncio
 import socket
 import ssl
 import time
-from base64 import b64encode
 from collections.abc import Callable, Sequence
-from contextlib import closing
 from dataclasses import dataclass
-from http.client import HTTPConnection, HTTPException
 from typing import Any, TypeVar, cast
-from urllib.parse import unquote_to_bytes
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
@@ -116,7 +112,7 @@ def _chain(host: str, port: int, timeout_s: float) -> list[x509.Certificate]:
             step = "failed to connect to all addresses"
             with context.wrap_socket(plain) as secure:
                 return [x509.load_der_x509_certificate(der) for der in _unverified_chain(secure)]
-    except (OSError, ValueError, HTTPException) as exc:
+    except (OSError, ValueError) as exc:
         if proxy is not None:
             raise proxy.unreachable(f"{host}:{port}", str(exc)) from exc
         cause = connection_cause(f"{step}: {exc}")
@@ -129,12 +125,7 @@ def _chain(host: str, port: int, timeout_s: float) -> list[x509.Certificate]:
 def _connect(host: str, port: int, proxy: Proxy | None, timeout_s: float) -> socket.socket:
     if proxy is None:
         return socket.create_connection((host, port), timeout=timeout_s)
-    credentials = b64encode(unquote_to_bytes(proxy.userinfo)).decode()
-    headers = {"Proxy-Authorization": f"Basic {credentials}"} if credentials else {}
-    with closing(HTTPConnection(proxy.address, timeout=timeout_s)) as tunnel:
-        tunnel.set_tunnel(host, port, headers)
-        tunnel.connect()
-        return tunnel.sock.dup()
+    return proxy.connect(host, port, timeout_s)
 
 
 def _unverified_chain(secure: ssl.SSLSocket) -> list[bytes]:

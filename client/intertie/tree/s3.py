@@ -14,6 +14,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
+from intertie.base.system_trust import system_tls_context
 from intertie.errors import Reason, error
 from intertie.model.manifest import Manifest, decode_manifest
 
@@ -95,7 +96,8 @@ def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
     if not endpoint and not region:
         import httpx  # Most jobs never need it.
 
-        region = httpx.head(f"https://s3.amazonaws.com/{bucket}").headers.get("x-amz-bucket-region")
+        found = httpx.head(f"https://s3.amazonaws.com/{bucket}", verify=system_tls_context())
+        region = found.headers.get("x-amz-bucket-region")
     names = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
     if sum(bool(env.get(name)) for name in names) == 1:
         raise error(Reason.INVALID_FIELD, f"set both {' and '.join(names)}, or neither.")

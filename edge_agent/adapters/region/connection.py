@@ -18,6 +18,7 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import EnrollmentServi
 from intertie.errors import IntertieError
 from intertie.identity.issue import Issued
 from intertie.identity.spiffe import parse, region_trust_domain
+from intertie.model.site_network import SiteNetwork
 from intertie.transport.channels import Channels
 from intertie.wire.join import issued_from_pb
 
@@ -62,9 +63,9 @@ class RegionConnection:
         """Return the debug stub on the current channel."""
         return self._stub(DebugServiceStub)
 
-    def blobs(self, rng: random.Random) -> RegionBlobs:
+    def blobs(self, rng: random.Random, network: Callable[[], SiteNetwork]) -> RegionBlobs:
         """Return a client of the region's blob service."""
-        return RegionBlobs(lambda: self._stub(BlobServiceStub), rng)
+        return RegionBlobs(lambda: self._stub(BlobServiceStub), rng, network)
 
     async def renew(self, csr_pem: bytes) -> Issued:
         """Request a new certificate. Raises IntertieError if the call fails."""

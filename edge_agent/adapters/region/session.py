@@ -4,7 +4,7 @@ Heartbeats bypass the core's commit loop, so that a slow disk cannot cost the no
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -36,6 +36,7 @@ from intertie.model.agent_session import (
 )
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices
+from intertie.model.site_network import SiteNetwork
 from intertie.model.telemetry import NodeTelemetry
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_of_call, preserve_status
@@ -111,6 +112,8 @@ class SessionToRegion:
         self.is_stalled: Callable[[], bool] = lambda: False
         """A node that cannot record its runs stays away, so that the region can move them."""
         self.preparer: Preparer | None = None
+        self.on_network: Callable[[SiteNetwork], Awaitable[None]] | None = None
+        self._is_hello_outdated = False
         self.health: DeviceHealth | None = None
         self._task: asyncio.Task[None] | None = None
         self.is_up = asyncio.Event()
@@ -142,6 +145,7 @@ class SessionToRegion:
 
     def reconnect(self) -> None:
         """Close the current session and open a new one, which starts with a new hello."""
+        self._is_hello_outdated = True
         if self._outbox is not None:
             self._outbox.close(error(Reason.SHUTTING_DOWN, "The agent is reloading its state."))
 
@@ -204,6 +208,7 @@ class SessionToRegion:
         """Run one session, from the hello until it closes."""
         self._was_up = False
         self.last_error = None
+        self._is_hello_outdated = False
         stream: Stream = preserve_status(self._stub().Attach(metadata=clock_metadata(self._clock)))
         try:
             hello = agent_message_to_pb(changed(self._hello(), telemetry=self.telemetry()))
@@ -219,6 +224,10 @@ class SessionToRegion:
                 )
             negotiate("The region", welcome.protocol, welcome.protocol)
             margin = self._margin.negotiate(welcome.kill_ms, welcome.delta_ms)
+            if self.on_network is not None and welcome.network is not None:
+                await self.on_network(welcome.network)
+            if self._is_hello_outdated:
+                return
             await self._serve(stream, responses, welcome, margin, first)
         except asyncio.InvalidStateError:  # The stream was closed before a write.
             if (cause := await error_of_call(stream)) is not None:

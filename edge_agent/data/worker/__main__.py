@@ -12,6 +12,7 @@ from edge_agent.data.worker.sources import Sources
 from edge_agent.data.worker.transfer import Transfer, explain
 from edge_agent.sandbox.egress import EgressPolicy
 from intertie.base.clock import SystemClock
+from intertie.base.system_trust import system_ca_file
 
 REPORT_S = 0.5
 
@@ -19,6 +20,8 @@ REPORT_S = 0.5
 def main() -> None:
     """Run the request on standard input."""
     os.umask(0o022)
+    if bundle := system_ca_file():  # huggingface_hub would trust only certifi.
+        os.environ["SSL_CERT_FILE"] = bundle
     request: TransferRequest = msgspec.json.decode(sys.stdin.buffer.read(), type=TransferRequest)
     addresses = frozenset(map(ip_address, request.host_addresses))
     policy = EgressPolicy(

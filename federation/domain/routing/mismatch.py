@@ -24,6 +24,7 @@ from intertie.model.requires import (
     satisfies_requirements,
 )
 from intertie.model.runtimes import RUNTIME_TAGS
+from intertie.model.site_network import SOURCE_TAGS
 from intertie.model.tags import NUMBER_FORMATS
 from intertie.model.units import (
     MIB,
@@ -62,6 +63,10 @@ _TAG_ADVICE = {
         f"{_DOCTOR}"
     ),
     PYTHON_BUILDS: f"The closest node cannot build `run.python`: {_DOCTOR}",
+    **{
+        tag: f"The closest node cannot reach the source `{source}` at present: wait, or {_DOCTOR}"
+        for source, tag in SOURCE_TAGS.items()
+    },
     BUCKET_MOUNTS: f"The closest node cannot mount buckets: remove `mode: mount`, or {_DOCTOR}",
     SANDBOX: (
         f"The closest node has no sandbox, which a workspace or `network: none` needs: {_DOCTOR}"

@@ -9,6 +9,7 @@ import httpx
 import jwt
 
 from federation.config import OidcSection
+from intertie.base.system_trust import system_tls_context
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.key_proof import credential_error
 from intertie.identity.location import check_location
@@ -115,7 +116,7 @@ class IdTokenVerifier:
     def _fetch_keys(self) -> list[jwt.PyJWK]:
         issuer = self._settings.issuer
         try:
-            with httpx.Client(timeout=10) as client:
+            with httpx.Client(timeout=10, verify=system_tls_context()) as client:
                 found = client.get(f"{issuer.rstrip('/')}/.well-known/openid-configuration")
                 keys = client.get(found.raise_for_status().json()["jwks_uri"])
             return jwt.PyJWKSet.from_dict(keys.raise_for_status().json()).keys

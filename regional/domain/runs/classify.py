@@ -135,6 +135,7 @@ _TRANSFER_FAILURES: Mapping[Evidence, tuple[FailureClass, Party]] = {
     Evidence.INTERNAL: (FailureClass.INTERNAL, Party.TASK),
     Evidence.STAGING: (FailureClass.ENVIRONMENT, Party.REGION),
     Evidence.STAGING_SPACE: (FailureClass.ENVIRONMENT, Party.REGION),
+    Evidence.SITE_NETWORK: (FailureClass.ENVIRONMENT, Party.REGION),
     Evidence.STAGING_USER: (FailureClass.USER, Party.TASK),
     Evidence.STAGING_TRANSIENT: (FailureClass.ENVIRONMENT, Party.TASK),
     Evidence.DRIVER: (FailureClass.DRIVER, Party.TASK),

@@ -33,6 +33,7 @@ from regional.domain.runs.classify import Cause, classify, stop_cause, with_outp
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.credits import (
     UNPROVEN_FAULT_PERCENT,
+    site_outage_percent,
     with_fault_credit,
     with_mismatch_credit,
     with_reclaim_limit,
@@ -46,6 +47,7 @@ from serverlib.scheduling.blame import repeated_signature
 
 MAX_FAILURES = 16
 """How many of its latest failed placements a run keeps."""
+_SOURCE_EVIDENCE = frozenset({Evidence.STAGING_TRANSIENT, Evidence.SITE_NETWORK})
 _DISK_EVIDENCE = frozenset({Evidence.STAGING_SPACE, Evidence.NODE_DISK})
 _LOCAL_ACTIONS = frozenset({Action.OTHER_NODES, Action.EXCLUDE_HARDWARE})
 _FINAL_OUTCOMES = frozenset({Outcome.CANCELLED, Outcome.TIMED_OUT})
@@ -100,6 +102,9 @@ class RunCompletion:
             unbilled_ms = lifecycle.placement_age_ms(run, now) - observed.placement.run_ms
             observed = observed.with_placement(staging_ms=max(0, unbilled_ms))
         observed = observed.with_node_conditions(update.conditions, now.utc_ms)
+        if Evidence.SITE_NETWORK in update.evidence and run.stop is None:
+            percent = site_outage_percent(observed, update.evidence.get(Evidence.BUILD_MS, "0"))
+            cause = changed(cause, credit_percent=percent)
         cause = require_outputs(ranks, observed, cause)
         self.record_run_time(observed.placement.run_ms)
         if run.stop is None and update.exit_code == 0 and run.placement.created_boot_time:
@@ -110,7 +115,7 @@ class RunCompletion:
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
             # The task chooses its sources and their size, so they must not get a node quarantined.
-            if update.evidence.keys() & {Evidence.STAGING_TRANSIENT, *_DISK_EVIDENCE}:
+            if update.evidence.keys() & {*_SOURCE_EVIDENCE, *_DISK_EVIDENCE}:
                 self.pool.locality.avoid(run)
             else:
                 self.on_placement_end(observed, cause.outcome, failure)

@@ -33,6 +33,18 @@ def with_fault_credit(run: RegionRun, percent: int) -> RegionRun:
     )
 
 
+def site_outage_percent(run: RegionRun, build_ms: str) -> int:
+    """Return how much of a placement's billed staging is credited after an outage of its site.
+
+    `build_ms` is the node's evidence. Builds are never credited, because they run a tenant's code.
+    """
+    billed_ms = run.placement.run_ms
+    is_valid = build_ms.isdecimal() and len(build_ms) < 16
+    if run.token.epoch.n > RUNS_WITH_ALLOWANCE or not (billed_ms and is_valid):
+        return 0
+    return 100 * max(0, billed_ms - int(build_ms)) // billed_ms
+
+
 def with_mismatch_credit(run: RegionRun) -> RegionRun:
     """Credit the devices that an ended rank held until a node found that it cannot use them.
 

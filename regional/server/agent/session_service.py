@@ -12,6 +12,8 @@ Each node has one session, which starts with a hello. The region guarantees:
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
+from msgspec.structs import asdict
+
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
@@ -26,6 +28,7 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.requires import SERVICES
+from intertie.model.site_network import SiteNetwork
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
 from regional.server.agent.sessions import AgentSession, AgentSessions
 from regional.server.agent.validation import check_hello, check_message, check_telemetry
@@ -49,6 +52,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         jurisdiction: Location of the region. A node's site must be within it.
         hello_timeout_s: Timeout for the first message.
         idle_timeout_s: Time without messages after which a session is closed.
+        network: The table that nodes inherit.
         has_service_gateway: Whether requests can reach replicas in this region.
         on_offer: Receives the node and each snapshot that it offers.
     """
@@ -62,6 +66,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         jurisdiction: str,
         hello_timeout_s: float,
         idle_timeout_s: float,
+        network: SiteNetwork,
         has_service_gateway: bool = False,
         on_offer: Callable[[str, CheckpointOffer], None] = lambda *_: None,
         before_report: Callable[[str], None] = lambda _: None,
@@ -69,6 +74,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         self._on_offer = on_offer
         self._before_report = before_report
         self._core = core
+        self._network = session_pb2.SiteNetwork(**asdict(network))
         self._tokens = tokens
         self._has_service_gateway = has_service_gateway
         self._sessions = sessions
@@ -107,16 +113,18 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
                 idle_timeout_s=self._idle_timeout_s,
             ):
                 async for batch in session.outbox.batches():
-                    self._add_gang_keys(batch)
+                    self._add_secrets(batch)
                     yield pb.AttachResponse(messages=batch)
         finally:
             self._sessions.remove(session)
             self._core.post(NodeDisconnected(session_id=session.number, node=hello.node))
             _log.info("node detached", node=hello.node, reason=str(session.outbox.error or "ended"))
 
-    def _add_gang_keys(self, batch: Sequence[session_pb2.SchedulerMessage]) -> None:
-        """Derive the keys here, so that neither the core nor its store holds a secret."""
+    def _add_secrets(self, batch: Sequence[session_pb2.SchedulerMessage]) -> None:
+        """Add them here, so that neither the core nor its store holds a secret."""
         for envelope in batch:
+            if envelope.HasField("welcome"):
+                envelope.welcome.network.CopyFrom(self._network)
             start = envelope.start_run
             if start.nodes > 1:
                 start.gang_key = self._tokens.seal("gang", (start.task, str(start.run)), b"")

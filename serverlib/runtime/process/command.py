@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from intertie.errors import IntertieError
-from serverlib.config import Settings, load
+from serverlib.config import NetworkSection, Settings, load
 from serverlib.runtime.process.checks import check_listeners
+from serverlib.runtime.process.site_network import use_site_network
 
 C = TypeVar("C", bound=Settings)
 
@@ -36,6 +37,9 @@ def main(
     options = parser(name).parse_args(arguments)
     try:
         loaded = load(config, file=options.config, flags=options.set)
+        if isinstance(section := getattr(loaded, "network", None), NetworkSection):
+            state_dir = None if options.check else vars(loaded)["state_dir"]
+            use_site_network(section.as_settings(), state_dir)
         if options.check:
             check_listeners(loaded)
             if code := check(loaded):

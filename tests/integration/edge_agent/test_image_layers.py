@@ -200,27 +200,19 @@ async def test_many_layers_of_any_compression(
 
 
 @pytest.mark.heavy
-async def test_the_recipe_for_a_pull_through_cache(
-    registry: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_recipe_for_a_pull_through_cache(registry: Registry, tmp_path: Path) -> None:
     page = (ROOT / "docs/tasks/environments.md").read_text()
-    server, client = re.findall(r"^(# /etc/.*?)^```", page, re.DOTALL | re.MULTILINE)
+    [server] = re.findall(r"^(# /etc/.*?)^```", page, re.DOTALL | re.MULTILINE)
     mirror = Registry(tmp_path / "mirror")
     mirror.config = yaml.safe_load(re.sub(r'https://[^"]+', f"http://{registry.address}", server))
-    monkeypatch.setattr(images, "HOST_DIRECTORY", tmp_path)
-    (tmp_path / "registries.conf.d").mkdir()
     # The first name needs TLS and has no server, so only the mirror can provide it.
     origins = ("127.0.0.2:9", registry.address)
-    client = "".join(
-        re.sub("(?m)^location = .*", f'location = "{each}"', client) for each in origins
-    )
-    client = client.replace("cache.lan:5000", mirror.address)
-    (tmp_path / "registries.conf.d/mirror.conf").write_text(client)
     content = marker("once")
     registry.push("app", content)
 
     async def pull_on_a_new_node(origin: str) -> int:
         with software_node() as node:
+            node.mirrors = {origin: f"http://{mirror.address}"}
             assert read_marker(await node.stage(image=f"{origin}/app")) == "once"
         return registry.requests(content)
 
@@ -244,7 +236,7 @@ async def test_a_registry_without_tls_must_be_listed(
     registry.push("plain", marker("plain"))
     # This address reaches the same server, but does not count as the node's own.
     address = registry.address.replace("127.0.0.1", "0.0.0.0")
-    with pytest.raises(IntertieError, match=r"images.insecure_registries"):
+    with pytest.raises(IntertieError, match=r"network.mirrors"):
         await node.stage(image=f"{address}/plain")
-    node.images = {"insecure_registries": [address]}
+    node.mirrors = {address: f"http://{address}"}
     assert read_marker(await node.stage(image=f"{address}/plain")) == "plain"

@@ -127,7 +127,7 @@ def test_an_unknown_registry_host_gets_another_attempt() -> None:
 @pytest.mark.heavy
 async def test_a_node_with_restricted_egress_says_so(node: SoftwareNode) -> None:
     node.sandbox.settings = changed(node.sandbox.settings, network="restricted")
-    node.python["index_url"] = "http://127.0.0.1:9/simple"
+    node.mirrors["packages"] = "http://127.0.0.1:9/simple"
     for fields in ({"image": "127.0.0.1:9/app"}, {"python": PythonSpec(requirements=("tool",))}):
         with pytest.raises(IntertieError, match="only the servers that its operator lists"):
             await node.stage(**fields)
@@ -242,7 +242,7 @@ async def test_a_project_uses_the_operators_index(
     locked = (tmp_path / "uv.lock").read_text().replace(index, "https://pypi.org/simple")
     write_wheel(tmp_path / "alpha", "alpha", "2.0")
     work = {"app/pyproject.toml": project, "app/uv.lock": locked}
-    node.python["index_url"] = index
+    node.mirrors["packages"] = index
     for file, version in (("uv.lock", "1.0"), ("pyproject.toml", "2.0")):
         prepared = await node.stage(work=work, python=PythonSpec(file=f"app/{file}"))
         work.pop("app/uv.lock", None)
@@ -255,7 +255,7 @@ async def test_the_build_of_a_task_without_a_network_reaches_only_the_index(
 ) -> None:
     write_files(tmp_path, {"alpha/README": ""})
     write_wheel(tmp_path / "alpha", "alpha")
-    node.python["index_url"] = index
+    node.mirrors["packages"] = index
     await node.stage(python=PythonSpec(requirements=("alpha",)), network="none")
     with package_index(tmp_path) as other:
         [wheel] = (tmp_path / "alpha").glob("*.whl")
@@ -356,7 +356,7 @@ async def test_only_a_lasting_outage_of_the_index_gets_another_attempt(node: Sof
     write_wheel(node.wheels, "alpha")
     node.sandbox.settings = changed(node.sandbox.settings, env={"UV_HTTP_RETRIES": "0"})
     async with tcp_server(serve) as port:
-        node.python["index_url"] = f"http://127.0.0.1:{port}/simple"
+        node.mirrors["packages"] = f"http://127.0.0.1:{port}/simple"
         await node.stage(python=PythonSpec(requirements=("alpha",)))
         assert failures < 0
         failures = 1_000

@@ -12,6 +12,7 @@ from intertie.api.federation.v1 import notification_service_pb2 as pb
 from intertie.api.federation.v1.notification_service_pb2_grpc import NotificationServiceStub
 from intertie.model.spec import RunSpec
 from intertie.model.states import FailureClass, Outcome
+from serverlib.config import NetworkSection
 from tests.support.federation_harness import FederationHarness, make_create, refusal_of
 from tests.support.inboxes import Inboxes, open_inboxes
 from tests.support.waiting import eventually
@@ -124,7 +125,7 @@ async def test_a_bad_target_gets_nothing(inboxes: Inboxes, url: str, expected: s
     )
     url = url.format(http=inboxes.http, smtp=inboxes.smtp, port=inboxes.http.split(":")[1])
 
-    _, problem = await notifications.send(settings, url, "title", "body")
+    _, problem = await notifications.send(settings, url, "title", "body", NetworkSection())
 
     assert expected in problem
     assert not inboxes.posts + inboxes.mails

@@ -53,14 +53,15 @@ def test_public_addresses_are_allowed(address: str) -> None:
 
 def test_a_build_without_a_network_gets_only_index_servers_that_the_operator_allows() -> None:
     env = {"PIP_EXTRA_INDEX_URL": "https://s3.corp:9000/a http://10.0.0.1/", "X": "https://x.org"}
-    servers = index_servers("", env)
+    servers = index_servers(env)
     resolved = {"pypi.org": ("203.0.113.5",), "s3.corp": ("10.9.9.9",), "x.org": ("8.8.8.8",)}
     build = policy("s3.corp").restricted_to(EgressPolicy(tuple(servers), resolved=resolved))
     allowed = [("203.0.113.5", 443), ("10.9.9.9", 9000)]
     denied = [("203.0.113.5", 22), ("10.9.9.9", 22), ("10.0.0.1", 80), ("8.8.8.8", 443)]
     assert [each for each in allowed + denied if build.allows(*each)] == allowed
-    assert [each.host for each in index_servers("https://u:p@own.corp/simple", {})] == ["own.corp"]
-    assert index_servers("none", {"https_proxy": "proxy:3128"}) == []
+    own = index_servers({"PIP_INDEX_URL": "https://u:p@own.corp/simple"})
+    assert [each.host for each in own] == ["own.corp"]
+    assert index_servers({"PIP_NO_INDEX": "1"}) == []
 
 
 @pytest.mark.parametrize(
@@ -156,14 +157,15 @@ def test_dev_cluster_passes_on_package_settings_but_no_tokens(
     given = {
         "PIP_INDEX_URL": "http://mirror.corp:8080/simple",
         "UV_FIND_LINKS": str(tmp_path),
-        "https_proxy": "127.0.0.1:3128",
     }
+    monkeypatch.setenv("https_proxy", "127.0.0.1:3128")
     for name, value in {**given, "HF_TOKEN": "secret", "no_proxy": "db.corp"}.items():
         monkeypatch.setenv(name, value)
     section = SandboxSection.model_validate(dev.settings((), ()))
     assert section.env.items() >= given.items()
     assert "HF_TOKEN" not in section.env
-    assert {"mirror.corp:8080", "127.0.0.1:3128"} <= set(section.allow_egress)
+    assert "mirror.corp:8080" in section.allow_egress
+    assert dev.network()["proxy"] == "http://127.0.0.1:3128"
     assert not any("db.corp" in rule for rule in section.allow_egress)
     assert str(tmp_path) in section.host_paths
 

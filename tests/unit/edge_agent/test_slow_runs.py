@@ -34,7 +34,9 @@ class Node:
         self.uploading = 0
         self.errors: dict[str, str] = {}
         self.collector = Mock(collect=self._collect)
-        sandbox = Mock(policy=EgressPolicy(), unavailable="", run_helper=self._hang)
+        sandbox = Mock(
+            policy=EgressPolicy(), unavailable="", variables=lambda _: {}, run_helper=self._hang
+        )
         self._transfers = Transfers(sandbox, Mock(get=AsyncMock(return_value={})), 1_000)
         self.dispatcher = EffectDispatcher(
             **{name: Mock() for name in ("session", "driver", "trees", "stager", "secrets")},
@@ -86,7 +88,7 @@ async def test_an_upload_with_progress_outlasts_the_limit() -> None:
         on_line(msgspec.json.encode(TransferReport(result=SourceVersion())).decode())
         return Mock()
 
-    sandbox = Mock(policy=EgressPolicy(), unavailable="")
+    sandbox = Mock(policy=EgressPolicy(), unavailable="", variables=lambda _: {})
     transfers = Transfers(sandbox, Mock(get=AsyncMock(return_value={})), 1_000)
 
     async def stop_then_upload(*args: object, on_line: Callable[[str], None], **_: object) -> Mock:

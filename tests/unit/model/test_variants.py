@@ -67,7 +67,7 @@ def test_invalid_variant_is_refused(
 def test_requirements_and_uploads_follow_the_variant() -> None:
     spec = task({"python": "npu/uv.lock", "gang": {"nodes": 1}}, **PAIR)
     assert [each.requires for each in resource_requests(spec)] == [
-        (PYTHON_BUILDS,),
+        (PYTHON_BUILDS, "reaches_packages"),
         (GANG_NETWORK,),
     ]
     assert list(python_files(spec.run)) == ["npu/uv.lock", "npu/pyproject.toml"]

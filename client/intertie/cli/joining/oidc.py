@@ -19,6 +19,7 @@ import httpx2
 from authlib.common.errors import AuthlibBaseError
 from authlib.integrations.httpx_client import OAuth2Client
 
+from intertie.base.system_trust import system_tls_context
 from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError, Reason, error
 from intertie.sdk.membership.login import LoginSettings
@@ -37,6 +38,7 @@ def get_id_token(settings: LoginSettings, nonce: str, *, browser: bool, port: in
             scope=" ".join(settings.scopes),
             code_challenge_method="S256",
             timeout=30,
+            verify=system_tls_context(),
         ) as client:
             url = f"{settings.issuer.rstrip('/')}/.well-known/openid-configuration"
             provider = client.request("GET", url, withhold_token=True).raise_for_status().json()

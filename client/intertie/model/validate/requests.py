@@ -21,6 +21,7 @@ from intertie.model.requires import (
     SERVICES,
 )
 from intertie.model.runtimes import runtime_requirement
+from intertie.model.site_network import SOURCE_TAGS, sources_of
 from intertie.model.spec import Gang, Kind, TaskSpec, When
 from intertie.model.variants import with_variant
 
@@ -93,6 +94,8 @@ def requirements(spec: TaskSpec) -> tuple[str, ...]:
         implied[BUCKET_MOUNTS] = any(item.mode == MOUNT for _, item in items)
         space_mib = rounded_mib(cached_bytes(spec))
         implied[f"{INPUT_SPACE}>={space_mib}"] = space_mib > _SMALL_INPUTS_MIB
+    sources = sources_of(run, (item for _, item in items))
+    implied |= {SOURCE_TAGS[source]: True for source in sources if source in SOURCE_TAGS}
     added = (text for text, applies in implied.items() if applies and text not in spec.requires)
     return (*spec.requires, *added)
 

@@ -17,9 +17,10 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.load import CERT, KEY, IdentityDirectory
 from intertie.model.services import Service, ServiceRegion
 from intertie.model.spec import ServiceProtocol
-from intertie.sdk.browser.relay import HttpStream, relay
-from intertie.sdk.browser.session import LINK_TTL_MS, BrowserSession, LocalReply
+from intertie.sdk.browser.session import LINK_TTL_MS, BrowserSession
 from intertie.sdk.tunnel.forward import listen_on
+from intertie.transport.http_stream import HttpStream, LocalReply, relay
+from intertie.transport.proxy import proxy_for
 
 _CONNECT_S = scaled(10.0)
 _IDLE_S = 60.0
@@ -139,9 +140,13 @@ class BrowserProxy:
                 tls = ssl.create_default_context(cadata=site.trust_pem)
                 tls.load_cert_chain(self._identity.path / CERT, self._identity.path / KEY)
                 async with asyncio.timeout(_CONNECT_S):
-                    streams = await asyncio.open_connection(
-                        url.hostname, url.port, ssl=tls, server_hostname=name
-                    )
+                    connect = partial(asyncio.open_connection, ssl=tls, server_hostname=name)
+                    if proxy := proxy_for(url.netloc):
+                        server = (url.hostname or "", url.port or 443)
+                        tunnel = await asyncio.to_thread(proxy.connect, *server, _CONNECT_S)
+                        streams = await connect(sock=tunnel)
+                    else:
+                        streams = await connect(url.hostname, url.port)
             except OSError as exc:
                 problems.append(f"{site.region} at {url.netloc}: {str(exc) or 'no answer'}")
                 continue

@@ -3,23 +3,14 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 from hmac import compare_digest
-from typing import NamedTuple
+
+from intertie.transport.http_stream import Headers, LocalReply
 
 LINK_TTL_MS = 120_000
-Headers = list[tuple[bytes, bytes]]
-"""Names are in lower case."""
 _LOGIN = b"/.intertie/login?token="
 _COOKIE = b"intertie-session"
 _PIN = b"intertie-pin"
 _AGAIN = "Run `intertie service open` again."
-
-
-class LocalReply(NamedTuple):
-    """A plain-text response of the proxy itself."""
-
-    status: int
-    text: str
-    headers: tuple[tuple[bytes, bytes], ...] = ()
 
 
 @dataclass(slots=True, kw_only=True, repr=False)

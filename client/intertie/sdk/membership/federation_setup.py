@@ -38,6 +38,13 @@ class FederationSettings:
     listen: str
     join_listen: str
     console: Mapping[str, str]
+    network: Mapping[str, object]
+    join_host: str
+
+    @property
+    def join_endpoint(self) -> str:
+        """The address at which new members reach `join_listen`."""
+        return f"{self.join_host or self.hosts[0]}:{self.join_listen.rpartition(':')[2]}"
 
     def advertised(self, listen: str) -> str:
         """Return the address at which other hosts reach the given listen address."""
@@ -65,7 +72,7 @@ def create_federation(settings: FederationSettings) -> Path:
     write_authority(base / "root", root)
     write_authority(base / "ca", ca)
     # The administrator renews an expired certificate at the join port.
-    join_endpoints = (settings.advertised(settings.join_listen),)
+    join_endpoints = (settings.join_endpoint,)
     for directory, path, hosts, location in (
         ("identity", f"federation/{REPLICA}", tuple(settings.hosts), ""),
         ("admin", f"admin/{ADMIN}", (), settings.jurisdiction),
@@ -94,7 +101,8 @@ def _config(settings: FederationSettings, base: Path) -> dict[str, object]:
             "ca_dir": str(base / "ca"),
             "listen": settings.join_listen,
             "endpoints": [settings.advertised(settings.listen)],
-            "join_endpoints": [settings.advertised(settings.join_listen)],
+            "join_endpoints": [settings.join_endpoint],
         },
+        **({"network": settings.network} if settings.network else {}),
         **({"console": settings.console} if settings.console else {}),
     }

@@ -13,6 +13,8 @@ from intertie.sdk.membership.config_file import write_config
 from intertie.sdk.membership.identity_files import load_or_create_identity_key, write_leaf
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.selftest import host_problems
+from intertie.sdk.membership.site_network import describe_network, proxy_settings
+from intertie.transport.proxy import proxy_for
 
 
 def default_node() -> str:
@@ -66,6 +68,9 @@ async def join_node(
     config = directory / "config.toml"
     base = directory.absolute()
     task_path, python_note = _task_python()
+    # A node inherits its region's table. It needs its own only to reach the region.
+    network = proxy_settings() if proxy_for(enrollment.endpoints[0]) else {}
+    notes = [] if config.exists() else describe_network(network)
     settings = {
         "node": node,
         "region": enrollment.region,
@@ -76,6 +81,7 @@ async def join_node(
         "identity_dir": str(base / "identity"),
         "renew": True,
         "task_path": task_path,
+        **({"network": network} if network else {}),
     }
     write_config(config, settings)
     report(
@@ -83,6 +89,7 @@ async def join_node(
             f"node {node} joined region {enrollment.region} of {enrollment.trust_domain}",
             f"wrote its identity and configuration to {directory}",
             python_note,
+            *notes,
             *_sandbox_warning(),
         ]
     )

@@ -28,6 +28,7 @@ from intertie.sdk.contexts import RegionAccess
 from intertie.sdk.membership.config_file import write_config
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca, write_context
 from intertie.sdk.membership.join_client import JoinClient
+from intertie.sdk.membership.site_network import network_settings
 from intertie.sdk.membership.values import FederationAccess, Join
 from intertie.transport.renewal import hosts_of
 
@@ -80,6 +81,7 @@ async def join_region(
         IntertieError: JOIN_TOKEN_INVALID; JOIN_REJECTED; CONFIG_INVALID if the directory belongs to
             another region.
     """
+    network, notes = network_settings(plan.hosts, with_mirrors=True)
     key, key_existed = load_or_create_ca_key(plan.directory / "ca")
     csr_pem = create_csr(key)
     await _check_directory(joiner, plan, csr_pem)
@@ -97,8 +99,10 @@ async def join_region(
     join_endpoint = plan.advertised(plan.join_listen)
     write_private(plan.directory / "operator" / JOIN_ENDPOINTS, join_endpoint.encode())
     config = plan.directory / "config.toml"
-    write_config(config, _config(plan, region, join.federation))
-    messages = _write_context(plan, region, join.federation)
+    messages = [] if config.exists() else notes
+    tables = {"network": network} if network else {}
+    write_config(config, _config(plan, region, join.federation) | tables)
+    messages += _write_context(plan, region, join.federation)
     report(
         [
             f"region {region} joined {join.federation.trust_domain}",

@@ -11,6 +11,7 @@ from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead
 from intertie.model.pool import NodeCapability
+from intertie.model.site_network import SiteNetwork
 from intertie.transport.versions import PROTOCOL_MAX
 from regional.domain.events import NodeConnected, NodeDisconnected
 from regional.server.agent.session_service import AgentSessionServicer
@@ -67,6 +68,7 @@ async def test_node_is_disconnected_even_if_its_stream_is_cancelled_twice() -> N
         sink,
         sessions,
         jurisdiction="DE",
+        network=SiteNetwork(),
         tokens=Tokens(bytes(32)),
         hello_timeout_s=5,
         idle_timeout_s=60,

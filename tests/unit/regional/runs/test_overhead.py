@@ -236,3 +236,23 @@ def test_a_reclaim_renews_the_allowance_but_not_for_builds_or_forever(
         wait(connected, seconds)
     end_unstarted(connected, start, staging_user="an input is missing")
     assert billed_s(connected) == expected_s
+
+
+@pytest.mark.parametrize(
+    ("number", "evidence", "credited_s"),
+    [
+        (1, {"site_network": "the proxy is down"}, 20),
+        (1, {"site_network": "the proxy is down", "build_ms": "15000"}, 5),
+        (4, {"site_network": "the proxy is down"}, 0),
+        (1, {"staging_transient": "the task's server is down"}, 0),
+    ],
+)
+def test_an_outage_of_the_site_is_credited_but_not_for_builds_or_forever(
+    connected: Region, spec: TaskSpec, number: int, evidence: dict[str, str], credited_s: int
+) -> None:
+    (start,) = sent(connected.assign(spec, epoch=Epoch(1, number))[1], StartRun)
+    wait(connected, 80)
+    end_unstarted(connected, start, **evidence)
+    assert billed_s(connected) >= 20
+    (end,) = connected.records("run_end")
+    assert end.get("hardware_ms", 0) == credited_s * 1_000

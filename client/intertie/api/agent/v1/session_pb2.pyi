@@ -316,7 +316,7 @@ class AgentByteChunk(_message.Message):
     def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class AgentWelcome(_message.Message):
-    __slots__ = ("region", "incarnation", "software", "protocol", "heartbeat_ms", "jurisdiction", "kill_ms", "delta_ms")
+    __slots__ = ("region", "incarnation", "software", "protocol", "heartbeat_ms", "jurisdiction", "kill_ms", "delta_ms", "network")
     REGION_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
@@ -325,6 +325,7 @@ class AgentWelcome(_message.Message):
     JURISDICTION_FIELD_NUMBER: _ClassVar[int]
     KILL_MS_FIELD_NUMBER: _ClassVar[int]
     DELTA_MS_FIELD_NUMBER: _ClassVar[int]
+    NETWORK_FIELD_NUMBER: _ClassVar[int]
     region: str
     incarnation: str
     software: str
@@ -333,7 +334,29 @@ class AgentWelcome(_message.Message):
     jurisdiction: str
     kill_ms: int
     delta_ms: int
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ...) -> None: ...
+    network: SiteNetwork
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ..., network: _Optional[_Union[SiteNetwork, _Mapping]] = ...) -> None: ...
+
+class SiteNetwork(_message.Message):
+    __slots__ = ("proxy", "no_proxy", "trust_proxy_dns", "ca_pem", "mirrors")
+    class MirrorsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    PROXY_FIELD_NUMBER: _ClassVar[int]
+    NO_PROXY_FIELD_NUMBER: _ClassVar[int]
+    TRUST_PROXY_DNS_FIELD_NUMBER: _ClassVar[int]
+    CA_PEM_FIELD_NUMBER: _ClassVar[int]
+    MIRRORS_FIELD_NUMBER: _ClassVar[int]
+    proxy: str
+    no_proxy: _containers.RepeatedScalarFieldContainer[str]
+    trust_proxy_dns: bool
+    ca_pem: str
+    mirrors: _containers.ScalarMap[str, str]
+    def __init__(self, proxy: _Optional[str] = ..., no_proxy: _Optional[_Iterable[str]] = ..., trust_proxy_dns: bool = ..., ca_pem: _Optional[str] = ..., mirrors: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class AgentLease(_message.Message):
     __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "region_time_ms", "long_lease_ms")

@@ -1,16 +1,26 @@
 """Pass one HTTP/1.1 request and its response between two connections, without buffering."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import h11
 
-from intertie.base.background import cancel_and_wait
-from intertie.sdk.browser.session import Headers, LocalReply
+from intertie.base.background import wait_first
 
+Headers = list[tuple[bytes, bytes]]
+"""Names are in lower case."""
 _READ_BYTES = 1 << 18
+
+
+class LocalReply(NamedTuple):
+    """A plain-text response of a proxy itself."""
+
+    status: int
+    text: str
+    headers: Sequence[tuple[bytes, bytes]] = ()
 
 
 @dataclass(slots=True)
@@ -20,6 +30,8 @@ class HttpStream:
     http: h11.Connection
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
+    pace: Callable[[int], Awaitable[None]] | None = None
+    """Receives the size of each read, and can delay it."""
 
     @property
     def is_closed(self) -> bool:
@@ -31,10 +43,16 @@ class HttpStream:
         self.writer.close()
         self.writer.transport.abort()
 
+    async def _read(self) -> bytes:
+        data = await self.reader.read(_READ_BYTES)
+        if self.pace is not None:
+            await self.pace(len(data))
+        return data
+
     async def receive(self) -> h11.Event:
         """Return the next part of the current message."""
         while (event := self.http.next_event()) is h11.NEED_DATA:
-            self.http.receive_data(await self.reader.read(_READ_BYTES))
+            self.http.receive_data(await self._read())
         assert isinstance(event, h11.Event), "the message has already ended"
         return event
 
@@ -43,7 +61,7 @@ class HttpStream:
         self.writer.write(self.http.send(event) or b"")
         await self.writer.drain()
 
-    async def reply(self, reply: LocalReply) -> None:
+    async def reply(self, reply: LocalReply, reason: str = "") -> None:
         """Send the last response of this connection."""
         headers = [
             (b"content-type", b"text/plain; charset=utf-8"),
@@ -51,9 +69,28 @@ class HttpStream:
             (b"connection", b"close"),
             *reply.headers,
         ]
-        await self.send(h11.Response(status_code=reply.status, headers=headers))
+        await self.send(
+            h11.Response(status_code=reply.status, reason=reason.encode(), headers=headers)
+        )
         await self.send(h11.Data(f"{reply.text}\n".encode()))
         await self.send(h11.EndOfMessage())
+
+    async def send_body_to(self, server: "HttpStream") -> None:
+        """Pass on a request's body. Return only if the client leaves, which frees the server."""
+        while self.http.their_state is h11.SEND_BODY:
+            event = await self.receive()
+            with suppress(OSError):  # The response may say why the server stopped reading.
+                await server.send(event)
+        if data := await self._read():
+            self.http.receive_data(data)
+            await asyncio.Event().wait()
+
+    async def copy_to(self, target: "HttpStream") -> None:
+        """Pass on all bytes that follow a change of the protocol."""
+        target.writer.write(self.http.trailing_data[0])
+        while data := await self._read():
+            target.writer.write(data)
+            await target.writer.drain()
 
 
 async def relay(
@@ -63,25 +100,14 @@ async def relay(
 
     `rewrite` changes the response's headers. Returns whether another request can follow.
     """
-    await _until_first(_upload(browser, gateway), _download(gateway, browser, rewrite))
+    await wait_first(browser.send_body_to(gateway), _download(gateway, browser, rewrite))
     if browser.http.our_state is h11.SWITCHED_PROTOCOL:
-        await _until_first(_copy(browser, gateway), _copy(gateway, browser))
+        await wait_first(browser.copy_to(gateway), gateway.copy_to(browser))
     if {*browser.http.states.values(), *gateway.http.states.values()} != {h11.DONE}:
         return False
     browser.http.start_next_cycle()
     gateway.http.start_next_cycle()
     return True
-
-
-async def _upload(browser: HttpStream, gateway: HttpStream) -> None:
-    """Send the body. Return only if the browser leaves, so that its request frees the replica."""
-    while browser.http.their_state is h11.SEND_BODY:
-        event = await browser.receive()
-        with suppress(OSError):  # The response may say why the gateway stopped reading.
-            await gateway.send(event)
-    if data := await browser.reader.read(_READ_BYTES):
-        browser.http.receive_data(data)
-        await asyncio.Event().wait()
 
 
 async def _download(
@@ -93,19 +119,3 @@ async def _download(
             headers = rewrite(list(event.headers))
             event = type(event)(status_code=event.status_code, reason=event.reason, headers=headers)
         await browser.send(event)
-
-
-async def _copy(source: HttpStream, target: HttpStream) -> None:
-    target.writer.write(source.http.trailing_data[0])
-    while data := await source.reader.read(_READ_BYTES):
-        target.writer.write(data)
-        await target.writer.drain()
-
-
-async def _until_first(*jobs: Awaitable[None]) -> None:
-    tasks = [asyncio.ensure_future(job) for job in jobs]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        done.pop().result()
-    finally:
-        await cancel_and_wait(*tasks)

@@ -1,0 +1,1 @@
+"""The way out of a closed site: the relay to its proxy, and probes of its sources (ADR 41)."""
