@@ -623,6 +623,8 @@ class FederationCore:
                 change_secrets(event, self.members, self.effects)
             case events.Subscribe() | events.DeliveryEnded() | events.ReviewWork():
                 self._notifications.handle(event)
+            case events.NotifyProject():
+                self._notifications.notify_project(event)
             case events.ChangeService():
                 self.catalog.change(event)
             case events.RetainBlob():

@@ -412,6 +412,14 @@ class DeliveryEnded(Value, frozen=True):
     problem: str
 
 
+class NotifyProject(Value, frozen=True):
+    """Send a line to each member of a project who has a target. The reply is None."""
+
+    correlation_id: int
+    project: str
+    line: str
+
+
 class ReviewWork(Value, frozen=True):
     """Look for low budgets and lasting waits to notify users about. The reply is None."""
 
@@ -448,6 +456,7 @@ Event = (
     | Subscribe
     | DeliveryEnded
     | ReviewWork
+    | NotifyProject
     | ChangeService
     | DeleteTasks
     | RetainBlob

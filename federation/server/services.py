@@ -185,7 +185,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     debug = DebugServicer(tasks, deps.egress, tunnels, trail, links)
     add_DebugServiceServicer_to_server(debug, server)
     add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
-    disputes = DisputeServicer(deps.billing, lambda: tasks.core.accounts)
+    disputes = DisputeServicer(deps.billing, lambda: tasks.core.accounts, deps.commit_loop)
     add_DisputeServiceServicer_to_server(disputes, server)
     reconciler = Reconciler(deps.billing, deps.logs, deps.origins, tasks, deps.clock)
     reports = ReportServicer(deps.billing, tasks, reconciler, deps.clock, deps.origins)

@@ -1,21 +1,27 @@
 """A replica's StatusService: its own conditions, then those of the regions."""
 
+import asyncio
 from collections.abc import Iterable, Sequence
 
 from federation.server.etcd_conditions import members
 from federation.server.region.conditions import RegionConditions
 from federation.server.services import ServiceDeps
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
-from intertie.base.interfaces import Now
+from intertie.base.interfaces import Now, StoreUnavailableError
+from intertie.billing.charges.store import ChargeStore
+from intertie.identity.spiffe import Role
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
 from serverlib.config import EtcdSection
+from serverlib.rpc.call import caller
 from serverlib.rpc.conditions import sources
 from serverlib.rpc.conditions.service import Source, StatusServicer
 from serverlib.rpc.server import Server
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.backup.schedule import BackupSchedule
 from serverlib.telemetry.registry import Metrics
+
+_DISPUTES_TIMEOUT_S = 2
 
 
 def add_status(
@@ -52,9 +58,34 @@ def add_status(
         RegionConditions(
             deps.commit_loop, deps.tasks, deps.sessions, deps.logs, deps.probes, deps.trust_domain
         ),
+        _disputes(deps.billing.store),
     )
     servicer = StatusServicer("federation", id_, deps.clock, all_sources)
     add_StatusServiceServicer_to_server(servicer, server)
+
+
+def _disputes(store: ChargeStore) -> Source:
+    async def check(_: Now) -> Iterable[Condition]:
+        if caller().role is Role.PROJECT:
+            return []
+        try:
+            async with asyncio.timeout(_DISPUTES_TIMEOUT_S):
+                counts = await store.count_open_disputes()
+        except (TimeoutError, StoreUnavailableError):
+            return []  # The store's own condition reports an outage.
+        return [
+            Condition(
+                subject=f"regions/{region}",
+                name="disputes",
+                need="any",
+                have=f"{count} open: see `intertie bill disputes --open`",
+                passed=True,  # A tenant must not be able to fail a health check.
+            )
+            for region, count in sorted(counts.items())
+            if caller().region in (None, region)
+        ]
+
+    return check
 
 
 def _shards(id_: str, commit_loop: CommitLoop) -> Source:

@@ -279,7 +279,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             must_be_viable=True,
             check_paths=not self.connection.is_in_server,
         )
-        restrict = await self._residency.read(self._parent)
+        restrict = await self._residency.read(self._parent, linked)
         return [restrict(spec) for spec in linked] if restrict else linked
 
     async def create_pipeline(
@@ -396,7 +396,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         """
         spec_list = list(specs)
         ids = list(request_ids) or [self._ids.uuid7() for _ in spec_list]
-        restrict = await self._residency.read(self._parent)
+        restrict = await self._residency.read(self._parent, spec_list)
         prepared = await PayloadSender(self.connection, self._parent).send_all(spec_list, restrict)
         refused = {i: exc for i, exc in enumerate(prepared) if isinstance(exc, IntertieError)}
         encoded = [encode_spec(spec) for spec in prepared if isinstance(spec, TaskSpec)]

@@ -96,6 +96,13 @@ class NotificationOutbox:
             self._unsubscribe(event.project, event.user)
         self.effects.reply(event.correlation_id, None)
 
+    def notify_project(self, event: events.NotifyProject) -> None:
+        """Queue a line for all targets of a project."""
+        for each in list(self._subscriptions.values()):
+            if each.project == event.project:
+                self._append(each, event.line, is_routine=True)
+        self.effects.reply(event.correlation_id, None)
+
     def on_member_change(self, project: str, user: str) -> None:
         """Delete the target of a member who was removed."""
         if self.members.role(project, user) is MemberRole.REMOVED:

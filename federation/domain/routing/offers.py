@@ -20,7 +20,6 @@ from itertools import islice, takewhile
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.decisions import DECISION
-from federation.domain.routing.filters import FilterInput, usual_price_check
 from federation.domain.routing.moves import Moves
 from federation.domain.routing.quote import quote
 from federation.domain.routing.ranking import REROUTE_MS, drop_long_waits, rank
@@ -354,9 +353,7 @@ class OfferRounds:
         """Check the offered variant, which may cost more than the one that routing checked."""
         if scheduling_class.per_hour is None:
             single = scheduling_class.of_variant(offer.variant)
-            facts = self._router.facts(self._effects.now)
-            subject = FilterInput(single, self._fleet.members[region], facts, None)
-            return usual_price_check(subject).passed
+            return self._router.has_usual_price(single, region, self._effects.now)
         request = scheduling_class.requests[max(offer.variant, 0)]
         classes = self._fleet.members[region].classes
         prices = self._router.prices.of(region, scheduling_class.price_epoch)

@@ -15,6 +15,7 @@ from federation.domain.routing.duration import (
     estimate_time,
 )
 from federation.domain.routing.facts import DeviceQuota, RoutingInputs, no_quota
+from federation.domain.routing.filters import FilterInput, usual_price_check
 from federation.domain.routing.history import RunHistory, counts_against
 from federation.domain.routing.latency import UNMEASURED, Latencies
 from federation.domain.routing.loss import class_loss_probability, risk_wait_ms
@@ -187,6 +188,11 @@ class Router:
     def is_feasible(self, scheduling_class: SchedulingClass, region: str, now: Now) -> bool:
         """Return whether a region passes all filters for a scheduling class."""
         return not self.candidate_set(scheduling_class, now).fails[self._columns.index[region]]
+
+    def has_usual_price(self, single: SchedulingClass, region: str, now: Now) -> bool:
+        """Return whether a class with one variant has a budget, or is within the default limit."""
+        subject = FilterInput(single, self._fleet.members[region], self.facts(now), None)
+        return usual_price_check(subject).passed
 
     def count_overpriced(self, scheduling_class: SchedulingClass, now: Now) -> int:
         """Return how many regions only their price keeps from running a scheduling class."""

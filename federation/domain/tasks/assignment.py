@@ -109,11 +109,10 @@ class Assigner:
         if not self._may_assign(task, region):
             return False
         spec, now = spec_of(task), self._effects.now
-        if not task.runs and spec.budget is None:
-            # No suitable node may have been known at submission. More could exceed a budget.
-            spec = self._router.with_default_sizes(spec, task.project, now, region)
         if (variant := required_variant(task)) is not None:
             offer = changed(offer, variant=variant)
+        if not task.runs and spec.budget is None:  # Larger sizes could exceed a budget.
+            spec = self._sized_spec(task, region, offer.variant)
         prices = self._router.prices.of(region, task.price_epoch)
         request = resource_requests(spec)[max(offer.variant, 0)]
         resources, terms = granted(
@@ -152,6 +151,15 @@ class Assigner:
         store_grant(self._effects, task.id, encoded)
         self._send(after, offer.id, encoded, grant.payer)
         return True
+
+    def _sized_spec(self, task: Task, region: str, variant: int) -> TaskSpec:
+        """Set the sizes for which no node was known at submission, if their price is usual."""
+        spec, now = spec_of(task), self._effects.now
+        sized = self._router.with_default_sizes(spec, task.project, now, region)
+        if sized is spec:
+            return spec
+        single = self._router.classes.of_task(changed(task, spec=sized)).of_variant(variant)
+        return sized if self._router.has_usual_price(single, region, now) else spec
 
     def prepare(self, task: Task, region: str, variant: int) -> Epoch | None:
         """Grant and send a preparation. Return its epoch, or None if the budget is too low."""

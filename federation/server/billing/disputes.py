@@ -1,7 +1,9 @@
 """The federation's DisputeService (docs/billing/disputes.md)."""
 
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 
+from federation.domain.events import NotifyProject
 from federation.domain.tasks.billing.accounts import Accounts
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.statements import (
@@ -29,6 +31,7 @@ from intertie.model.names import TASK_ID
 from intertie.wire.disputes import dispute_to_pb
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import denied
+from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_TEXT_CHARS = 500
 MAX_DISPUTES = 10
@@ -38,7 +41,10 @@ MAX_DISPUTES = 10
 class DisputeServicer(pb_grpc.DisputeServiceServicer):
     """Implements DisputeService. See docs/reference/protocol.md for the methods."""
 
-    def __init__(self, billing: Billing, accounts: Callable[[], Accounts]) -> None:
+    def __init__(
+        self, billing: Billing, accounts: Callable[[], Accounts], commit_loop: CommitLoop
+    ) -> None:
+        self._commit_loop = commit_loop
         self._billing = billing
         self._store = billing.store
         self._accounts = accounts
@@ -47,8 +53,10 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
         self, request: pb.OpenDisputeRequest, context: Context
     ) -> pb.OpenDisputeResponse:
         reason = _line("reason", request.reason)
+        await self._billing.catch_up()
+        # This searches all payers and months. A tenant must not be able to pause rating with it.
+        charges = await self._charges(request.task, request.region)
         async with self._billing.changing(recheck=False) as (version, now_ms):
-            charges = await self._charges(request.task, request.region)
             known = [each async for each in self._store.disputes(request.task)]
             disputes = []
             for region in sorted({charge.region for charge in charges}):
@@ -74,15 +82,20 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
         reason = _line("reason", request.reason)
         async with self._billing.changing(recheck=False) as (version, _):
             rejected = []
+            is_new = False
             async for dispute in self._store.disputes(_task_id(request.task)):
                 after = changed(dispute, state=DisputeState.REJECTED, answer=reason)
                 may_reject = dispute.state is DisputeState.OPEN or dispute == after
                 if may_reject and _concerns_caller(dispute, request.region):
                     rejected.append(after)
+                    is_new |= dispute != after
             if not rejected:
                 message = f"Task {request.task} has no open dispute that you may answer."
                 raise error(Reason.NOT_FOUND, message, remedy="List them: intertie bill disputes")
             await self._store.put_disputes(version, rejected)
+        if is_new:
+            line = f"The dispute of task {request.task} was rejected. See: intertie bill disputes"
+            await self._notify(rejected[0].project, line)
         return pb.RejectDisputeResponse(disputes=map(dispute_to_pb, rejected))
 
     async def IssueCredit(
@@ -102,12 +115,19 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
                 note = await issue_credit_note(
                     self._store, version, self._billing.issuer, order, negative, now_ms
                 )
+        amount = f"{note.total.removeprefix('-')} {note.currency}"
+        if order.task and earlier is None:
+            line = f"Credit note {note.number} returns {amount} for task {order.task}."
+            await self._notify(charges[0].project, line)
         return pb.IssueCreditResponse(
             number=note.number,
-            amount=f"{note.total.removeprefix('-')} {note.currency}",
+            amount=amount,
             borne_by=order.borne_by,
             repeated=earlier is not None,
         )
+
+    async def _notify(self, project: str, line: str) -> None:
+        await self._commit_loop.call(partial(NotifyProject, project=project, line=line))
 
     async def _charges(self, task: str, region: str) -> list[Charge]:
         """Return the hourly charges of a task that concern the caller. There is at least one."""

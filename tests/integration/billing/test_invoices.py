@@ -24,6 +24,7 @@ from intertie.billing.metering.records import Body
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import PAYLOAD_TYPE, CreditBearer, CreditOrder, Invoice
+from intertie.billing.reports.settlement import SettlementTerms
 from intertie.errors import IntertieError
 from intertie.model.account import BillingAccount, Package
 from intertie.model.money import Money
@@ -424,8 +425,14 @@ async def test_credit_note_returns_to_the_package_that_paid(
     note = await issue_credit_note(
         store, await store.version(), issuer, order, charges, FEBRUARY_MS
     )
+    raised = SettlementTerms(Decimal(10))
+    await store.set_terms(raised)
+    assert await store.terms(note.close.period) == raised, "a credit does not fix the month's fee"
     for period in ("2026-01", "2026-02"):
         await close_period(store, period, issuer, MARCH_MS)
+    at_close = await store.terms(note.close.period)
+    await store.set_terms(SettlementTerms(Decimal(20)))
+    assert await store.terms(note.close.period) == at_close
     amounts = sorted((each.total, each.due) for each in await issued(store))
     assert amounts == [("-3.00", "0.00"), ("3.44", "0.00")]
     assert round((await store.invoiced_draws("acme"))["p"] / 10**9, 2) == Decimal("0.44")

@@ -15,7 +15,7 @@ import pytest
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.spec import FileRef, Placement, RunSpec, TaskSpec
+from intertie.model.spec import FileRef, Placement, Residency, RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Plan
 from intertie.sdk.calls.packing import pack
@@ -97,6 +97,10 @@ async def test_small_files_travel_with_their_submission(
         packed = pack(task_spec, tmp_path)
         assert await client.upload(packed) == 0
         assert (await create(packed.spec)).name == task.name, "CreateTask repeats SubmitTask"
+
+        methods.clear()
+        await client.link_pipeline([changed(task_spec, residency=Residency(within=("DE",)))])
+        assert "GetProjectTrust" in methods, "a payload for a gateway needs the current residency"
 
 
 async def test_watch_delivers_each_change_once_across_disconnects(

@@ -56,6 +56,10 @@ def reverse_charges(order: CreditOrder, charges: Sequence[Charge]) -> list[Charg
     if wanted > max(left, round(left, minor_digits(currency))):
         problem = f"{order.amount} exceeds the remaining charge of {left:.9f} {currency}"
         raise invalid("amount", problem, remedy="Omit the amount to credit all of it.")
+    # Each note is rounded, so many credits of 0.006 would return more than the charge.
+    if wanted < left and wanted != round(wanted, minor_digits(currency)):
+        problem = f"{order.amount} has more than {minor_digits(currency)} decimal places"
+        raise invalid("amount", problem, remedy="Round it, or omit it to credit the whole charge.")
     share = Fraction(min(wanted, left)) / Fraction(selected)
     reversed_charges = []
     missing = Fraction(0)  # Carrying it to cheaper charges keeps rounding errors from adding up.

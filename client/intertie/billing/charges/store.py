@@ -26,7 +26,7 @@ from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice, PeriodClose, decode_invoice
 from intertie.billing.pricing.packages import HourlyCosts, drawn_after
 from intertie.billing.reports.settlement import SettlementTerms
-from intertie.model.disputes import Dispute
+from intertie.model.disputes import Dispute, DisputeState
 
 PAGE_ROWS = 2_000
 SignedInvoice = tuple[Invoice, bytes]
@@ -57,7 +57,8 @@ _SCHEMA = (
     "TABLE IF NOT EXISTS invoices (serial BIGINT PRIMARY KEY, payer TEXT, period TEXT,"
     " envelope TEXT)",
     "TABLE IF NOT EXISTS settlement_terms (after_serial BIGINT PRIMARY KEY, body TEXT)",
-    "TABLE IF NOT EXISTS disputes (task TEXT, n BIGINT, body TEXT, PRIMARY KEY (task, n))",
+    "TABLE IF NOT EXISTS disputes (task TEXT, n BIGINT, body TEXT, open_in TEXT,"
+    " PRIMARY KEY (task, n))",
 )
 # A stale version yields NULL, which violates the constraint and aborts the transaction.
 _NEXT_VERSION = "UPDATE charge_version SET version = CASE WHEN version = $1 THEN version + 1 END"
@@ -187,14 +188,27 @@ class ChargeStore:
                 yield _decode_dispute(row[2].encode())
             after = (rows[-1][0], rows[-1][1])
 
+    async def count_open_disputes(self) -> dict[str, int]:
+        """Return the number of unanswered disputes, for each region that has any."""
+        sql = "SELECT open_in, count(*) FROM disputes WHERE open_in <> '' GROUP BY open_in"
+        return dict(map(tuple, await self._database.fetch(sql)))
+
     async def terms(self, period: str) -> SettlementTerms:
-        """Return the settlement terms at a period's first invoice, or else the current ones."""
+        """Return the settlement terms at a period's first invoice, or else the current ones.
+
+        A credit note counts only in a closed period without invoices. Otherwise an operator could
+        avoid a higher fee by crediting a cent.
+        """
         sql = (
             "SELECT body FROM settlement_terms WHERE after_serial < coalesce("
-            "(SELECT min(serial) FROM invoices WHERE period = $1), after_serial + 1)"
+            "(SELECT min(serial) FROM invoices WHERE period = $1 AND -serial NOT IN"
+            " (SELECT part FROM charge_totals WHERE label = '' AND period = $1)),"
+            " (SELECT max(serial) FROM invoices WHERE period = $1 AND period < $2),"
+            " after_serial + 1)"
             " ORDER BY after_serial DESC LIMIT 1"
         )
-        rows = await self._database.fetch(sql, period)
+        open_period, _ = await self.first_open()
+        rows = await self._database.fetch(sql, period, open_period)
         return _decode_terms(rows[0][0].encode()) if rows else SettlementTerms()
 
     async def set_terms(self, terms: SettlementTerms) -> None:
@@ -352,8 +366,15 @@ def _add_invoices(invoices: Sequence[SignedInvoice]) -> Write:
 
 
 def _put_disputes(disputes: Sequence[Dispute]) -> Write:
-    sql = "INSERT INTO disputes VALUES ($1, $2, $3) ON CONFLICT (task, n) DO UPDATE SET body = $3"
-    return sql, [(each.task, each.number, encode(each).decode()) for each in disputes]
+    sql = (
+        "INSERT INTO disputes VALUES ($1, $2, $3, $4)"
+        " ON CONFLICT (task, n) DO UPDATE SET body = $3, open_in = $4"
+    )
+    rows = []
+    for each in disputes:
+        open_in = each.region if each.state is DisputeState.OPEN else ""
+        rows.append((each.task, each.number, encode(each).decode(), open_in))
+    return sql, rows
 
 
 def _merge(sums: dict[Any, Charge], key: object, charge: Charge) -> None:

@@ -22,7 +22,9 @@ _COMPUTE_UNITS = 312
 
 def typical_hourly_nanos(prices: PriceList, resources: Mapping[str, int], terms: RateTerms) -> int:
     """Return `PriceList.hourly_nanos` with little egress. At its cap, egress would dominate."""
-    egress = min(resources.get(EGRESS_METER, 0), _EGRESS_BYTES_PER_S)
+    cap = resources.get(EGRESS_METER, 0)
+    # A region can claim all of its cap, so a very high cap must count as a higher price.
+    egress = max(min(cap, _EGRESS_BYTES_PER_S), cap // 1024)
     return prices.hourly_nanos({**resources, EGRESS_METER: egress}, terms)
 
 

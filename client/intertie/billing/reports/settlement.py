@@ -13,6 +13,7 @@ from intertie.billing.reports.table import Row, columns_of
 
 BY_OPERATOR = columns_of(text="operator currency", decimal="sold fee earnings owed net")
 BY_PAIR = columns_of(text="debtor creditor currency", decimal="borrowed lent net")
+BY_CREDIT = columns_of(text="operator region credit_note task reason currency", decimal="sold")
 FEDERATION = "(federation)"
 """The region and operator of the credits that the federation pays from its fee."""
 _ZERO = Decimal(0)

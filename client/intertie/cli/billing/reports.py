@@ -110,7 +110,8 @@ def settlement(
     ctx: typer.Context,
     month: Month = "",
     by: Annotated[
-        str, typer.Option(metavar="GROUP", help="operator, or pair for mutual lending.")
+        str,
+        typer.Option(metavar="GROUP", help="operator, pair (mutual lending) or credit (notes)."),
     ] = "operator",
     output: Output = ReportFormat.TABLE,
 ) -> None:

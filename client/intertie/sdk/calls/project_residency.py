@@ -1,13 +1,13 @@
 """Apply a project's default residency before any payload leaves the client."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 
 from intertie.api.federation.v1.project_service_pb2 import GetProjectTrustRequest
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceStub
 from intertie.base.interfaces import NS_PER_S
 from intertie.model.spec import TaskSpec
-from intertie.rules.residency import Policy
+from intertie.rules.residency import Policy, constraints_of
 from intertie.rules.residency.trust import with_project_residency
 from intertie.sdk.connection import Connection
 from intertie.wire.projects import PROJECT_TRUST
@@ -18,7 +18,7 @@ _CACHE_NS = 10 * NS_PER_S
 class ProjectResidency:
     """Reads the residency of one client's project. `parent` is `projects/{project}`.
 
-    That it has none is cached briefly. The federation applies a newer one in any case.
+    That it has none is cached briefly. The cache is used only for specs without a residency.
     """
 
     def __init__(self, connection: Connection, get_policy: Callable[[], Awaitable[Policy]]) -> None:
@@ -26,11 +26,16 @@ class ProjectResidency:
         self._get_policy = get_policy
         self._unrestricted_until_ns = 0
 
-    async def read(self, parent: str) -> Callable[[TaskSpec], TaskSpec] | None:
+    async def read(
+        self, parent: str, specs: Iterable[TaskSpec]
+    ) -> Callable[[TaskSpec], TaskSpec] | None:
         """Return `with_project_residency` for the project, or None if it has no residency."""
         connection = self._connection
         now_ns = connection.clock.now().boot_ns
-        if now_ns >= self._unrestricted_until_ns:
+        # The federation cannot tighten the residency of a payload that a gateway stores.
+        may_use_gateway = any(constraints_of(spec).is_restricted for spec in specs)
+        if may_use_gateway or now_ns >= self._unrestricted_until_ns:
+            self._unrestricted_until_ns = 0
             request = GetProjectTrustRequest(name=parent)
             trust = PROJECT_TRUST.from_pb(
                 await connection.unary(ProjectServiceStub, "GetProjectTrust", request)
@@ -42,5 +47,5 @@ class ProjectResidency:
 
     async def apply(self, parent: str, spec: TaskSpec) -> TaskSpec:
         """Return one spec within the project's residency. Raises RESIDENCY_VIOLATION."""
-        restrict = await self.read(parent)
+        restrict = await self.read(parent, [spec])
         return restrict(spec) if restrict else spec

@@ -22,6 +22,7 @@ from intertie.billing.metering.verify import region_of
 from intertie.billing.pricing.charges import Charge, ChargeKind
 from intertie.billing.reports.table import EXACT, Page, Row, columns_of, number
 from intertie.errors import IntertieError, Reason
+from intertie.model.arrays import array_id_of
 from intertie.model.meters import METERS
 from intertie.model.task import Run, Task
 
@@ -104,11 +105,20 @@ class Reconciler:
         return rows
 
     async def _excess_credits(self, month: str) -> list[Row]:
-        """Find the tasks whose charge has since fallen below their credit notes."""
-        notes = self._store.invoices(month)
+        """Find the tasks whose charge has fallen below their credit notes in this month."""
+        notes = self._store.invoices()
         credited = {(n.payer, n.credit.task) async for n, _ in notes if n.credit and n.credit.task}
+        reduced: set[tuple[str, str]] = set()
+        async for each in self._store.charges(
+            month, kinds=[ChargeKind.CORRECTION, ChargeKind.CREDIT]
+        ):
+            if each.pricing_nanos < 0:
+                reduced |= credited & {
+                    (each.payer, each.task),
+                    (each.payer, array_id_of(each.task)),
+                }
         rows: list[Row] = []
-        for payer, task in sorted(credited):
+        for payer, task in sorted(reduced):
             selection = ChargeSelection(payer, "", 0, 0, frozenset([task]))
             net = cost_of([charge async for charge in select_charges(self._store, selection)])
             if net < 0:

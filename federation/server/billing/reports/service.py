@@ -9,7 +9,7 @@ from federation.domain.regions.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
 from federation.server.billing.reports.reconcile import Reconciler
-from federation.server.billing.reports.settlement import read_payback, read_period
+from federation.server.billing.reports.settlement import credit_rows, read_payback, read_period
 from federation.server.billing.reports.usage import ReportScope, focus_rows, usage_rows
 from federation.server.task.reader import TaskReader
 from intertie.api.metering.v1 import report_service_pb2 as pb
@@ -122,8 +122,15 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
             yield page
 
     async def _settlement(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
+        if request.group_by == "credit":
+            notes = credit_rows(self._store, month, caller().region or "")
+            async for page in _pages(settlement.BY_CREDIT, notes):
+                yield page
+            return
         if request.group_by not in ("", "operator", "pair"):
-            raise invalid("group_by", f"expected operator or pair, got {request.group_by[:80]!r}")
+            raise invalid(
+                "group_by", f"expected operator, pair or credit, got {request.group_by[:80]!r}"
+            )
         period = await read_period(self._store, month)
         own = period.terms.operator_of(caller().region or "")
         if request.group_by == "pair":

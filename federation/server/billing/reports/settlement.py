@@ -1,7 +1,7 @@
 """Read a period's sales from its invoices, for settlement and payback."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
 from decimal import Decimal
 
@@ -49,6 +49,27 @@ async def read_period(store: ChargeStore, month: str) -> Period:
         lines, _, total = to_lines(sum_by_line(charges), minor_digits(currency))
         period.add(payer, currency, lines, total)
     return period
+
+
+async def credit_rows(store: ChargeStore, month: str, own_region: str) -> AsyncIterator[Row]:
+    """Yield the rows of `BY_CREDIT`: all, or those that the operator of `own_region` bears."""
+    terms = await store.terms(month)
+    async for note, _ in store.invoices(month):
+        if (order := note.credit) is None:
+            continue
+        for region in sorted({line.region for line in note.lines}):
+            bearer = FEDERATION if note.is_borne_by_federation else terms.operator_of(region)
+            if terms.operator_of(own_region) in ("", bearer):
+                sold = sum(Decimal(line.amount) for line in note.lines if line.region == region)
+                yield [
+                    bearer,
+                    region,
+                    note.number,
+                    order.task,
+                    order.reason,
+                    note.currency,
+                    str(sold),
+                ]
 
 
 async def read_payback(

@@ -46,6 +46,7 @@ async def results(url: str) -> list[object]:
             state=DisputeState.OPEN,
         )
         await store.put_disputes(await store.version(), [dispute])
+        assert await store.count_open_disputes() == {"eu": 1}
         order = CreditOrder(
             task=task,
             region="",
@@ -60,6 +61,7 @@ async def results(url: str) -> list[object]:
         restored = replace(month.issuer, restored_ms=lambda: month.start_ms)
         await issue_credit_note(store, await store.version(), restored, order, charges, 1)
         return [
+            await store.terms(month.period),
             [each async for each in store.disputes(task) if each.credit_note],
             [charge async for charge in store.charges(kinds=ChargeKind)],
             [charge async for charge in store.totals(month.period, label="team", kinds=ChargeKind)],

@@ -3,6 +3,7 @@
 import json
 import shutil
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from decimal import Decimal
 from pathlib import Path
@@ -11,7 +12,9 @@ from typing import Any
 import pytest
 
 from federation.adapters.restore.new_generation import start_generation
+from federation.server import notifications
 from intertie.base.clock import SystemClock
+from intertie.billing.metering import records
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.pricing.invoice import Invoice
 from intertie.errors import IntertieError
@@ -19,6 +22,7 @@ from intertie.model.days import day_of, month_after
 from serverlib.store.open import open_store
 from tests.support.billed_month import BILLING, BilledMonth, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
+from tests.support.inboxes import open_inboxes
 from tests.support.schemas import assert_follows_schema
 from tests.support.waiting import eventually
 
@@ -67,6 +71,7 @@ def test_dispute_is_credited_once_and_all_totals_agree(
     billed.close_month()
     closed = billed.rows("settlement")
     assert "exceeds" in refusal(BILLING, "credit", task, "--amount", "1.39 EUR")
+    assert "decimal places" in refusal(EU, "credit", task, "--amount", "0.006 EUR")
     assert "currency" in refusal(BILLING, "credit", task, "--amount", "1 USD")
     bill(BILLING, "credit", task, "--amount", "1 EUR", "--reason", "sorry", "--id", "t-1")
     assert "another credit" in refusal(BILLING, "credit", task, "--id", "t-1")
@@ -85,6 +90,9 @@ def test_dispute_is_credited_once_and_all_totals_agree(
         row["operator"]: (row["fee"], row["earnings"]) for row in following.rows("settlement")
     }
     assert shares == {"(federation)": ("-51.00", "0.00"), "north": ("-0.03", "-0.35")}
+    for identity, sold in ((EU, ["-0.38"]), (US, []), (BILLING, ["-1.00", "-0.38", "-50.00"])):
+        rows = following.rows("settlement", "--by=credit", identity=identity)
+        assert [row["sold"] for row in rows] == sold
     assert not bill(BILLING, "close", "--early")["closed"]
 
     bill(ACME, "metering", "pull", str(tmp_path / "logs"))
@@ -94,6 +102,53 @@ def test_dispute_is_credited_once_and_all_totals_agree(
         )
         assert bill(ACME, "verify", str(file), "--logs", str(tmp_path / "logs"))["ok"]
     background.run(_assert_documents_follow_schemas(billed))
+
+
+@pytest.mark.heavy
+def test_both_parties_learn_of_a_dispute_and_its_decision(
+    billed: BilledMonth, background: BackgroundLoop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def sees_dispute(identity: str) -> bool:
+        return "1 open" in billed.harness.ok("status", "-o", "json", identity=identity)
+
+    monkeypatch.setattr(notifications, "REVIEW_S", 0.1)
+    task = billed.month.observation(0).grant.task
+    stack = AsyncExitStack()
+    inboxes = background.run(stack.enter_async_context(open_inboxes()))
+    try:
+        billed.servers.overrides["notifications.internal_hosts"] = json.dumps([inboxes.http])
+        background.run(billed.start())
+        for user in (ACME, "project/beta/bo"):
+            billed.harness.ok("task", "notify", "set", f"json://{inboxes.http}/", identity=user)
+        billed.harness.ok("bill", "dispute", task, "--reason=slow", identity=ACME)
+        assert list(filter(sees_dispute, (EU, US, "project/beta/bo"))) == [EU]
+        for verb in ("reject", "reject", "credit"):
+            billed.harness.ok("bill", verb, task, "--reason=canary", identity=EU)
+        assert not sees_dispute(EU)
+        background.run(eventually(lambda: "CN-000001" in "".join(inboxes.posts)))
+        assert "".join(inboxes.posts).count("was rejected. See") == 1
+        assert "canary" not in "".join(inboxes.posts)
+    finally:
+        background.run(stack.aclose())
+
+
+@pytest.mark.heavy
+def test_reconcile_reports_a_charge_that_is_voided_a_month_after_its_credit(
+    billed: BilledMonth, background: BackgroundLoop
+) -> None:
+    month = billed.month
+    task = month.observation(0).grant.task
+    billed.harness.ok("bill", "credit", task, "--reason=slow", identity=BILLING)
+    billed.close_month()
+    leaves = list(month.leaves("eu"))
+    month.tamper = lambda _, bodies: [*bodies, records.void(leaves[0], n=1, reason="stalled")]
+
+    async def publish() -> None:
+        await month.publish("eu", billed.scheduler("eu"), len(leaves))
+
+    background.run(publish())
+    result = billed.harness.cli("bill", "reconcile", "-o", "csv", identity=BILLING)
+    assert f"excess_credit,,acme,{task}" in result.stdout
 
 
 def _assert_totals_agree(billed: BilledMonth) -> None:

@@ -1,12 +1,14 @@
 """A task without a budget does not pay several times the usual price."""
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from federation.domain.events import PublishTariff
 from federation.domain.routing.prices import NO_PRICES
+from intertie.base.values import changed
 from intertie.billing.pricing.comparison import large_change
 from intertie.billing.pricing.prices import PriceList, SignedPrices
 from intertie.cli.tasks.plan_view import print_price
@@ -76,6 +78,27 @@ def test_only_unusual_prices_are_refused(
 def test_a_price_cannot_hide_in_another_meter(meter: str) -> None:
     usual, absurd = tariff(cpu=0.04, egress=0.09), tariff(cpu=0.04, **{meter: 100})
     assert accepted(federation(tariff(cpu=0.04), usual, absurd), make_spec()) == "ab"
+
+
+def test_a_price_cannot_hide_in_the_cap_on_egress() -> None:
+    usual = tariff(cpu=0.04, egress=0.09)
+    absurd = replace(usual, version="high-cap", max_egress_gib_per_hour=100_000)
+    assert accepted(federation(usual, absurd), make_spec()) == "a"
+    assert large_change(usual, absurd)
+
+
+@pytest.mark.parametrize(("cpu_price", "cores"), [(0.04, 8), (7, 1)])
+def test_sizes_that_are_set_late_stay_within_the_limit(cpu_price: float, cores: int) -> None:
+    harness = federation(tariff(device=2, cpu=0.05), tariff(device=2, cpu=cpu_price))
+    spec = spec_from_dict({"run": {"command": ["a"]}, "resources": {"accelerators": {"count": 1}}})
+    task = harness.submit(spec)
+    harness.send_summary("a", classes=())
+    harness.send_summary("b", classes=(changed(make_gpu_class(), cpu_per_device=16_000),))
+    harness.advance(2)
+    assert harness.place("b")
+    assigned = harness.task(task).spec
+    assert assigned is not None
+    assert assigned.resources.filled().cpu == cores * 1000
 
 
 def test_only_regions_with_the_devices_count() -> None:
