@@ -13,7 +13,7 @@ from pathlib import Path
 from edge_agent.config import Config
 from edge_agent.domain.state import RUN, SAMPLE, SHARD
 from edge_agent.drivers.accounts import remove_accounts
-from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.directories import PAUSE_FILE, Directories
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import helper_cgroup_prefix, program
@@ -56,7 +56,12 @@ def remove_node(config: Config, file: Path) -> list[Path]:
     """
     state = config.state_dir
     directories = Directories(state, None)
-    StateDirLock(directories.journal).release()
+    paths = []
+    # Without a journal, no agent has run here, and `bin` or `cache` belong to someone else.
+    if directories.journal.exists():
+        StateDirLock(directories.journal).release()
+        paths = [state / PAUSE_FILE, *directories.entries()]
+        paths.sort(key=lambda path: path == directories.journal)
     if host.has_mounts_below(str(state), host.mount_table()):
         message = f"state_dir: another file system is mounted below {state}."
         raise error(Reason.WRONG_STATE, message, remedy="Unmount it, and repeat the command.")
@@ -69,7 +74,6 @@ def remove_node(config: Config, file: Path) -> list[Path]:
             with suppress(FileNotFoundError):  # Without ip(8), nothing was changed.
                 veth.restore_forwarding(program("ip"))
 
-    paths = directories.entries()
     paths += [config.identity_dir / name for name in (KEY, PENDING_KEY)]
     # `join` has created these. A directory of the operator's choice may also have other files.
     for name, directory in (("state", state), ("identity", config.identity_dir)):

@@ -1,6 +1,7 @@
 """`intertie server uninstall`: remove a service from this machine."""
 
 import asyncio
+import os
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated
@@ -41,6 +42,7 @@ def uninstall(
     # The services are above this package, so their modules are found by name, like commands.
     if is_agent:
         settings = load(import_module("edge_agent.config").Config, file=config)
+        _check_owner(config, settings.state_dir, settings.identity_dir)
         confirm(f"Stop node {settings.node}, and delete {settings.state_dir} and its key?", yes=yes)
     else:
         settings = load_server(config)
@@ -66,6 +68,15 @@ def uninstall(
         lines.append(f"kept {settings.state_dir}; delete it when no bill can be disputed any more")
     fields = {"config": str(config), "units": [*map(str, units)], "kept": [*map(str, kept)]}
     print_result(fields, output, lines)
+
+
+def _check_owner(*paths: Path) -> None:
+    """Refuse another user's node. Its settings and links could make root delete any directory."""
+    for path in filter(Path.exists, paths):
+        if others := {path.lstat().st_uid, path.stat().st_uid} - {0, os.geteuid()}:
+            remedy = "Run the command as that user. If root runs the agent, give the path to root."
+            message = f"{path} belongs to the user with ID {min(others)}."
+            raise error(Reason.PERMISSION_DENIED, message, remedy=remedy)
 
 
 def _check_usage(settings: object, *, is_agent: bool, discard: bool) -> None:

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from intertie.errors import Reason, error
-from intertie.identity.files import create_private, make_private_directory
+from intertie.identity.files import make_private_directory, open_lock_file
 
 LOCK_NAME = "lock"
 
@@ -23,8 +23,7 @@ class StateDirLock:
     def __init__(self, directory: Path) -> None:
         make_private_directory(directory)
         self._path = directory / LOCK_NAME
-        create_private(self._path)
-        self._fd: int | None = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._fd: int | None = open_lock_file(self._path)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as exc:

@@ -6,7 +6,6 @@ there belongs to that user, so that the service can still read it.
 
 import os
 import stat
-from contextlib import suppress
 from pathlib import Path
 
 from intertie.base.interfaces import IdSource
@@ -32,7 +31,7 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE)
     try:
         with os.fdopen(fd, "wb") as file:
-            _give_to_service(fd, path)
+            _give_to_service(fd, temporary, replaces=path.name)
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -56,28 +55,39 @@ def make_private_directory(path: Path) -> None:
             os.close(fd)
 
 
-def create_private(path: Path) -> None:
-    """Create an empty file with mode 0600, such as a lock. An existing one is not changed."""
-    with suppress(FileExistsError):
-        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE)
-        try:
-            _give_to_service(fd, path)
-        finally:
-            os.close(fd)
+def open_lock_file(path: Path) -> int:
+    """Open or create a file with mode 0600, and return its descriptor.
+
+    Raises:
+        OSError: Also for a symbolic link, through which root would write to any file.
+    """
+    try:
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, PRIVATE)
+    except FileExistsError:
+        return os.open(path, os.O_RDWR | os.O_NOFOLLOW)
+    _give_to_service(fd, path)
+    return fd
 
 
-def _give_to_service(fd: int, path: Path) -> None:
+def _give_to_service(fd: int, path: Path, replaces: str = "") -> None:
     """As root, give a new file the owner of its service's directory, or of the file it replaces."""
     if os.geteuid() != 0:
         return
-    owner = path.parent.stat()
-    if owner.st_mode & stat.S_IWOTH:  # Anyone could have planted a file to receive the secret.
-        return
     markers = (parent / name for parent in path.absolute().parents[:2] for name in _MARKERS)
-    if owner.st_uid == 0 or not any(marker.exists() for marker in markers):
-        if not path.exists():
+    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        # The service's user may have redirected the path while `fd` was opened.
+        if not os.path.samestat(os.fstat(fd), os.lstat(path.name, dir_fd=directory)):
             return
-        owner = path.lstat()
+        owner = os.fstat(directory)
+        if owner.st_mode & stat.S_IWOTH:  # Anyone could have planted a file to receive the secret.
+            return
+        if owner.st_uid == 0 or not any(marker.exists() for marker in markers):
+            owner = os.lstat(replaces or path.name, dir_fd=directory)
+    except FileNotFoundError:
+        return
+    finally:
+        os.close(directory)
     if owner.st_uid not in (0, os.fstat(fd).st_uid):
         os.fchown(fd, owner.st_uid, owner.st_gid)
 

@@ -11,6 +11,7 @@ A certificate from the future is replaced at once, because a wrong clock has iss
 
 import asyncio
 import fcntl
+import os
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -23,7 +24,7 @@ from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
 from intertie.identity.authority import Authority, region_trust_pem, root_pin
-from intertie.identity.files import create_private
+from intertie.identity.files import open_lock_file
 from intertie.identity.issue import Issued, create_csr, issue, public_key_of_csr
 from intertie.identity.load import PENDING_KEY, IdentityDirectory, load, write_identity
 from intertie.identity.pending_key import load_or_create_key
@@ -103,8 +104,7 @@ class Renewal:
     async def renew(self) -> None:
         """Renew now, unless another process does. On an error, the certificate stays in use."""
         identity, serial = self._identity, self._identity.current.identity.serial
-        create_private(identity.path / ".lock")
-        with (identity.path / ".lock").open("a") as lock:
+        with os.fdopen(open_lock_file(identity.path / ".lock")) as lock:
             while True:
                 try:
                     fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -187,7 +187,7 @@ def remove_unit(unit: Path) -> None:
     """Delete a stopped unit, and with the last agent also its slice. Raises CONFIG_INVALID."""
     files = [unit]
     if list(unit.parent.glob("intertie-agent-*.service")) == [unit]:
-        for shared in unit.parent.glob("intertie.slice"):
+        for shared in unit.parent.glob(AGENT_SLICE):
             stop_unit(shared)
             files.insert(0, shared)
     _systemctl("disable", "--no-reload", unit.name, remedy=_REPEAT)
