@@ -64,7 +64,7 @@ from regional.domain.effects import (
     UsagePending,
     WakeProvider,
 )
-from regional.domain.events import GridChanged, SchedulerChanged
+from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
 from regional.domain.rows import SHARD
 from regional.domain.runs.store import staged_ranks
 from regional.domain.scheduler.learned_order import count_run
@@ -559,6 +559,8 @@ class Application(BaseApplication):
         """Add EnrollmentService, its listener and the console. Start renewing the certificate."""
         config, settings = self.config, self.config.enrollment
         assert self._server is not None, "server is not created"
+        commit_loop = self._commit_loop
+        assert commit_loop is not None, "not started"
         authority = None
         if settings.ca_dir is not None:
             ca = await asyncio.to_thread(open_authority, settings.ca_dir, identity, config.region)
@@ -582,9 +584,8 @@ class Application(BaseApplication):
             ids=self._ids,
             max_offline_ms=settings.max_offline,
             ca=authority,
-            is_live_pilot=lambda node: bool(
-                self._commit_loop and live_pilot(self._commit_loop, node)
-            ),
+            is_live_pilot=lambda node: bool(live_pilot(commit_loop, node)),
+            on_enrolled=lambda node: commit_loop.post(NodeEnrolled(node=node)),
         )
         add_enrollment(self._server, enrollment, Tokens(keys.tokens))
         return enrollment

@@ -79,6 +79,7 @@ from regional.domain.events import (
     LogReplayed,
     NodeConnected,
     NodeDisconnected,
+    NodeEnrolled,
     NodeMessage,
     NoFederation,
     OperatorRequest,
@@ -434,6 +435,8 @@ class RegionCore:
             case PolicyReceived():
                 if self.residency.update(event):
                     enforce_policy(self.residency, self.runs, self.pool, self._controller.stop)
+            case NodeEnrolled():
+                self.pool.register(event.node)
             case NodeConnected():
                 self._on_node_connect(event)
             case NodeDisconnected():

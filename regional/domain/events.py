@@ -116,6 +116,12 @@ class NoFederation(Value, frozen=True, kw_only=True):
     """The region is standalone, so no federation will resync it after a restore."""
 
 
+class NodeEnrolled(Value, frozen=True, kw_only=True):
+    """A node that is not a pilot has redeemed a join token."""
+
+    node: str
+
+
 class NodeConnected(Value, frozen=True, kw_only=True):
     """An agent session has opened."""
 
@@ -350,6 +356,7 @@ RegionEvent = (
     | RestoreDetected
     | LogReplayed
     | NoFederation
+    | NodeEnrolled
     | NodeConnected
     | NodeDisconnected
     | NodeMessage

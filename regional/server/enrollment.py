@@ -83,6 +83,7 @@ class NodeEnrollment(BaseEnrollment):
     site: JoinSettings
     ca: Callable[[], Authority] | None = None
     is_live_pilot: Callable[[str], bool] = lambda _: False
+    on_enrolled: Callable[[str], None] = lambda _: None
 
     @property
     def authority(self) -> Authority:
@@ -252,6 +253,8 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             return enrollment.issue_leaf_for(subject, key, used.id), None
 
         redeemed = await enrollment.registry.redeem(presented, bearer, issue)
+        if not is_pilot(request.node):
+            enrollment.on_enrolled(request.node)
         _log.info("node enrolled", node=request.node, token=presented.token_id, address=address)
         return self._build_response(subject, redeemed.issuance)
 

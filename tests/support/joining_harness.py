@@ -176,9 +176,11 @@ class JoinHarness:
         return path
 
     def nodes(self, config: str) -> list[str]:
+        """Return the nodes that have connected since the region started."""
         return [
             node["name"].removeprefix("nodes/")
             for node in self.json("pool", "node", "list", config=config)["nodes"]
+            if "capability" in node
         ]
 
     def reachability(self, region: str) -> str:

@@ -285,7 +285,9 @@ def test_a_permanent_agent_runs_a_task_in_the_sandbox(deployment: Deployment) ->
     deployment.install(NAMESPACE, {"agents": {"enabled": True, "tokenSecret": "nodes"}})
     try:
         eventually_sync(
-            lambda: "node " in deployment.operator("intertie", "pool", "node", "list"), WAIT_S, 2.0
+            lambda: " REACHABLE" in deployment.operator("intertie", "pool", "node", "list"),
+            WAIT_S,
+            2.0,
         )
         script = "test $(id -u) != 0 && test ! -e /data/node/identity/key.pem"
         (run,) = finish(deployment, submit(deployment, ["sh", "-c", script]))

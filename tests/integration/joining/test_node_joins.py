@@ -19,6 +19,9 @@ def test_region_and_agent_join_and_run_a_task(harness: JoinHarness, tmp_path: Pa
     harness.use_region_address("eu", region)
     node_token = harness.token("node", "--max-uses", "2", config="eu.toml")
     harness.join_node(node_token, tmp_path / "n1", region, "n1")
+    [absent] = harness.json("pool", "node", "list", config="eu.toml")["nodes"]
+    assert (absent["name"], absent["reachability"]) == ("nodes/n1", "REACHABILITY_UNKNOWN")
+    assert harness.nodes("eu.toml") == []
     harness.serve_agent(tmp_path / "n1")
     eventually_sync(lambda: harness.nodes("eu.toml") == ["n1"], what="the node")
     harness.join(harness.token("client", "--project", "demo", "--name", "ann"), config="ann.toml")
