@@ -344,8 +344,8 @@ class Application:
         for part, why in yield_problems(support.cgroup, directories.state).items():
             if why and settings.low_weight:
                 _log.info("tasks cannot yield to the owner", part=part, reason=why)
-        if support.problems:
-            _log.warning("some parts of the node do not work", **support.problems)
+        if node.problems:
+            _log.warning("some parts of the node do not work", **node.problems)
         node = with_volumes(node, settings.volumes)
         node = with_input_space(node, self.directory_cache.capacity_bytes)
         await asyncio.to_thread(self._find_addresses)
@@ -413,6 +413,7 @@ class Application:
             supervisor=self.supervisor,
             commands=commands,
             has_journal=lambda: commit_loop.is_loaded,
+            post=commit_loop.post,
         )
         return self._disk
 

@@ -12,8 +12,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from edge_agent.domain.disk_space import DiskAmount, DiskReading, is_filled_by_tasks, reserve_of
-from edge_agent.domain.events import RunKey
+from edge_agent.domain.disk_space import (
+    DiskAmount,
+    DiskReading,
+    guests_to_stop,
+    is_filled_by_tasks,
+    reserve_of,
+)
+from edge_agent.domain.events import DiskReserveUsed, EventSink, RunKey
 from edge_agent.drivers import translate
 from edge_agent.drivers.start_spec import disk_limit_bytes
 from edge_agent.drivers.supervisor_session import SupervisorSession
@@ -105,6 +111,7 @@ class DiskMonitor:
     commands: Callable[[], Sequence[StartRun]]
     """Returns the start commands of all runs that have files on the node."""
     has_journal: Callable[[], bool]
+    post: EventSink
 
     def __post_init__(self) -> None:
         self.capacity_bytes = 0
@@ -115,6 +122,7 @@ class DiskMonitor:
         self._time = asyncio.get_running_loop().time
         self._used: dict[RunKey, int] = {}
         self._used_at = -math.inf
+        self._used_before_shortage: dict[RunKey, int] = {}
         self._available = DiskAmount()
         """The most that tasks and caches could have had since the node was last idle."""
         self._blamed: set[str] = set()
@@ -173,7 +181,21 @@ class DiskMonitor:
                 self._exhaustion = before.problem
                 self._exhausted_at = self._time()
             self._set_problem(None if self._blamed and reading.is_writable else reading.problem)
+            self._protect_reserve(reading, commands)
             return reading
+
+    def _protect_reserve(self, reading: DiskReading, commands: dict[RunKey, StartRun]) -> None:
+        """Stop the guests that keep writing. The owner may have taken space promised to them."""
+        if reading.problem is not DiskProblem.NO_SPACE:
+            self._used_before_shortage = dict(self._used)
+            return
+        written = {
+            key: size - self._used_before_shortage.setdefault(key, size)
+            for key, size in self._used.items()
+            if commands[key].is_guest
+        }
+        for key in guests_to_stop(written, reading.reserve.size):
+            self.post(DiskReserveUsed(key=key, is_blamed=project_of(key.task) in self._blamed))
 
     def _set_problem(self, problem: DiskProblem | None) -> None:
         if problem is None and self._checks_without_journal >= _STALLED_CHECKS // 2:

@@ -11,6 +11,7 @@ from collections import deque
 from edge_agent.domain.events import (
     DeviceMemoryExceeded,
     DeviceUseChanged,
+    DiskReserveUsed,
     IdleChanged,
     ImageResolved,
     InternalErrorRaised,
@@ -33,7 +34,7 @@ from intertie.model.agent_session import ScheduleStop, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome
-from intertie.model.telemetry import NodeTelemetry, reclaim_reason
+from intertie.model.telemetry import DiskProblem, NodeTelemetry, reclaim_reason
 from intertie.rules.residency.paths import check_path_bounds
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
@@ -221,6 +222,21 @@ class CommandHandler:
                     by_node=True,
                 )
                 self._stop(run, stop)
+
+    def on_disk_reserve_used(self, event: DiskReserveUsed) -> None:
+        """Fail a guest as a full disk would, but with time to save."""
+        run = self._store.runs.get(event.key)
+        if run is None or run.stop is not None:
+            return
+        stop = Stop(
+            outcome=Outcome.FAILED,
+            reason=DiskProblem.NO_SPACE.value,
+            notice_ms=self._store.commands[run.key].reclaim_notice_ms,
+            limit=Evidence.NODE_DISK,
+        )
+        if event.is_blamed:
+            stop = changed(stop, reason="tasks have filled the disk", limit=Evidence.STAGING_SPACE)
+        self._stop(run, stop)
 
     def on_schedule_stop(self, command: ScheduleStop) -> None:
         """Set, replace or withdraw the time at which the node preempts a run by itself."""

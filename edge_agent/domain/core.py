@@ -13,6 +13,7 @@ from edge_agent.domain.events import (
     Collected,
     DeviceMemoryExceeded,
     DeviceUseChanged,
+    DiskReserveUsed,
     Effect,
     Event,
     HeartbeatSent,
@@ -200,6 +201,8 @@ class AgentCore:
                 self._commands.preempt_all(event.notice_ms)
             case YieldToOwner():
                 self._commands.yield_to_owner(event.telemetry)
+            case DiskReserveUsed():
+                self._commands.on_disk_reserve_used(event)
             case ProgressChanged():
                 self._lifecycle.on_progress_changed(event)
             case DeviceUseChanged():

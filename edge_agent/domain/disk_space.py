@@ -3,6 +3,9 @@
 See docs/operate/node-health.md, "Disk space".
 """
 
+from collections.abc import Mapping
+
+from edge_agent.domain.events import RunKey
 from intertie.base.values import Value
 from intertie.model.telemetry import DiskProblem
 
@@ -13,6 +16,8 @@ _EXHAUSTED_BYTES = 64 << 20
 _EXHAUSTED_INODES = 256
 _SIGNIFICANT_BITS = 7
 """The capacity is rounded down by about 1%, so that not every write causes a report."""
+_GUEST_RESERVE_SHARE = 0.1
+"""Guests may write this much of the reserve, so that one that writes little can finish."""
 _OWN_USE_SHARE = 0.9
 """Below 1, because a scan does not see the file system's own metadata."""
 
@@ -78,3 +83,9 @@ def is_filled_by_tasks(problem: DiskProblem, used: DiskAmount, available: DiskAm
     if problem is DiskProblem.NO_INODES:
         return 0 < available.inodes * _OWN_USE_SHARE <= used.inodes
     return problem is DiskProblem.NO_SPACE and 0 < available.size * _OWN_USE_SHARE <= used.size
+
+
+def guests_to_stop(written_bytes: Mapping[RunKey, int], reserve_bytes: int) -> list[RunKey]:
+    """Return the guests that have written more than their share into the reserve."""
+    share = reserve_bytes * _GUEST_RESERVE_SHARE / max(1, len(written_bytes))
+    return [key for key, size in written_bytes.items() if size > share]

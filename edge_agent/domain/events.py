@@ -211,6 +211,13 @@ class YieldToOwner(Value, frozen=True, kw_only=True):
     telemetry: NodeTelemetry
 
 
+class DiskReserveUsed(Value, frozen=True, kw_only=True):
+    """A guest writes into the disk's reserve. `is_blamed` if its project caused the shortage."""
+
+    key: RunKey
+    is_blamed: bool
+
+
 class ProgressChanged(Value, frozen=True, kw_only=True):
     """A run has stalled, or it makes progress. `is_overdue` is set after its hang timeout."""
 
@@ -327,6 +334,7 @@ Event = (
     | InternalErrorRaised
     | PreemptRuns
     | YieldToOwner
+    | DiskReserveUsed
     | ProgressChanged
     | IdleChanged
     | DeviceUseChanged

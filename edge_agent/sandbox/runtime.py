@@ -234,18 +234,12 @@ class Sandbox:
     def protect_site(self, directories: Directories, clock: Clock) -> list[asyncio.Task[None]]:
         """Start to follow the host's subnets and to log connections. Return the tasks to cancel."""
         tasks = [asyncio.create_task(self._follow_subnets(directories.runs))]
-        is_filtered = not self.unavailable and self.network != HOST_NETWORK
-        remedy = "Run intertie server agent doctor."
-        if self.settings.deny_egress and not is_filtered:
-            _log.warning("sandbox.deny_egress does not bind unfiltered tasks", remedy=remedy)
-        if is_filtered and self.has_veth:
+        if not self.unavailable and self.network != HOST_NETWORK and self.has_veth:
             try:
                 self.connections = ConnectionLog(directories.connections, clock)
                 tasks.append(asyncio.create_task(self.connections.run()))
             except OSError as exc:
                 _log.warning("the connections of tasks are not logged", error=str(exc))
-        elif self.settings.max_bandwidth:
-            _log.warning("sandbox.max_bandwidth has no effect without veth", remedy=remedy)
         return tasks
 
     async def _follow_subnets(self, runs: Path) -> None:

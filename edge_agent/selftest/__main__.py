@@ -20,7 +20,7 @@ from edge_agent.sandbox import toolbox
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.computation import check_computation
 from edge_agent.selftest.remedies import missing_compiler
-from edge_agent.selftest.result import Support, needs_sandbox, usable_network
+from edge_agent.selftest.result import Support, describe_site_access, needs_sandbox, usable_network
 from edge_agent.selftest.trials import TrialSettings
 from edge_agent.selftest.yielding import yield_problems
 from edge_agent.site_network.monitor import SavedSite
@@ -105,6 +105,7 @@ async def _report(
         "devices": devices.problems | {f"device {i}": why for i, why in support.devices.items()},
         "opened": [] if support.tasks else sorted(set(indexes) - set(support.devices)),
         "veth": support.veth,
+        "site_access": describe_site_access(settings.sandbox, support),
         "image_users": support.image_users,
         "has_rdma": support.has_rdma,
         "disk_quotas": support.disk_quotas,

@@ -123,6 +123,31 @@ def usable_network(settings: SandboxSettings, support: Support) -> str:
     return FILTERED
 
 
+def unenforced_limit(settings: SandboxSettings, support: Support) -> str:
+    """Return why guests would escape a limit that the operator has set on the network, or ""."""
+    network = usable_network(settings, support)
+    if network == HOST_NETWORK and (settings.deny_egress or settings.max_bandwidth):
+        name = "deny_egress" if settings.deny_egress else "max_bandwidth"
+        why = support.sandbox or support.network
+    elif network == FILTERED and settings.max_bandwidth and support.veth:
+        name = "max_bandwidth"
+        why = f"it needs veth: {support.veth}"
+    else:
+        return ""
+    return f"the node takes no guests until sandbox.{name} is removed or can be enforced: {why}"
+
+
+def describe_site_access(settings: SandboxSettings, support: Support) -> str:
+    """Return whether tasks can reach the site's network, for the doctor."""
+    if usable_network(settings, support) == HOST_NETWORK:
+        access = "open: tasks have the host's network, unfiltered"
+    elif settings.gang_host_network:
+        access = "open to gangs: sandbox.gang_host_network gives them the host's network"
+    else:
+        access = "closed: private ranges, the node's subnets, port 25 and sandbox.deny_egress"
+    return "; ".join(filter(None, (access, unenforced_limit(settings, support))))
+
+
 def advertise(
     node: NodeCapability, sandbox: Sandbox, support: Support, *, has_wheels: bool, address: str = ""
 ) -> NodeCapability:
@@ -143,6 +168,10 @@ def advertise(
         "images": "false" if support.images or is_offline else "true",
         "guests": "false" if is_missing and not settings.guests_without_sandbox else "true",
     }
+    problems = {**node.problems, **support.problems}
+    if why := unenforced_limit(settings, support):
+        tags["guests"] = "false"
+        problems["guests"] = why
     # A build can run the task's code, which must not be root.
     if (is_missing and sandbox.helper_uid is not None) or (is_offline and not has_wheels):
         tags["python_builds"] = "false"
@@ -167,7 +196,7 @@ def advertise(
         devices=tuple(device for device in node.devices if device.index not in support.devices),
         isolation=node.isolation if is_missing else "sandbox",
         sandbox_tags=tags,
-        problems={**node.problems, **support.problems},
+        problems=problems,
     )
 
 

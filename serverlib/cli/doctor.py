@@ -108,7 +108,7 @@ def _results(report: Mapping[str, Any]) -> dict[str, str]:
         level, text = "user", f"tasks see the host's files, processes and network; {_NO_GUESTS}"
     else:
         level, text = "none", f"tasks can read the node's private key; {_NO_GUESTS}"
-    results = {"isolation": level, "isolation_means": text}
+    results = {"isolation": level, "isolation_means": text, "site_access": report["site_access"]}
     untried = {
         "device_images": not report["opened"] or problems["images"],
         "rdma": not report["has_rdma"],

@@ -61,7 +61,7 @@ async def test_node_without_a_sandbox_runs_only_native_tasks(
         connect(cluster) as user,
         PoolClient.from_context("dev", config=cluster.layout.context_file) as pool,
     ):
-        wait_for_plan(cluster, tmp_path / "t.yaml", "", "no sandbox, so it takes no guests")
+        wait_for_plan(cluster, tmp_path / "t.yaml", "", "node takes no guests")
         wait_for_plan(cluster, tmp_path / "t.yaml", "image: python", "cannot run images")
         native = await pool.create_native_task(user.spec("true"))
         assert (await pool.wait_run(native.task)).outcome is Outcome.SUCCEEDED

@@ -152,7 +152,7 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
         if not satisfies_requirements((condition,), c.tags):
             yield _TAG_ADVICE.get(condition) or _requirement_advice(condition, c)
     if not accepts_guests(c.tags):
-        yield f"The closest node is paused or has no sandbox, so it takes no guests: {_DOCTOR}"
+        yield f"The closest node takes no guests. It is paused, or cannot isolate them: {_DOCTOR}"
 
 
 def _requirement_advice(condition: str, c: NodeClass) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
@@ -110,6 +111,22 @@ async def test_a_run_moves_for_free_when_the_owner_fills_the_disk(nodes: SmallNo
                 assert problem.message in await nodes.cli(*command)
             disk.free()
             await nodes.wait(name, lambda node: 200 * MIB < node.free_disk < 232 * MIB)
+
+
+async def test_a_guest_that_writes_into_the_reserve_moves_for_free(nodes: SmallNodes) -> None:
+    script = """
+    [ $INTERTIE_RUN = 1 ] || exit 0
+    until [ $(($(stat -fc '%a * %S' .) >> 20)) -lt 100 ]; do sleep 0.1; done
+    fallocate -l 20M file; sleep 600
+    """
+    async with connect(nodes.cluster) as user:
+        task = await submit(user, script, 64)
+        path = nodes.disks[(await user.wait_running(task)).node].path
+        with (path / "filler").open("wb") as filler:
+            os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(path).free - 30 * MIB)
+        ended = await user.wait(task, 60)
+        assert ended.state is TaskState.SUCCEEDED, ended.message
+        await eventually(lambda: shutil.disk_usage(path).free > 24 * MIB)
 
 
 async def test_a_task_that_fills_the_disk_does_not_mark_the_node(nodes: SmallNodes) -> None:

@@ -17,7 +17,7 @@ from edge_agent.run_files.steps import Image
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.image import SandboxUser, find_user, read_file
 from edge_agent.sandbox.runtime import Sandbox
-from edge_agent.selftest.result import Support, advertise, restrict
+from edge_agent.selftest.result import Support, advertise, describe_site_access, restrict
 from edge_agent.software.index import index_servers
 from edge_agent.supervisor.container import hooks, veth
 from edge_agent.supervisor.container.spec import ContainerSpec
@@ -85,6 +85,34 @@ def test_only_the_operator_opens_the_hosts_network(
     node = advertise(node, sandbox, Support(**support), has_wheels=False)
     tags = node.sandbox_tags
     assert (tags["task_network"], tags["gang_network"], node.location.fabric) == expected
+
+
+@pytest.mark.parametrize(
+    ("settings", "support", "access", "takes_guests"),
+    [
+        ({"deny_egress": ("192.0.2.0/24",)}, {}, "closed", True),
+        ({"deny_egress": ("192.0.2.0/24",)}, {"network": "no tun"}, "open", False),
+        ({"deny_egress": ("192.0.2.0/24",)}, {"sandbox": "no crun"}, "open", False),
+        ({"max_bandwidth": 1}, {}, "closed", False),
+        ({"max_bandwidth": 1}, {"veth": ""}, "closed", True),
+        ({"gang_host_network": True}, {}, "open to gangs", True),
+        ({}, {"network": "no tun"}, "open", True),
+    ],
+)
+def test_no_guests_where_a_network_limit_cannot_be_enforced(
+    tmp_path: Path,
+    settings: dict[str, Any],
+    support: dict[str, Any],
+    access: str,
+    takes_guests: bool,
+) -> None:
+    lenient = SandboxSettings(network="auto", guests_without_sandbox=True, **settings)
+    sandbox = Sandbox(lenient, tmp_path, None)
+    restrict(sandbox, Support(**support))
+    node = advertise(CAPABILITY, sandbox, Support(**support), has_wheels=False)
+    assert (node.sandbox_tags["guests"] == "true") == takes_guests
+    assert ("guests" not in node.problems) == takes_guests
+    assert describe_site_access(lenient, Support(**support)).startswith(f"{access}:")
 
 
 def test_no_node_starts_without_the_sandbox_that_its_network_needs(tmp_path: Path) -> None:
