@@ -474,7 +474,7 @@ class Application:
         self.supervisor = SupervisorSession(process, directories, commit_loop.post)
         connection = self._connect(identity)
         self.session = self._make_session(connection, commit_loop.post)
-        blobs = self._blobs = await self._open_site(connection, self.session)
+        site, blobs = await self._open_site(connection, self.session)
         trees = self._trees = TreePool(directories, has_quotas=not self.support.disk_quotas)
         await asyncio.to_thread(trees.start)
         cache = self._blob_cache
@@ -507,6 +507,7 @@ class Application:
         self._dispatcher = EffectDispatcher(
             health=self.session.health,
             disk_problem=self._make_disk_monitor(commit_loop).explain_failure,
+            site_outage=site.explain_exit,
             drain_links=self._make_links(connection).drain,
             secrets=secrets,
             session=self.session,
@@ -536,14 +537,15 @@ class Application:
 
     async def _open_site(
         self, connection: RegionConnection, session: SessionToRegion
-    ) -> RegionBlobs:
-        """Start following the `[network]` table, and return a client of blobs that uses it."""
+    ) -> tuple[SiteMonitor, RegionBlobs]:
+        """Start following the `[network]` table, and create a client of blobs that uses it."""
         sandbox = self.sandbox
         assert sandbox is not None, "not started"
         self._site = SiteMonitor(self.settings, sandbox, session.reconnect)
         await self._site.start()
         session.on_network = self._site.inherit
-        return connection.blobs(self._rng, lambda: sandbox.site)
+        self._blobs = connection.blobs(self._rng, lambda: sandbox.site)
+        return self._site, self._blobs
 
     def _connect(self, identity: IdentityDirectory) -> RegionConnection:
         settings = self.settings
@@ -624,7 +626,7 @@ class Application:
             settings.staging_ms,
             self.session.is_up.is_set,
             work_directory,
-            self._site.find_outage,
+            self._site.explain_staging,
         )
         self._preparer = self.session.preparer = Preparer(
             stager,

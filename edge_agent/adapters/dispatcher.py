@@ -74,6 +74,7 @@ class EffectDispatcher:
         collector: Collector,
         health: DeviceHealth,
         disk_problem: Callable[[RunKey], Awaitable[DiskProblem | None]],
+        site_outage: Callable[[Collect], Awaitable[str]],
         drain_links: Callable[[RunKey], Awaitable[None]],
         bulkhead: Bulkhead,
         crashes: CrashRecords,
@@ -89,6 +90,7 @@ class EffectDispatcher:
         self._collector = collector
         self._health = health
         self._disk_problem = disk_problem
+        self._site_outage = site_outage
         self._drain_links = drain_links
         self._bulkhead = bulkhead
         self._crashes = crashes
@@ -205,6 +207,7 @@ class EffectDispatcher:
         self._remote.limit(effect.key, _FINAL_UPLOAD_FACTOR * FINISH_MS)
         # Ask before the uploads, which can take long.
         problem = None if effect.succeeded else await self._disk_problem(effect.key)
+        outage = "" if problem else await self._site_outage(effect)
         try:
             collected = await self._collector.collect(effect)
         except OSError as exc:
@@ -214,7 +217,7 @@ class EffectDispatcher:
             problem = await self._disk_problem(effect.key)
         if not effect.is_evicted:
             await self._drain_links(effect.key)
-        self._post(changed(collected, disk_problem=problem))
+        self._post(changed(collected, disk_problem=problem, site_outage=outage))
 
     def _start_transfer(
         self, effect: Stage | TakeSnapshot | Collect, step: str, work: Callable[[], Awaitable[None]]

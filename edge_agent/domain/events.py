@@ -316,6 +316,8 @@ class Collected(Value, frozen=True, kw_only=True):
     """Set if a part of the collection raised an unexpected exception. It fails the run."""
     disk_problem: DiskProblem | None = None
     """Set if the run failed while the node's disk did."""
+    site_outage: str = ""
+    """Why the proxy or a mirror that the failed run used is down."""
 
 
 Event = (

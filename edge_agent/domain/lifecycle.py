@@ -244,6 +244,8 @@ class RunLifecycle:
             evidence.setdefault(Evidence.INTERNAL, event.internal_error)
         if event.disk_problem is not None:
             evidence[Evidence.NODE_DISK] = event.disk_problem.value
+        if event.site_outage and not (event.diagnosis and event.diagnosis.device):
+            evidence[Evidence.SITE_NETWORK] = event.site_outage
         if event.warning:
             evidence[Evidence.OUTPUT_WARNING] = event.warning
         if event.tail and not end.succeeded:

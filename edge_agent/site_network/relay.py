@@ -5,11 +5,12 @@ import hmac
 import re
 import resource
 from base64 import b64decode
-from collections import Counter
+from collections import Counter, OrderedDict
 from contextlib import ExitStack, suppress
 from functools import partial
 from http import HTTPStatus
 from urllib.parse import SplitResult, urlsplit
+from weakref import WeakValueDictionary
 
 import h11
 
@@ -22,12 +23,17 @@ from intertie.base.background import cancel_and_wait, wait_first
 from intertie.base.logs import logger
 from intertie.model.egress import RENDEZVOUS_PORTS
 from intertie.model.names import project_of
+from intertie.model.site_network import PROXY
 from intertie.transport.http_stream import Headers, HttpStream, LocalReply
 
 _PORTS = range(RENDEZVOUS_PORTS.stop, 32_768)
 """The port is also taken inside each sandbox, so it should not be an ephemeral one."""
 _BURST_S = 0.1
 _MAX_ANONYMOUS = 256
+_LOOKUPS_PER_PROJECT = 8
+_RECENT_S = 300
+_OVERLOAD_CONNECTIONS = 256
+"""With this many, a project may itself have exhausted the site's proxy."""
 _METHODS = (b"CONNECT", b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE")
 """A proxy can answer TRACE and OPTIONS itself, with a copy of the request and its password."""
 _OWN_HEADERS = (b"host", b"connection", b"upgrade", b"expect", b"proxy-")
@@ -47,6 +53,9 @@ class ProxyRelay:
         self._tasks: set[asyncio.Task[None]] = set()
         self._anonymous: list[HttpStream] = []
         self._by_project: Counter[str] = Counter()
+        self._lookups: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._last_use_s: OrderedDict[tuple[str, str], float] = OrderedDict()
+        """By user and source, oldest first."""
         self._busy_until_s: dict[str, float] = {}
         # Each has two descriptors, and the agent needs its own.
         self._max_connections = min(4096, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
@@ -65,6 +74,28 @@ class ProxyRelay:
             self._server.close()
         await cancel_and_wait(*self._tasks)
         self._dialer.close()
+
+    def recent_sources(self, user: str) -> set[str]:
+        """Return the sources that a run has just used, unless its project may overload them."""
+        if self._by_project[project_of(run_of(user))] >= _OVERLOAD_CONNECTIONS:
+            return set()
+        self._expire_uses()
+        return {source for each, source in self._last_use_s if each == user}
+
+    def _record_use(self, user: str, url: SplitResult, route: ServerRoute) -> None:
+        server = server_of(url.geturl())
+        sources = [
+            name for name, at in self._sandbox.site.mirrors.items() if server_of(at) == server
+        ]
+        for source in (*sources, PROXY) if route.proxy else sources:
+            self._last_use_s[user, source] = asyncio.get_running_loop().time()
+            self._last_use_s.move_to_end((user, source))
+        self._expire_uses()
+
+    def _expire_uses(self) -> None:
+        oldest_s = asyncio.get_running_loop().time() - _RECENT_S
+        while next(iter(self._last_use_s.values()), oldest_s) < oldest_s:
+            self._last_use_s.popitem(last=False)
 
     async def _listen(self, port: int) -> asyncio.Server:
         return await asyncio.start_server(self._accept, "127.0.0.1", port)
@@ -115,7 +146,11 @@ class ProxyRelay:
         with ExitStack() as stack:
             self._by_project[project] += 1
             stack.callback(self._by_project.subtract, [project])
-            route = await self._dialer.route(url)
+            # One project's slow name server must not occupy all of the dialer's threads.
+            async with self._lookups.setdefault(project, asyncio.Semaphore(_LOOKUPS_PER_PROJECT)):
+                route = await self._dialer.route(url)
+            self._record_use(user, url, route)
+            stack.callback(self._record_use, user, url, route)  # A download can break hours later.
             await self._record(run_of(user), route)
             is_tunnel = request.method == b"CONNECT"
             if is_tunnel:

@@ -12,6 +12,8 @@ from edge_agent.sandbox.limits import MIN_CPU_MILLIS, MIN_TRANSFER_BYTES
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.model.run_conditions import StagingProgress
+from intertie.model.site_network import sources_of
+from intertie.model.spec import RunSpec
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +37,7 @@ class Overlap:
         self._tasks: list[asyncio.Task[Prepared]] = []
         self._progress: dict[int, StagingProgress] = {}
         self._shown = 0
+        self._is_done = False
         self.build_ms = 0
         """How long the steps of `environment` took, which can run the task's code."""
 
@@ -62,8 +65,23 @@ class Overlap:
                 await task
         finally:
             await cancel_and_wait(*self._tasks, extra)
+        self._is_done = True
         mounts = inputs.result().mounts + environment.result().mounts
         return changed(environment.result(), mounts=mounts, buckets=inputs.result().buckets)
+
+    def failed_sources(self) -> set[str]:
+        """Return the sources of the step whose error `run` has raised."""
+        if not self._tasks or self._is_done:
+            return set()
+        command = self._run.command
+        run = command.execution
+        variables = RunSpec(env=run.env, secrets=run.secrets)
+        by_step = (
+            sources_of(RunSpec(image=run.image), ()),
+            sources_of(variables, (*command.data, *command.model_weights)),
+            sources_of(changed(run, image=""), ()),
+        )
+        return set(by_step[self._shown])
 
     def _start(
         self,

@@ -96,7 +96,7 @@ class Stager:
         limit_ms: int,
         is_attached: Callable[[], bool],
         find_work: FindWork,
-        find_outage: Callable[[StartRun, IntertieError], Awaitable[str]],
+        find_outage: Callable[[set[str], IntertieError], Awaitable[str]],
     ) -> None:
         self._find_outage = find_outage
         self._find_work = find_work
@@ -213,10 +213,10 @@ class Stager:
             message = mask_text(str(exc), secrets.values())
             failed = StagingFailed(key=request.key, message=message, evidence=_step_evidence(exc))
             if failed.evidence is not Evidence.INPUT and (
-                why := await self._find_outage(start, exc)
+                why := await self._find_outage(overlap.failed_sources(), exc)
             ):
                 failed = changed(failed, evidence=Evidence.SITE_NETWORK, build_ms=overlap.build_ms)
-                return changed(failed, message=f"the site's network failed: {why}. {message}")
+                return changed(failed, message=f"{why}. {message}")
             return failed
         if prepared != Prepared():
             await asyncio.to_thread(prepared.write, directories)

@@ -50,6 +50,8 @@ def test_a_bad_setting_is_named_but_not_quoted(flag: str) -> None:
         ({"image": "python", "python": PythonSpec()}, "hf://a/b", ["docker.io", "hub", "packages"]),
         ({"setup": "pip install x; sed -i s/a/b/ c"}, "s3://a/b", ["packages", "proxy"]),
         ({"setup": "pip install -i https://a.org x"}, "", ["proxy"]),
+        ({"setup": "PIP_INDEX_URL=https://a.org pip install x"}, "", ["proxy"]),
+        ({"setup": "pip install dist/*.whl"}, "", ["proxy"]),
         ({"secrets": ("HF_ENDPOINT",), "image": "a.org/b"}, "hf://a/b", ["a.org", "proxy"]),
     ],
 )

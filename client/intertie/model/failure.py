@@ -19,6 +19,7 @@ class EvidenceSource(StrEnum):
     WATCHDOG = "WATCHDOG"
     EXIT = "EXIT"
     LOG = "LOG"
+    PROBE = "PROBE"
 
 
 class Diagnosis(Value, frozen=True, kw_only=True):
@@ -51,8 +52,8 @@ class Diagnosis(Value, frozen=True, kw_only=True):
 
     @property
     def is_verified(self) -> bool:
-        """Whether the kernel or a device reported the failure. A task cannot forge that."""
-        return self.source in (EvidenceSource.KERNEL, EvidenceSource.DEVICE)
+        """Whether the kernel, a device or a probe found the failure. A task cannot forge that."""
+        return self.source in (EvidenceSource.KERNEL, EvidenceSource.DEVICE, EvidenceSource.PROBE)
 
 
 class Failure(Value, frozen=True, kw_only=True):

@@ -21,7 +21,9 @@ CA_VARIABLES = (
     *("GIT_SSL_CAINFO", "NODE_EXTRA_CA_CERTS", "AWS_CA_BUNDLE"),
 )
 _PIP_INSTALL = re.compile(r"\bpip3? install\b")
-_OWN_INDEX = re.compile(r"--(index-url|no-index)\b|(?<!\S)-i ?[\"']?(http|\$)")
+_OWN_INDEX = re.compile(
+    r"index[-_]url|no[-_]index|find[-_]links|\.whl\b|(?<!\S)-i ?[\"']?(http|\$)", re.IGNORECASE
+)
 
 
 class MirrorKind(Value, frozen=True, kw_only=True):

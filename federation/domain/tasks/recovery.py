@@ -20,6 +20,7 @@ from intertie.rules.failure.recovery import (
     Recovery,
     action_for,
     costs_no_attempt,
+    is_site_outage,
     max_free_attempts,
     plan_recovery,
     with_runtime,
@@ -32,6 +33,7 @@ _SOURCES: Mapping[EvidenceSource, str] = {
     EvidenceSource.WATCHDOG: "the node's watchdog",
     EvidenceSource.EXIT: "the exit status",
     EvidenceSource.LOG: "the task's log only",
+    EvidenceSource.PROBE: "the node's network probe",
 }
 
 
@@ -64,6 +66,8 @@ def choose_recovery(task: Task, update: RunUpdate, router: Router, now: Now) -> 
         if can_run(spec) or any(run.started_ms for run in task.runs):
             return changed(recovery, detail=failure.runtime, spec=spec)
         return Recovery(Action.STOP, f"no node that the task may use runs {failure.runtime}", spec)
+    if recovery.spec is not None and not _is_valid(recovery.spec):
+        return changed(recovery, spec=None)
     is_too_small = (
         recovery.action is Action.STOP and failure.failure_class is FailureClass.OOM_DEVICE
     )
@@ -164,7 +168,7 @@ def _retry(failure: Failure, recovery: Recovery, attempt: int, spec: TaskSpec, s
     cost = f"This used attempt {attempt} of {spec.tolerance.max_attempts}."
     if recovery.is_free:
         cause = "An expired lease" if failure.is_lease_expiry else "A hardware fault"
-        if recovery.action is Action.MATCH_DRIVER:
+        if recovery.action is Action.MATCH_DRIVER or is_site_outage(failure):
             cause = "This"
         cost = f"{cause} costs no attempt."
     start = f"resumes from snapshot {step}" if step else "has no checkpoint and starts again"

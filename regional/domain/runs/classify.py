@@ -93,7 +93,12 @@ def classify(
 def _unforced_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) -> Cause:
     """Return the cause of a run that no request, limit or lease has ended."""
     if evidence.get(Evidence.NODE_DISK):
-        return _node_disk_cause(update, evidence[Evidence.NODE_DISK])
+        problem = DiskProblem.__members__.get(
+            evidence[Evidence.NODE_DISK], DiskProblem.NOT_WRITABLE
+        )
+        return _measured_cause(update, EvidenceSource.KERNEL, problem.message)
+    if why := evidence.get(Evidence.SITE_NETWORK):
+        return _measured_cause(update, EvidenceSource.PROBE, "the site's network failed", why)
     errno = evidence.get(Evidence.ERRNO, "")
     if errno:
         text = evidence.get(Evidence.EXEC) or _ERRNO_MESSAGES.get(
@@ -135,7 +140,6 @@ _TRANSFER_FAILURES: Mapping[Evidence, tuple[FailureClass, Party]] = {
     Evidence.INTERNAL: (FailureClass.INTERNAL, Party.TASK),
     Evidence.STAGING: (FailureClass.ENVIRONMENT, Party.REGION),
     Evidence.STAGING_SPACE: (FailureClass.ENVIRONMENT, Party.REGION),
-    Evidence.SITE_NETWORK: (FailureClass.ENVIRONMENT, Party.REGION),
     Evidence.STAGING_USER: (FailureClass.USER, Party.TASK),
     Evidence.STAGING_TRANSIENT: (FailureClass.ENVIRONMENT, Party.TASK),
     Evidence.DRIVER: (FailureClass.DRIVER, Party.TASK),
@@ -195,18 +199,20 @@ def _transfer_cause(failure_class: FailureClass, party: Party, message: str) -> 
     )
 
 
-def _node_disk_cause(update: AgentRunUpdate, name: str) -> Cause:
-    """The node has measured its disk, but cannot prove that the run failed because of it."""
-    summary = DiskProblem.__members__.get(name, DiskProblem.NOT_WRITABLE).message
+def _measured_cause(
+    update: AgentRunUpdate, source: EvidenceSource, summary: str, detail: str = ""
+) -> Cause:
+    """The node has measured a fault, but cannot prove that the run failed because of it."""
     found = Diagnosis(
         failure_class=FailureClass.ENVIRONMENT,
         confidence=1.0,
-        source=EvidenceSource.KERNEL,
+        source=source,
         summary=summary,
+        evidence=detail,
         at_ms=update.ended_ms,
     )
     percent = UNPROVEN_FAULT_PERCENT if update.token.epoch.n <= RUNS_WITH_ALLOWANCE else 0
-    return Cause(Outcome.FAILED, found.failure_class, Party.REGION, summary, found, percent)
+    return Cause(Outcome.FAILED, found.failure_class, Party.REGION, summary, found, percent, detail)
 
 
 def _lease_expiry_cause(federation_was_down: bool) -> Cause:

@@ -103,7 +103,8 @@ class RunCompletion:
             observed = observed.with_placement(staging_ms=max(0, unbilled_ms))
         observed = observed.with_node_conditions(update.conditions, now.utc_ms)
         if Evidence.SITE_NETWORK in update.evidence and run.stop is None:
-            percent = site_outage_percent(observed, update.evidence.get(Evidence.BUILD_MS, "0"))
+            build_ms = update.evidence.get(Evidence.BUILD_MS, "0")
+            percent = site_outage_percent(observed, build_ms, update.boot_ms)
             cause = changed(cause, credit_percent=percent)
         cause = require_outputs(ranks, observed, cause)
         self.record_run_time(observed.placement.run_ms)

@@ -15,6 +15,8 @@ RUNS_WITH_RECLAIM_ALLOWANCE = 100
 """Up to this run, a reclaim renews the allowance. A tenant may own a pool, so there is a limit."""
 MAX_MISMATCH_MS = 600_000
 """A task can provoke a driver mismatch, so this bounds how long it can block devices for free."""
+FREE_OUTAGE_MS = 600_000
+"""A process that fails during an outage of its site gets this much of its time back in full."""
 UNPROVEN_FAULT_PERCENT = 50
 """The percentage of the run time that may be credited for a fault that the task could have caused.
 
@@ -33,15 +35,19 @@ def with_fault_credit(run: RegionRun, percent: int) -> RegionRun:
     )
 
 
-def site_outage_percent(run: RegionRun, build_ms: str) -> int:
-    """Return how much of a placement's billed staging is credited after an outage of its site.
+def site_outage_percent(run: RegionRun, build_ms: str, process_ms: int) -> int:
+    """Return how much of a placement's billed time is credited after an outage of its site.
 
     `build_ms` is the node's evidence. Builds are never credited, because they run a tenant's code.
+    If a process has run for `process_ms`, its staging had succeeded and is not credited.
     """
     billed_ms = run.placement.run_ms
     is_valid = build_ms.isdecimal() and len(build_ms) < 16
     if run.token.epoch.n > RUNS_WITH_ALLOWANCE or not (billed_ms and is_valid):
         return 0
+    if process_ms:
+        limit_ms = max(FREE_OUTAGE_MS, process_ms * UNPROVEN_FAULT_PERCENT // 100)
+        return 100 * min(process_ms, limit_ms, billed_ms) // billed_ms
     return 100 * max(0, billed_ms - int(build_ms)) // billed_ms
 
 

@@ -1,6 +1,7 @@
 """The relay between sandboxes and a site's proxy. tests/sites has it with Squid."""
 
 import asyncio
+import threading
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import closing
@@ -17,6 +18,7 @@ from edge_agent.site_network.probes import probe_sources
 from edge_agent.site_network.relay import ProxyRelay
 from intertie.base.values import changed
 from intertie.model.site_network import SiteNetwork
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 SECRET = b64encode(b"campus:s3cret").decode()
 USER = "projects.vision.tasks.a.runs.1"
@@ -95,3 +97,26 @@ async def test_probes_tell_the_proxy_from_a_mirror(site: RelayedSite) -> None:
         site.status = status
         found = await probe_sources(site.sandbox, ["packages", "proxy"])
         assert [source for source, why in found.items() if why] == down
+
+
+async def test_a_slow_name_server_delays_only_its_project(
+    site: RelayedSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer = threading.Event()
+    waiting = []
+
+    def resolve(host: str, _: bool) -> list[str]:
+        if host == "slow.test":
+            waiting.append(host)
+            answer.wait()
+        return NAMES.get(host, [])
+
+    monkeypatch.setattr(dialer, "_resolve", resolve)
+    slow = asyncio.gather(*(site.ask("CONNECT slow.test:443") for _ in range(40)))
+    try:
+        await eventually(lambda: waiting)
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
+            assert await site.ask("CONNECT both.test:443", USER.replace("vision", "b")) == 403
+    finally:
+        answer.set()
+        await slow

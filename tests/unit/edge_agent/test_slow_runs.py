@@ -44,6 +44,7 @@ class Node:
             transfers=self._transfers,
             collector=self.collector,
             health=AsyncMock(),
+            site_outage=AsyncMock(return_value=""),
             disk_problem=AsyncMock(return_value=None),
             bulkhead=MagicMock(),
             crashes=CrashRecords(state / "crashes", "boot"),

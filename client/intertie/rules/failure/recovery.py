@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterator, Mapping
 from enum import StrEnum
 
 from intertie.base.values import Value, changed
-from intertie.model.failure import Diagnosis, Failure
+from intertie.model.failure import Diagnosis, EvidenceSource, Failure
 from intertie.model.pool import WHOLE
+from intertie.model.site_network import PROXY, SOURCE_TAGS
 from intertie.model.spec import Resources, TaskSpec
 from intertie.model.states import FailureClass
 from intertie.model.units import (
@@ -63,7 +64,7 @@ class Recovery(Value, frozen=True):
 
     Attributes:
         detail: For STOP, why the task cannot continue. After an OOM, the new size.
-        spec: The spec with more memory after an OOM, or with the runtime that a node has found.
+        spec: The spec with more memory after an OOM, or with a requirement that a node has found.
         is_free: Whether the failed placement does not count as an attempt.
         advice: For STOP, the node's remedy, if it is more exact than that of the failure's class.
     """
@@ -87,6 +88,11 @@ def is_hardware_fault(failure: Failure) -> bool:
     """Return whether the kernel or a device reported that the hardware caused a failure."""
     is_verified = failure.diagnosis is not None and failure.diagnosis.is_verified
     return is_verified and failure.failure_class is FailureClass.HARDWARE
+
+
+def is_site_outage(failure: Failure) -> bool:
+    """Return whether the node's probe found that a source of the run was down."""
+    return failure.diagnosis is not None and failure.diagnosis.source is EvidenceSource.PROBE
 
 
 def costs_no_attempt(failure: Failure) -> bool:
@@ -119,6 +125,10 @@ def plan_recovery(
     if action is Action.MORE_HOST_MEMORY:
         return _more_host_memory(spec, failure.memory, can_run)
     is_free = costs_no_attempt(failure) and free_attempts < max_free_attempts(spec)
+    if is_site_outage(failure) and SOURCE_TAGS[PROXY] not in spec.requires:
+        # A task file does not show that its command downloads, so retries would fail at once.
+        online = changed(spec, requires=(*spec.requires, SOURCE_TAGS[PROXY]))
+        return Recovery(action, spec=online, is_free=is_free)
     return Recovery(action, is_free=is_free)
 
 

@@ -13,6 +13,7 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Epoch
+from intertie.rules.failure.recovery import plan_recovery
 from regional.domain.events import CreateNative
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, move_spec, sent
@@ -256,3 +257,20 @@ def test_an_outage_of_the_site_is_credited_but_not_for_builds_or_forever(
     assert billed_s(connected) >= 20
     (end,) = connected.records("run_end")
     assert end.get("hardware_ms", 0) == credited_s * 1_000
+
+
+@pytest.mark.parametrize(("number", "credited_ms"), [(1, 4_000), (4, 0)])
+def test_a_command_that_fails_in_an_outage_is_free(
+    connected: Region, spec: TaskSpec, number: int, credited_ms: int
+) -> None:
+    (start,) = sent(connected.assign(spec, epoch=Epoch(1, number))[1], StartRun)
+    connected.report_running("n1", start)
+    connected.sample("n1", start, 1, ms=4_000, final=True)
+    evidence = {"site_network": "the proxy is down"}
+    connected.report_ended("n1", start, exit_code=1, boot_ms=4_000, evidence=evidence)
+    (end,) = connected.records("run_end")
+    assert end.get("hardware_ms", 0) == credited_ms
+    (failure,) = connected.run(start.task).attempts.failures
+    recovery = plan_recovery(failure, spec, 0, lambda _: False)
+    assert recovery.is_free
+    assert recovery.spec == changed(spec, requires=("reaches_proxy",))

@@ -19,12 +19,14 @@ class EvidenceSource(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EVIDENCE_SOURCE_WATCHDOG: _ClassVar[EvidenceSource]
     EVIDENCE_SOURCE_EXIT: _ClassVar[EvidenceSource]
     EVIDENCE_SOURCE_LOG: _ClassVar[EvidenceSource]
+    EVIDENCE_SOURCE_PROBE: _ClassVar[EvidenceSource]
 EVIDENCE_SOURCE_UNSPECIFIED: EvidenceSource
 EVIDENCE_SOURCE_KERNEL: EvidenceSource
 EVIDENCE_SOURCE_DEVICE: EvidenceSource
 EVIDENCE_SOURCE_WATCHDOG: EvidenceSource
 EVIDENCE_SOURCE_EXIT: EvidenceSource
 EVIDENCE_SOURCE_LOG: EvidenceSource
+EVIDENCE_SOURCE_PROBE: EvidenceSource
 
 class Diagnosis(_message.Message):
     __slots__ = ("failure_class", "confidence", "source", "summary", "evidence", "action", "device", "event_time", "is_symptom")
