@@ -142,7 +142,7 @@ async def test_reclaimed_task_runs_until_its_destination_is_prepared(
     origin.is_open.clear()
     before = origin.requests_seen
     async with reclaimed(cluster):
-        await eventually(lambda: origin.requests_seen > before, what="a request from east")
+        await user.wait_until(task, lambda _: origin.requests_seen > before, "a request from east")
         run = last_run(await user.wait_until(task, lambda t: bool(t.runs[0].prepared_in), "east"))
         assert (run.n, run.state, run.prepared_in) == (1, RunState.RUNNING, ("east",))
         assert find_condition(run.conditions, ConditionKind.MOVING_SOON)

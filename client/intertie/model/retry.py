@@ -25,16 +25,14 @@ class RetryLimits(Value, frozen=True, kw_only=True):
         max_memory = spec.tolerance.max_memory and max(spec.tolerance.max_memory, memory)
         old, new = spec.budget or Budget(), self.budget or Budget()
         total = _raise_amount("budget.total", old.total, new.total)
-        per_hour = new.per_hour  # Without a budget, this replaces the default limit on the price.
-        if spec.budget is not None:
-            per_hour = _raise_amount("budget.per_hour", old.per_hour, new.per_hour)
+        per_hour = _raise_amount("budget.per_hour", old.per_hour, new.per_hour)
         variants = tuple(map(self._applied_to_variant, spec.run.variants))
         return changed(
             spec,
             run=changed(spec.run, timeout=timeout, variants=variants),
             tolerance=changed(spec.tolerance, deadline=deadline, max_memory=max_memory),
             resources=self._raised(spec.resources),
-            budget=Budget(total=total, per_hour=per_hour) if spec.budget or per_hour else None,
+            budget=spec.budget and Budget(total=total, per_hour=per_hour),
         )
 
     def _applied_to_variant(self, variant: Variant) -> Variant:

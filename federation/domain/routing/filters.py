@@ -194,8 +194,8 @@ def usual_price_check(s: FilterInput) -> Check:
     if limit is None or not prices.meters:
         return Check("budget", "any", "-", True)
     asked = typical_nanos(s.scheduling_class, prices, s.member.classes)
-    need = f"at most {Money.of_nanos(prices.currency, limit)} per hour unless `budget` is set"
-    have = f"{Money.of_nanos(prices.currency, asked)} per hour"
+    need = f"a `budget`, or a price of at most {Money.of_nanos(prices.currency, limit)} per hour"
+    have = f"a price of {Money.of_nanos(prices.currency, asked)} per hour"
     if asked > limit:
         return Check("budget", need, have, False, CheckReason.UNUSUAL_PRICE)
     return Check("budget", need, have, True)

@@ -20,6 +20,7 @@ from itertools import islice, takewhile
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.decisions import DECISION
+from federation.domain.routing.fitting import format_count
 from federation.domain.routing.moves import Moves
 from federation.domain.routing.quote import quote
 from federation.domain.routing.ranking import REROUTE_MS, drop_long_waits, rank
@@ -430,7 +431,8 @@ class OfferRounds:
         if round_.sample.deferred:
             detail += f"; {round_.sample.deferred} more are deferred because runs often fail there"
         if overpriced := self._router.count_overpriced(queue.scheduling_class, self._effects.now):
-            detail += f"; {overpriced} more would cost too much: set or raise `budget` to use them"
+            detail += f"; {format_count(overpriced, 'other region')} would cost too much"
+            detail += " (to pay more, submit the task with a higher `budget.per_hour`)"
         is_full = {offer.is_storage_full for offer in round_.offers.values()} == {True}
         self._back_off(queue, WaitReason.STORAGE if is_full else WaitReason.NO_CAPACITY, detail)
         if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.

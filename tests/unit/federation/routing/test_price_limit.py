@@ -15,7 +15,6 @@ from intertie.cli.tasks.plan_view import print_price
 from intertie.formats.specfile import spec_from_dict
 from intertie.formats.tariff_file import parse_tariff
 from intertie.model.money import Money
-from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, TaskSpec
 from tests.support.federation import CoreHarness, make_gpu_class, make_node_class, make_spec
 
@@ -124,8 +123,7 @@ def test_a_task_waits_and_says_how_to_pay_more(capsys: pytest.CaptureFixture[str
     harness.restart()
     harness.connect("b")
     assert not harness.place_after_backoff("b"), "the cheap region counts while it is away"
-    raised = RetryLimits(budget=Budget(per_hour=Money("EUR", 3))).applied_to(make_spec())
-    harness.submit(raised)
+    harness.submit(make_spec(budget=Budget(per_hour=Money("EUR", 3))))
     assert len(harness.place("b")) == 1
 
 
