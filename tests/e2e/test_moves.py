@@ -34,6 +34,9 @@ from tests.support.cluster import (
 from tests.support.waiting import eventually
 from tests.support.web_server import WebServer
 
+# Preparations have idle priority, so they get no CPU time beside other tests.
+pytestmark = pytest.mark.alone
+
 CANARY = b"the weights of a restricted model"
 TRAINING = """cd $INTERTIE_CHECKPOINT_DIR
 if [ -e step ]; then echo resumed $(cat step) $(cat $INTERTIE_WORK_DIR/data/x); exit; fi

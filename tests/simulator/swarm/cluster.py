@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from edge_agent.domain.lease import LeaseMargin
-from federation.domain.routing.prices import Prices
+from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.timing import Timing as FederationTiming
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.money import Money
@@ -89,8 +89,10 @@ class Cluster:
         """The replicas and their shared services, or None for a single federation server."""
         self._federations = self._add_federation()
         tariffs = {region.id: tariff(region.price) for region in plan.regions if region.price}
+        # Without a default of the same magnitude, tasks would refuse these prices as unusual.
+        default = next(iter(tariffs.values()), NO_PRICES)
         for federation in self._federations:
-            federation.prices = Prices(by_region=tariffs)
+            federation.prices = Prices(default, tariffs)
         self.regions: dict[str, RegionService] = {}
         for region in plan.regions:
             self._add_region(region)
