@@ -51,7 +51,7 @@ jurisdiction = "DE/DE-HE"
 place = "Frankfurt am Main"
 coordinates = [50.11, 8.68]
 agents = 1
-prices = {device_hour = "2", core_hour = "2", gib_hour = "0"}
+prices = {device_hour = "2", core_hour = "0.1", gib_hour = "0"}
 
 [[region]]
 id = "cn-south"
@@ -188,13 +188,13 @@ async def test_each_region_is_billed_at_the_prices_of_its_grants(
 ) -> None:
     quoted = await client.plan_task(within())
     found = {verdict.region: verdict.per_hour for verdict in quoted.verdicts}
-    assert found["eu-west"] == Money("EUR", 0, 400_000_000), "a fifth of a core"
+    assert found["eu-west"] == Money("EUR", 0, 20_000_000), "a fifth of a core"
     assert found["cn-south"] != found["eu-west"]
     early = await client.create_task(within("DE", seconds="1"))
     await eventually(lambda: has_grant(client, str(early.name)))
     file = cluster.layout.region_prices_file("eu-west")
     now = json.loads(file.read_text())
-    file.write_text(json.dumps(now | {"version": "eu-2", "units": [4, 4, 0]}))
+    file.write_text(json.dumps(now | {"version": "eu-2", "nanos": [0, 150_000_000, 0]}))
     cluster.kill("federation")
     cluster.start("federation")
     late = [await client.create_task(within(area, seconds="0.3")) for area in ("DE", "CN")]
@@ -213,7 +213,7 @@ async def billed(client: Client, expected: set[tuple[str, str]]) -> bool:
     """Return whether the statement has exactly these (region, price version) pairs."""
     statement = json.loads((await client.metering.statement()).statement)
     cores = [line for line in statement["lines"] if line["meter"] == "cpu.held_core_ms"]
-    prices = {"dev-eu-west-1": 2, "eu-2": 4, "dev-1": Decimal("0.04")}
+    prices = {"dev-eu-west-1": Decimal("0.1"), "eu-2": Decimal("0.15"), "dev-1": Decimal("0.04")}
     assert all(Decimal(line["price"]) == prices[line["price_version"]] for line in cores)
     return {(line["region"], line["price_version"]) for line in cores} == expected
 

@@ -57,10 +57,10 @@ class PriceLimits:
         (request,) = single.requests
         sellers = list(self._sellers(single, prices))
         market = _market_nanos(request, next(iter(prices.by_region.values())))
-        reference = market
-        if _has_price(request, prices.common):
-            classes = [node for _, nodes in sellers for node in nodes] if request.devices else []
-            reference = typical_nanos(single, prices.common, classes) or market
+        classes = [node for _, nodes in sellers for node in nodes] if request.devices else []
+        reference = typical_nanos(single, prices.common, classes)
+        if not (reference and _has_price(request, prices.common)):
+            reference = max(reference, market)
         if len(sellers) < 2:
             return min(LONE_REGION_FACTOR * max(reference, market), MAX_QUOTE_NANOS)
         asked = [typical_nanos(single, tariff, nodes) for tariff, nodes in sellers]
