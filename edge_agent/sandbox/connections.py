@@ -76,7 +76,7 @@ class ConnectionLog:
         await self.add(run, (socket.inet_ntoa(packet[16:20]), protocol, port))
 
     async def add(self, run: str, destination: tuple[str, str, int]) -> None:
-        """Log an IPv4 address, a protocol and a port, once a minute for each run."""
+        """Log that a run contacted (address, protocol, port), at most once per minute."""
         now_ms = self._clock.now().utc_ms
         if now_ms // 60_000 != self._minute:
             self._minute = now_ms // 60_000

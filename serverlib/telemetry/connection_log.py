@@ -20,7 +20,7 @@ class ConnectionGap(enum.StrEnum):
 
 
 class ConnectionRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The first packet from a run to a destination, or else a `gap`."""
+    """A run's contact with a destination. If `gap` is set, the log is incomplete here instead."""
 
     utc_ms: int
     run: str = ""

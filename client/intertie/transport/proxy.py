@@ -49,7 +49,7 @@ class Proxy:
         return {"Proxy-Authorization": f"Basic {credentials}"} if credentials else {}
 
     def connect(self, host: str, port: int, timeout_s: float) -> socket.socket:
-        """Return a tunnel to a server. Blocks, and raises OSError."""
+        """Return a socket to a server through HTTP CONNECT. Blocks, and raises OSError."""
         with closing(HTTPConnection(self.address, timeout=timeout_s)) as tunnel:
             tunnel.set_tunnel(host, port, self.headers)
             try:
