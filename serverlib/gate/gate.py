@@ -28,6 +28,7 @@ from serverlib.config import GateSection
 from serverlib.gate.store import GateStore, RehearsalRecord, caller_scope
 from serverlib.rpc.call import caller
 from serverlib.runtime.runtime import request_id_reused
+from serverlib.runtime.subprocesses import communicate
 
 COMMAND = (sys.executable, "-P", "-m", "twin", "rehearse")
 """`-P` keeps Python from importing modules from the server's working directory."""
@@ -165,7 +166,7 @@ async def _simulate(request: RehearsalRequest, limits: GateSection) -> Rehearsal
         with contextlib.suppress(OSError):  # The server goes first, for both the CPU and memory.
             os.setpriority(os.PRIO_PROCESS, process.pid, 10)
             Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000")
-        output, errors = await asyncio.to_thread(process.communicate, data)
+        output, errors = await communicate(process, data)
     finally:
         process.kill()  # The caller has gone away, or the time is up.
     if process.returncode:

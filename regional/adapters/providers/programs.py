@@ -9,6 +9,8 @@ import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 
+from serverlib.runtime.subprocesses import communicate
+
 from intertie.model.pilots import TOKEN_VARIABLE
 from regional.adapters.providers.base import PilotRequest, ProviderError
 
@@ -37,7 +39,7 @@ async def run_program(
         except OSError as exc:
             raise ProviderError(f"cannot run {command[0]}: {exc.strerror}") from None
         try:
-            await asyncio.to_thread(process.communicate, stdin.encode())
+            await communicate(process, stdin.encode())
         except asyncio.CancelledError:
             with contextlib.suppress(OSError):
                 os.killpg(process.pid, signal.SIGKILL)
