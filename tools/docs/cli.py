@@ -32,11 +32,10 @@ identity (`intertie auth context list`). Select another context with `--context 
 - If a list is incomplete, a notice appears on stderr in every format. On a terminal, long messages
   in a table end in `...`; `-o wide` shows them in full.
 - A member of an array is named `NAME[INDEX]`.
-- Identify a task by its ID, full name or display name. A display name selects your own task first.
+- Identify a task by its ID, full name or display name. A display name means your newest task.
   Commands that change or enter a task need the exact name, or the ID if it is another user's.
-  Commands that only read also take another user's name, a unique prefix of an ID or name, or the
-  newest of several tasks with one name. They say which task they chose.
-  Commands that connect to a task ignore those that have ended.
+  Commands that only read also take another user's name, or a unique prefix of an ID or name.
+  If several tasks have the name, a command says which it chose, and `task delete` needs an ID.
   Identify other resources by ID or full name: `eu` or `regions/eu`.
 - An error prints a line `error: ...`, usually followed by a line `remedy: ...`.
   [errors.md](../errors.md) lists the exit codes.

@@ -244,7 +244,7 @@ class Client(WorkspaceCalls, ServiceCalls):
 
     async def _resolve(self, spec: TaskSpec) -> TaskSpec:
         """Fill in what needs the network: residency, upstream tasks and measured latency."""
-        if upstreams_of(spec) or spec.connect:
+        if upstreams_of(spec) or spec.connect or spec.resume_from:
             (spec,) = await link(
                 self,
                 [spec],
@@ -414,14 +414,14 @@ class Client(WorkspaceCalls, ServiceCalls):
         return task_from_pb(await self.connection.unary(TaskServiceStub, "GetTask", request))
 
     async def find_task(self, text: str, *, any_user: bool = False) -> Task:
-        """Return a task by its ID or full name, or one of your own by its exact display name.
+        """Return a task by its ID or full name, or your newest task with that display name.
 
         Args:
             text: The name or ID. `[INDEX]` after it selects a member of an array.
             any_user: Also accept the display name of another user's task, if none of yours has it.
 
         Raises:
-            IntertieError: NOT_FOUND if none matches; INVALID_FIELD if several do.
+            IntertieError: NOT_FOUND if none matches.
         """
         return await find_task(self, text, any_user=any_user)
 

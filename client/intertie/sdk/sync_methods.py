@@ -133,7 +133,7 @@ class SyncMethods:
         return self._loop.run(self._client.get_task(name))
 
     def find_task(self, text: str, *, any_user: bool = False) -> Task:
-        """Return a task by its ID or full name, or one of your own by its exact display name."""
+        """Return a task by its ID or full name, or your newest task with that display name."""
         return self._loop.run(self._client.find_task(text, any_user=any_user))
 
     def list_members(self, array: Task, *, created_only: bool = False) -> Iterator[Task]:

@@ -85,6 +85,40 @@ def test_a_name_resumes_or_connects_to_only_ones_own_task(harness: CliHarness, f
     assert "another user" in harness.cli("submit", harness.task_file("next"), "--set", field).stderr
 
 
+def test_a_name_means_the_newest_task_everywhere(harness: CliHarness) -> None:
+    older = submit(harness, "sweep")
+    newest = submit(harness, "sweep")
+    reader = ("submit", harness.task_file("reader"), "--set")
+    data = "data=[{name: m, uri: 'task:sweep/model'}]"
+    for command in (
+        (*reader, data),
+        (*reader, "depends_on=[sweep]"),
+        (*reader, "resume_from=sweep"),
+        (*reader, "connect=[{task: sweep, port: 8000}]"),
+        ("service", "deploy", *reader[1:], data, "--set", "kind=service", "--no-wait"),
+        ("task", "exec", "sweep", "--", "true"),
+        *(("task", verb, "sweep") for verb in ("show", "retry", "cancel", "cancel")),
+    ):
+        assert f"using {newest}" in harness.cli(*command).stderr, command
+    assert harness.json("task", "show", older)["state"] == "TASK_STATE_PENDING"
+    assert "is not unique" in harness.cli("task", "delete", "sweep").stderr
+
+
+def test_an_older_result_is_offered_but_never_used_instead(harness: CliHarness) -> None:
+    harness.end(good := harness.submit("fit"))
+    harness.wait_until_final(good)
+    harness.ok("task", "cancel", submit(harness, "fit"))
+    result = harness.cli("submit", harness.task_file("next"), "--set", "depends_on=[fit]")
+    assert "fit is CANCELLED" in result.stderr
+    assert good.rpartition("/")[2] in result.stderr
+
+
+def test_a_workspace_keeps_its_name(harness: CliHarness) -> None:
+    workspace = harness.json("workspace", "create", "desk", "--no-wait", "--cpu", "999")["task"]
+    submit(harness, "desk")
+    assert harness.json("task", "show", "desk")["name"] == workspace["name"]
+
+
 def test_a_name_cannot_be_the_id_of_a_task(harness: CliHarness) -> None:
     result = harness.cli("submit", harness.task_file(submit(harness, "original")))
     assert "name: would be taken for the ID of another task" in result.stderr

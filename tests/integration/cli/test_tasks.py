@@ -39,24 +39,6 @@ def test_ambiguous_prefix_lists_candidates(harness: CliHarness) -> None:
     assert "remedy: Pass the ID of one of them." in result.stderr
 
 
-def test_shared_name_selects_the_newest_task_only_for_reading(harness: CliHarness) -> None:
-    harness.submit("namesake")
-    newest = harness.submit("namesake")
-    shown = harness.cli("task", "show", "namesake", "-o", "name")
-    assert shown.stdout.strip() == newest
-    assert f"using the newest, {newest.rpartition('/')[2]}" in shown.stderr
-    for command in ("cancel", "retry", "delete"):
-        assert "is not unique" in harness.cli("task", command, "namesake").stderr
-
-
-def test_connecting_ignores_an_ended_task_with_the_same_name(harness: CliHarness) -> None:
-    harness.cli("task", "cancel", harness.submit("reused"))
-    for is_ambiguous in (False, True):
-        harness.submit("reused", "--set", "resources.cpu=999")  # Pending, so exec fails at once.
-        result = harness.cli("task", "exec", "reused", "--", "true")
-        assert ("is not unique" in result.stderr) is is_ambiguous
-
-
 def test_unknown_task_exits_3_with_remedy(harness: CliHarness) -> None:
     result = harness.cli("task", "show", "no-such-thing")
     assert result.exit_code == 3

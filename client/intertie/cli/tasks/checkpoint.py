@@ -8,7 +8,7 @@ import typer
 from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId, WaitTimeout, reject_options
 from intertie.cli.printing import Column, View, print_notice, print_result
-from intertie.cli.tasks.resolve import resolve_live, resolve_newest
+from intertie.cli.tasks.resolve import resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.formats.text import format_size
 from intertie.model.spec import FileRef
@@ -104,7 +104,7 @@ def checkpoint(
 
 async def _save(ctx: typer.Context, project: str, task_id: str, timeout_s: float) -> Task:
     async with open_client(ctx, project) as client:
-        name = str((await resolve_live(client, task_id)).name)
+        name = str((await client.find_task(task_id)).name)
         return await client.save_checkpoint(name, timeout_s=timeout_s, on_status=print_notice)
 
 

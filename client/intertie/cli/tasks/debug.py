@@ -26,7 +26,7 @@ from intertie.cli.printing import (
     write_log,
     write_terminal,
 )
-from intertie.cli.tasks.resolve import resolve_live, resolve_newest
+from intertie.cli.tasks.resolve import resolve_newest
 from intertie.errors import IntertieError, Reason
 from intertie.formats.text import format_coarse_duration, format_cores
 from intertie.model.debug import DeviceStats, RankStats
@@ -137,7 +137,7 @@ def exec_(
 
     async def call() -> int:
         async with open_client(ctx, project) as client:
-            name = str((await resolve_live(client, task_id)).name)
+            name = str((await client.find_task(task_id)).name)
             outputs = client.exec(
                 name,
                 command,

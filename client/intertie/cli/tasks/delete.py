@@ -27,7 +27,8 @@ def delete(
     """
 
     async def find(client: Client) -> tuple[list[str], list[str]]:
-        tasks = await select(client, task_ids, selector, all_users=all_users)
+        # Otherwise, each repetition of the command would delete the next older task.
+        tasks = await select(client, task_ids, selector, all_users=all_users, must_be_unique=True)
         others = {task.user for task in tasks} - {client.connection.user}
         return list(dict.fromkeys(str(task.name) for task in tasks)), sorted(others)
 

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -33,16 +34,9 @@ AllUsers = Annotated[
 ]
 
 
-async def resolve_live(client: Client, text: str) -> Task:
-    """Find a task to connect to. Ended tasks with the same name do not count."""
-    return await find_task(client, text, prefer_live=True)
-
-
 async def resolve_newest(client: Client, text: str) -> Task:
-    """Find a task only to read it. Accept a prefix, or the newest of several with that name."""
-    return await find_task(
-        client, text, any_user=True, on_guess=lambda note: print_notice(f"note: {note}")
-    )
+    """Find a task only to read it. Also accept a prefix, or the name of a colleague's task."""
+    return await find_task(client, text, any_user=True, allow_prefix=True)
 
 
 def label_filter(selector: Sequence[str] | None) -> list[str]:
@@ -64,12 +58,13 @@ async def select(
     names: Sequence[str] | None,
     selector: Sequence[str] | None,
     *,
-    newest: bool = False,
+    to_read: bool = False,
+    must_be_unique: bool = False,
     all_users: bool = False,
 ) -> list[Task]:
     """Return the named tasks in order, or those that match the selector, oldest first.
 
-    With `newest`, a name that several tasks share selects the newest of them. The selector
+    See `resolve_newest` for `to_read`, and `find_task` for `must_be_unique`. The selector
     skips the tasks of other users, unless `all_users` is set.
 
     Raises:
@@ -78,9 +73,9 @@ async def select(
     if bool(names) == bool(selector):
         raise typer.BadParameter("give either task names or --label", param_hint="ID")
     if names:
-        if all_users and not newest:
+        if all_users and not to_read:
             raise typer.BadParameter("needs --label", param_hint="--all-users")
-        find = resolve_newest if newest else find_task
+        find = resolve_newest if to_read else partial(find_task, must_be_unique=must_be_unique)
         return [await find(client, text) for text in names]
     tasks = [task async for task in client.list_tasks(" AND ".join(label_filter(selector)))]
     if not tasks:

@@ -17,7 +17,6 @@ from intertie.cli.lazy import command_of
 from intertie.cli.options import Format, GlobalOptions, Output, Project, TaskId
 from intertie.cli.printing import print_result
 from intertie.cli.tasks.debug import Rank, read_input
-from intertie.cli.tasks.resolve import resolve_live
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.load import CREDENTIAL_VARIABLE
 from intertie.sdk.client import Client
@@ -65,7 +64,7 @@ def ssh_config(
 
     Example: intertie task ssh-config finetune
     """
-    call_api(open_client(ctx, project), lambda client: resolve_live(client, task_id))
+    call_api(open_client(ctx, project), lambda client: client.find_task(task_id))
     alias = host or _default_alias(task_id, rank)
     options = _options(ctx, project, task_id, rank)
     with _files() as files:
@@ -135,7 +134,7 @@ def _files() -> Iterator[SshFiles]:
 async def _proxy(client: Client, task_id: str, rank: int) -> None:
     with _files() as files:
         host_key = files.host_key(_key_name(client, task_id))
-    name = str((await resolve_live(client, task_id)).name)
+    name = str((await client.find_task(task_id)).name)
     with closing(await client.connect_ssh(name, host_key, rank=rank)) as stream:
         sending = asyncio.create_task(_send_input(stream))
         try:

@@ -150,7 +150,7 @@ def submit(
         reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
     if follow and count > 1:
         raise invalid("--follow", "works only with a single task", remedy=_USE_ARRAY)
-    specs = [_with_source(ctx, project, spec, resume_from) for spec in specs]
+    specs = [changed(spec, resume_from=resume_from or spec.resume_from) for spec in specs]
     if validate_only:
         specs = [_without_secrets(spec, secrets) for spec in specs]
         _validate(ctx, specs, base, project, output, must_match=fail_if_unmatched)
@@ -203,17 +203,6 @@ def _without_secrets(spec: TaskSpec, supplied: Mapping[str, str]) -> TaskSpec:
     names = tuple(name for name in run.secrets if name not in supplied)
     pull_secret = "" if run.image_pull_secret in supplied else run.image_pull_secret
     return changed(spec, run=changed(run, secrets=names, image_pull_secret=pull_secret))
-
-
-def _with_source(ctx: typer.Context, project: str, spec: TaskSpec, option: str) -> TaskSpec:
-    """Replace `resume_from`, or the option that overrides it, with the task's full name."""
-    if not (source := option or spec.resume_from):
-        return spec
-    source, at, selector = source.partition("@")
-    task = call_api(open_client(ctx, project), lambda client: client.find_task(source))
-    if task.is_stranded and task.wait is not None:
-        print_notice(f"note: {source} may still be running. It {task.wait.next}.")
-    return changed(spec, resume_from=f"{task.name}{at}{selector}")
 
 
 def _validate(

@@ -35,7 +35,6 @@ from intertie.cli.tasks.resolve import (
     Selector,
     TaskIds,
     label_filter,
-    resolve_live,
     resolve_newest,
     select,
 )
@@ -249,7 +248,7 @@ def wait(
 
     async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
-            tasks = await select(client, task_ids, selector, newest=True, all_users=True)
+            tasks = await select(client, task_ids, selector, to_read=True, all_users=True)
             names.extend(str(task.name) for task in tasks)
             return await wait_for(client, names, timeout_s=timeout, quiet=False)
 
@@ -387,7 +386,7 @@ def share(
         raise typer.BadParameter("give either names or --nobody", param_hint="NAME")
 
     async def call(client: Client) -> Task:
-        return await client.share_task(str((await resolve_live(client, task_id)).name), users or ())
+        return await client.share_task(str((await client.find_task(task_id)).name), users or ())
 
     task = call_api(open_client(ctx, project), call)
     names = ", ".join(task.shared_with) or "nobody else"

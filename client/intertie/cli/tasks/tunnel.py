@@ -13,7 +13,6 @@ from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, Project, TaskId
 from intertie.cli.printing import print_json_line, print_notice, print_result
 from intertie.cli.tasks.debug import Rank
-from intertie.cli.tasks.resolve import resolve_live
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.errors import IntertieError, invalid
 from intertie.model.units import format_size
@@ -50,7 +49,7 @@ def port_forward(
     host = f"[{address}]" if ":" in address else address
 
     async def serve(client: Client) -> None:
-        name = str((await resolve_live(client, task_id)).name)
+        name = str((await client.find_task(task_id)).name)
         async with AsyncExitStack() as stack:
             forwards = []
             for local, port in pairs:
@@ -115,7 +114,7 @@ def cp(
         ctx.fail("Give one ID:PATH and one local path. Start a local name that has a colon with ./")
 
     async def copy(client: Client) -> CopyResult:
-        name = str((await resolve_live(client, remote[1])).name)
+        name = str((await client.find_task(remote[1])).name)
         with transfer_progress("Copying") as on_progress:
             if remote_source:
                 return await client.copy_from_task(

@@ -1,18 +1,25 @@
-"""Find the task that a name or ID refers to."""
+"""Find the task that a name or ID refers to.
 
+A name means the caller's newest task of that name, whatever its state. Only a workspace or service
+that still exists keeps its name. A caller can refuse that task, but never gets another instead.
+"""
+
+import logging
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Protocol
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import indexes_of, member_id
 from intertie.model.names import TASK_ID, TaskName
 from intertie.model.spec import Kind
+from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.connection import Connection
 
 _MEMBER = re.compile(r"(.+)\[([0-9]{1,9})\]")
 MAX_NAMED = 8
+_log = logging.getLogger("intertie.files")
 
 
 class TaskSource(Protocol):
@@ -45,19 +52,38 @@ async def find_task(
     text: str,
     *,
     any_user: bool = False,
-    prefer_live: bool = False,
-    on_guess: Callable[[str], None] | None = None,
+    allow_prefix: bool = False,
+    must_be_unique: bool = False,
+    field: str = "",
 ) -> Task:
-    """Return the task that `text` refers to. See `Client.find_task`.
+    """Return the task that `text` refers to, and log the choice unless it is obvious.
 
-    With `prefer_live`, tasks that have ended or are being cancelled count only if no other matches.
-    With `on_guess`, a unique prefix also matches, and a shared name selects the newest task. The
-    function then gets a note for the user. Never change or enter a task that was found this way.
+    Args:
+        client: Looks up tasks.
+        text: A name or ID, as for `Client.find_task`.
+        any_user: Accept another user's task, if the caller has none of that name.
+        allow_prefix: Accept a unique prefix. Never change or enter a task that was found this way.
+        must_be_unique: Refuse a name that several tasks have.
+        field: The field of a spec that has the name. With it, every choice is logged.
     """
     if not text:  # an unset shell variable must not select a task
         raise invalid("ID", "is empty", remedy="Pass the name or ID of a task.")
     name, index = split_member(text)
-    task = await _find(client, name, any_user, prefer_live, on_guess)
+    if name.startswith("projects/"):
+        task = await client.get_task(str(TaskName.parse(name)))
+    elif TASK_ID.fullmatch(name):
+        task = await client.get_task(f"projects/{client.project}/tasks/{name}")
+    else:
+        task, *others = matches = await _matches(client, name, allow_prefix)
+        is_own = task.user == client.connection.user
+        is_exact = task.display_name == name
+        if not (is_own or any_user):
+            raise other_user_error([task])
+        if others and (must_be_unique or not is_exact):
+            message = f"{name!r} is not unique: {_candidates(matches)}."
+            raise error(Reason.INVALID_FIELD, message, remedy="Pass the ID of one of them.")
+        if field or others or not (is_own and is_exact):
+            _log.warning("%s%s", f"{field}: " if field else "", _choice(task, others))
     if index is None:
         return task
     if task.members is None or task.spec is None:
@@ -68,23 +94,24 @@ async def find_task(
     return await client.get_task(member_id(str(task.name), index))
 
 
-async def _find(
-    client: TaskSource,
-    text: str,
-    any_user: bool,
-    prefer_live: bool,
-    on_guess: Callable[[str], None] | None,
-) -> Task:
-    if text.startswith("projects/"):
-        return await client.get_task(str(TaskName.parse(text)))
-    if TASK_ID.fullmatch(text):
-        return await client.get_task(f"projects/{client.project}/tasks/{text}")
-    user = client.connection.user
-    matches = await _find_by_name(client, text, prefer_live, f"user = {quoted(user)}")
-    # The revisions of a service share its name, whoever deployed them.
-    if not matches or all(task.spec and task.spec.kind is Kind.SERVICE for task in matches):
-        matches = await _find_by_name(client, text, prefer_live)
-    if on_guess and not matches:
+def _choice(task: Task, others: list[Task]) -> str:
+    """Name the chosen task, and the namesakes that the user may have meant."""
+    text = f"using {_candidates([task])}"
+    notable = [other for other in others if not other.is_final]
+    if task.state is not TaskState.SUCCEEDED:
+        notable += [other for other in others if other.state is TaskState.SUCCEEDED][:1]
+    return f"{text}, not {_candidates(notable)}" if notable else text
+
+
+async def _matches(client: TaskSource, text: str, allow_prefix: bool) -> list[Task]:
+    """Return the task that a name means, followed by some others that match it."""
+    matches = await _find_by_name(client, text, f"user = {quoted(client.connection.user)}")
+    if not matches:
+        matches = await _find_by_name(client, text)
+    elif all(task.spec and task.spec.kind is Kind.SERVICE for task in matches):
+        # The revisions of a service share its name, whoever deployed them.
+        matches = await _find_by_name(client, text, "kind = service")
+    if allow_prefix and not matches:
         matches = await _find_by_prefix(client, text)
     if not matches:
         raise error(
@@ -92,34 +119,24 @@ async def _find(
             f"No task in project {client.project} has the name or ID {text!r}.",
             remedy="List the tasks: intertie task list.",
         )
-    if not any_user and all(task.user != user for task in matches):
-        raise other_user_error(matches)
-    task = matches[0]
-    if len(matches) > 1:
-        # A prefix can match unrelated tasks, so only an exact name selects the newest.
-        if on_guess is None or task.display_name != text:
-            message = f"{text!r} is not unique: {_candidates(matches)}."
-            raise error(Reason.INVALID_FIELD, message, remedy="Pass the ID of one of them.")
-        on_guess(f"several tasks have this name; using the newest, {task.id}")
-    elif on_guess and (task.display_name != text or task.user != user):
-        on_guess(f"using {_candidates(matches)}")
-    return task
+    return matches
 
 
-async def _find_by_name(
-    client: TaskSource, name: str, prefer_live: bool, *comparisons: str
-) -> list[Task]:
+async def _find_by_name(client: TaskSource, name: str, *comparisons: str) -> list[Task]:
     # The server applies every condition, so that the limit cannot hide a match.
     query = " AND ".join((f"display_name = {quoted(name)}", *comparisons))
-    searches = [(query, MAX_NAMED + 1)]
-    if prefer_live:
-        live = f"{query} AND finished = false AND state != CANCELLING"
-        searches = [(live, MAX_NAMED + 1), (query, 1)]
-    for expression, limit in searches:
-        tasks = client.list_tasks(expression, limit=limit)
-        if matches := [t async for t in tasks if t.display_name == name]:  # `*` is no wildcard.
-            return matches
-    return []
+    tasks = client.list_tasks(query, limit=MAX_NAMED + 1)
+    matches = {t.id: t async for t in tasks if t.display_name == name}  # `*` is no wildcard.
+    if len(matches) > MAX_NAMED:
+        for kinds in ("kind = workspace", "kind != workspace"):
+            live = client.list_tasks(f"{query} AND finished = false AND {kinds}", limit=MAX_NAMED)
+            matches |= {task.id: task async for task in live}
+    return sorted(matches.values(), key=_keeps_name, reverse=True)
+
+
+def _keeps_name(task: Task) -> bool:
+    is_serving = task.spec and task.spec.service and task.state is not TaskState.CANCELLING
+    return not task.is_final and bool(task.is_workspace or is_serving)
 
 
 async def _find_by_prefix(client: TaskSource, text: str) -> list[Task]:

@@ -37,6 +37,7 @@ from intertie.sdk.calls.names import TaskSource, find_task, split_member
 
 PIPELINE_LABEL = "pipeline"
 """The label that the tasks of one submission of a pipeline share."""
+_log = logging.getLogger("intertie.files")
 
 
 async def link(
@@ -60,6 +61,8 @@ async def link(
     """
     linked: dict[str, TaskSpec] = {}
     for spec in _in_order(specs):
+        if spec.resume_from:
+            spec = await _with_source(client, spec, [s.name for s in specs if s is not spec])
         upstream: dict[str, TaskSpec] = {}
         ids: dict[str, str] = {}
         for field, text in references(spec):
@@ -91,6 +94,19 @@ async def link(
             _check_start_order(linked)
             break
     return list(linked.values())
+
+
+async def _with_source(client: TaskSource, spec: TaskSpec, steps: Sequence[str]) -> TaskSpec:
+    """Replace a name or ID in `resume_from` with the task's full name."""
+    text, at, selector = spec.resume_from.partition("@")
+    if split_member(text)[0] in steps:
+        problem = f"{text} is submitted with {spec.name}, so it has no checkpoint yet"
+        remedy = f"Read its outputs with task:{text}, or pass the ID of an earlier task."
+        raise invalid("resume_from", problem, remedy=remedy)
+    task = await _find_upstream(client, "resume_from", text, (), any_user=False)
+    if task.is_stranded and task.wait is not None and text != str(task.name):
+        _log.warning("%s may still be running. It %s.", text, task.wait.next)
+    return changed(spec, resume_from=f"{task.name}{at}{selector}")
 
 
 async def _inherit_again(
@@ -144,7 +160,7 @@ async def _connect(
         field = f"{source}: {field}" if len(specs) > 1 else field
         name, index = split_member(text)
         if name == source or name not in specs:
-            task = await _find_upstream(client, field, text, list(specs), is_link=True)
+            task = await _find_upstream(client, field, text, list(specs), any_user=False)
             if must_be_viable and task.is_final:
                 message = f"{field}: {text} has ended: it is {task.state}."
                 raise error(Reason.WRONG_STATE, message, remedy="Submit or retry it first.")
@@ -223,13 +239,13 @@ def _in_order(specs: Sequence[TaskSpec]) -> list[TaskSpec]:
 
 
 async def _find_upstream(
-    client: TaskSource, field: str, text: str, names: Sequence[str], *, is_link: bool = False
+    client: TaskSource, field: str, text: str, names: Sequence[str], *, any_user: bool = True
 ) -> Task:
     if text.startswith("projects/") and not text.startswith(f"projects/{client.project}/"):
         remedy = f"Name a task of project {client.project}."
         raise invalid(field, f"{text} belongs to another project", remedy=remedy)
     try:
-        task = await find_task(client, text, any_user=not is_link, prefer_live=is_link)
+        return await find_task(client, text, any_user=any_user, field=field)
     except IntertieError as exc:
         if exc.reason not in (Reason.NOT_FOUND, Reason.INVALID_FIELD):
             raise
@@ -238,11 +254,6 @@ async def _find_upstream(
         else:
             problem = exc.message.rstrip(".") + f"{suggestion(text, tuple(names))}."
         raise error(exc.reason, f"{field}: {problem}", remedy=exc.remedy) from None
-    if task.user != client.connection.user and text == task.display_name:
-        logging.getLogger("intertie.files").warning(
-            "%s: %s is a task of %s", field, text, task.user
-        )
-    return task
 
 
 def _check_viable(field: str, task: Task, spec: TaskSpec) -> None:
