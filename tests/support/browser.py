@@ -58,6 +58,14 @@ class Browser:
             assert not findings, f"{name}, {theme}: {findings}"
         assert not self.errors, self.errors
 
+    async def check_table_fits(self, name: str) -> None:
+        """Check that the page's table needs no scrolling in the window of a small laptop."""
+        await self.page.set_viewport_size({"width": 1200, "height": 800})
+        if directory := os.environ.get("INTERTIE_TEST_SCREENSHOTS"):
+            await self.page.screenshot(path=Path(directory, f"{name}-laptop.png"), caret="initial")
+        table = self.page.locator(".table-responsive")
+        assert await table.evaluate("(table) => table.scrollWidth - table.clientWidth") == 0, name
+
 
 @asynccontextmanager
 async def open_browser(program: Path | None = None) -> AsyncIterator[Browser]:

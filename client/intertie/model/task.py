@@ -9,7 +9,7 @@ from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
 from intertie.model.names import TaskName
 from intertie.model.run_conditions import RunCondition, StagingProgress
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Kind, TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
     FailureClass,
@@ -385,6 +385,11 @@ class Task(Value, frozen=True, kw_only=True):
     def is_workspace(self) -> bool:
         """Whether this is a workspace. One that is HELD is stopped."""
         return self.spec is not None and self.spec.workspace is not None
+
+    @property
+    def is_service(self) -> bool:
+        """Whether this is a revision of a service, or one of its replicas."""
+        return self.spec is not None and self.spec.kind is Kind.SERVICE
 
     @property
     def has_home(self) -> bool:

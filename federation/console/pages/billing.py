@@ -1,6 +1,7 @@
 """Spending, balances, invoices and exports. The API decides which payers a user may read."""
 
 import json
+from calendar import monthrange
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -29,8 +30,8 @@ INVOICES_PER_PAGE = 50
 def _usage_query(visit: Visit) -> dict[str, str]:
     """Return the report's request. Grouping by task reads every charge, so only the CLI does it."""
     by = visit.query("by", "project")
-    if by not in ("project", "region", "label"):
-        raise invalid("by", "must be project, region or label")
+    if by not in ("project", "name", "region", "label"):
+        raise invalid("by", "must be project, name, region or label")
     if by == "label" and not visit.query("label"):
         raise invalid("label", "is required", remedy="Enter the key of a label, such as team.")
     group_by = f"label:{visit.query('label')}" if by == "label" else by
@@ -42,7 +43,7 @@ def _month(visit: Visit) -> str:
 
 
 async def show_spending(visit: Visit) -> Response:
-    """Show a month's cost by project, region or label, highest first."""
+    """Show a month's cost by day, and by project, name, region or label, highest first."""
     rows = list[dict[str, str]]()
     notices = list[str]()
     problem = None
@@ -61,7 +62,21 @@ async def show_spending(visit: Visit) -> Response:
     for row in rows:  # Several payers can have the same group. Currencies are never added up.
         costs[row["currency"]][row["group"]] += Decimal(row["cost"])
     values = {"rows": rows, "costs": costs, "notices": notices, "problem": problem}
+    values["daily"] = await _daily_costs(visit) if rows else {}
     return visit.render("billing/spending.html", month=_month(visit), limit=MAX_ROWS, **values)
+
+
+async def _daily_costs(visit: Visit) -> dict[str, dict[str, Decimal]]:
+    """Return the cost by currency and day. Late usage adds days of earlier months."""
+    month = _month(visit)
+    _, length = monthrange(int(month[:4]), int(month[5:]))
+    days = [f"{month}-{day:02}" for day in range(1, length + 1)]
+    costs = defaultdict[str, dict[str, Decimal]](lambda: dict.fromkeys(days, Decimal(0)))
+    query = _usage_query(visit) | {"group_by": "day"}
+    async for page in ReportClient(visit.connection).read("usage", **query):
+        for _month_name, _payer, day, currency, cost, *_quantities in page.rows:
+            costs[currency][day] = costs[currency].get(day, 0) + Decimal(cost)
+    return costs
 
 
 async def export_usage(visit: Visit) -> Response:

@@ -230,6 +230,7 @@ def test_follow_streams_logs_and_propagates_exit_code(harness: CliHarness) -> No
     assert out == ""
     assert "oh\n" in err
     assert "FAILED" in err
+    assert err.endswith("cost: nothing so far\n"), "this region has reported no usage"
 
 
 def test_ctrl_c_during_wait_leaves_task_running(harness: CliHarness) -> None:

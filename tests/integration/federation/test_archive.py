@@ -205,7 +205,9 @@ async def test_grants_of_ended_runs_are_pruned_and_served_from_the_archive(
     store = Grants(federation.store, federation.signer, SystemClock(), Archive(str(archive)))
     found = await store.find(ended.grant_sha256)
     assert found is not None
-    assert found.labels == {"team": "vision", "intertie:user": "ann"}, "late usage needs them"
+    assert found.labels.items() > {("team", "vision"), ("intertie:user", "ann")}, (
+        "late usage needs them"
+    )
 
     grants = archive / "grants"
     shutil.copy(grants / f"{running.grant_sha256}.json", grants / f"{ended.grant_sha256}.json")

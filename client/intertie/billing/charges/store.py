@@ -1,15 +1,16 @@
 """The SQL tables of charges, closes, invoices and disputes.
 
 `charges` has one row per task, SKU and hour. `charge_totals` sums them without task and hour, once
-for all tasks and once for each label. A report that reads it does not depend on the number of
-records or tasks. `charge_grants` holds each grant's `GrantState`. Its `exceeded_ms` is the time of
-the last observation if the grant is over its limit or has a cancel that may be late, and
+for all tasks and once for each label and day. A report that reads it does not depend on the number
+of records or tasks. `charge_grants` holds each grant's `GrantState`. Its `exceeded_ms` is the time
+of the last observation if the grant is over its limit or has a cancel that may be late, and
 otherwise 0.
 
 Every commit names the version of the tables that it has read, and fails if that has changed. A
 commit also stores how far each log is rated, so no entry is rated twice or skipped.
 """
 
+import time
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Self
@@ -29,6 +30,8 @@ from intertie.billing.reports.settlement import SettlementTerms
 from intertie.model.disputes import Dispute, DisputeState
 
 PAGE_ROWS = 2_000
+DAY_LABEL = "intertie:day"
+"""Splits the totals by the day of the usage in UTC, as `YYYY-MM-DD`. No charge has this label."""
 SignedInvoice = tuple[Invoice, bytes]
 """An invoice or credit note, and its envelope."""
 
@@ -348,7 +351,8 @@ def _add_charges(charges: Sequence[Charge]) -> list[Write]:
     for charge in charges:
         line = (charge.period, charge.part, charge.payer, charge.line)
         _merge(hourly, (line, charge.task, charge.hour_ms), charge)
-        for label in (("", ""), *charge.labels.items()):
+        day = time.strftime("%Y-%m-%d", time.gmtime(charge.hour_ms // 1000))
+        for label in (("", ""), (DAY_LABEL, day), *charge.labels.items()):
             _merge(totals, (*label, line), charge)
     total_rows = []
     for (name, value, _), charge in totals.items():

@@ -40,12 +40,17 @@ def usage(
     ctx: typer.Context,
     month: Month = "",
     by: Annotated[
-        str, typer.Option(metavar="GROUP", help="project, user, task, region or label:KEY.")
+        str,
+        typer.Option(metavar="GROUP", help="project, user, name, task, region, day or label:KEY."),
     ] = "project",
     payer: Payer = "",
     output: Output = ReportFormat.TABLE,
 ) -> None:
-    """Show a month's hours and cost by project, user, task, region or label. The table is rounded.
+    """Show a month's hours and cost by project, user, name, task, region, day or label.
+
+    By name, a sweep or a service is one row. The table is rounded.
+
+    Example: intertie bill usage --by name
 
     Example: intertie bill usage --month 2026-11 --by label:team -o csv > teams.csv
     """

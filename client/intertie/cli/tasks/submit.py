@@ -30,6 +30,7 @@ from intertie.cli.printing import (
     progress_to_stderr,
 )
 from intertie.cli.tasks import inline
+from intertie.cli.tasks.cost import print_cost
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.plan_view import print_price, suggest_interruptible, warn_about
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
@@ -280,6 +281,8 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             ended = await _follow(client, submission, all_ranks(created[0]))
         else:
             ended = await _wait(client, submission)
+    if submission.follow and not submission.quiet:
+        await print_cost(client, ended)
     if not submission.follow or output is not Format.TABLE:
         _print_ended(ended, submission, output)
     return ended

@@ -3,9 +3,11 @@
 import asyncio
 from collections.abc import Mapping
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Annotated
 
 import typer
+from msgspec.structs import asdict
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
@@ -22,6 +24,7 @@ from intertie.cli.options import (
     reject_options,
 )
 from intertie.cli.printing import (
+    Column,
     print_json_line,
     print_lines,
     print_notice,
@@ -29,6 +32,7 @@ from intertie.cli.printing import (
     print_structured,
 )
 from intertie.cli.tasks import checkpoint, notifications, recovery
+from intertie.cli.tasks.cost import TaskCost, read_cost
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.resolve import (
     AllUsers,
@@ -172,15 +176,18 @@ async def _list_and_count(
 def show(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """Show one task.
+    """Show one task, with its cost so far.
 
     Example: intertie task show finetune
     """
 
-    async def call(client: Client) -> Task:
-        return await client.with_details(await resolve_newest(client, task_id))
+    async def call(client: Client) -> tuple[Task, TaskCost]:
+        task = await client.with_details(await resolve_newest(client, task_id))
+        return task, await read_cost(client, [task])
 
-    TASK.print_one(call_api(open_client(ctx, project), call), output)
+    task, cost = call_api(open_client(ctx, project), call)
+    columns: list[Column[Task]] = [*TASK.columns, Column("cost", lambda _: str(cost))]
+    replace(TASK, columns=columns, extra={"cost": asdict(cost)}).print_one(task, output)
 
 
 @app.command()

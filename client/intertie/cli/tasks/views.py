@@ -29,6 +29,8 @@ _ACTIVE_STATES = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
 def state_reason(task: Task) -> str:
     """Describe why a task is waiting or how it ended. For an array, start with its summary."""
     summary = format_summary(task.members, task.state) if task.members else ""
+    if task.members and task.is_service:
+        summary = f"replicas: {task.members.running} running, {task.members.pending} pending"
     return "; ".join(filter(None, dict.fromkeys((summary, _own_reason(task)))))
 
 

@@ -25,7 +25,7 @@ from intertie.billing.metering.observation import (
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import max_hourly_nanos
 from intertie.model.money import NANOS, Money
-from intertie.model.names import USER_LABEL
+from intertie.model.names import NAME_LABEL, USER_LABEL
 from intertie.model.spec import Budget
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task
@@ -371,7 +371,7 @@ class ReservationLedger:
             account=_account_of(task) if hourly_nanos else "",
             hourly_nanos=hourly_nanos,
             limited=bool(grant.budget_ms),
-            labels={**spec_of(task).labels, USER_LABEL: task.user},
+            labels={**spec_of(task).labels, USER_LABEL: task.user, NAME_LABEL: spec_of(task).name},
         )
         self._write(reservation)
         if reservation.account:

@@ -10,7 +10,12 @@ from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
 from federation.server.billing.reports.reconcile import Reconciler
 from federation.server.billing.reports.settlement import credit_rows, read_payback, read_period
-from federation.server.billing.reports.usage import ReportScope, focus_rows, usage_rows
+from federation.server.billing.reports.usage import (
+    GROUP_LABELS,
+    ReportScope,
+    focus_rows,
+    usage_rows,
+)
 from federation.server.task.reader import TaskReader
 from intertie.api.metering.v1 import report_service_pb2 as pb
 from intertie.api.metering.v1 import report_service_pb2_grpc as pb_grpc
@@ -98,12 +103,12 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
     async def _usage(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         by = request.group_by or "project"
         is_label = by.startswith("label:") and LABEL_KEY.fullmatch(by.partition(":")[2])
-        if by not in ("project", "user", "task", "region") and not is_label:
-            remedy = "Use project, user, task, region or label:KEY, such as label:team."
+        if by not in ("project", "task", "region", *GROUP_LABELS) and not is_label:
+            remedy = "Use project, user, name, task, region, day or label:KEY, such as label:team."
             raise invalid("group_by", f"cannot group by {by[:80]!r}", remedy=remedy)
         columns = columns_of(text=f"month payer {by} currency", decimal=SUM_COLUMNS)
         pages = _pages(columns, usage_rows(self._store, self._scope(request.payer, month), by))
-        if is_label or by == "user":
+        if is_label or by in GROUP_LABELS:
             # It subtracts one query from another, so both must see the same charges.
             async with self._billing.snapshot():
                 complete = [page async for page in pages]

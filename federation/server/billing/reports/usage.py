@@ -5,14 +5,16 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.billing.charges.store import ChargeStore
+from intertie.billing.charges.store import DAY_LABEL, ChargeStore
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports.focus import Exporter
 from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import SUM_COLUMNS, Sums
-from intertie.model.names import USER_LABEL
+from intertie.model.names import NAME_LABEL, USER_LABEL
 
+GROUP_LABELS = {"user": USER_LABEL, "name": NAME_LABEL, "day": DAY_LABEL}
+"""The groups whose totals are stored like those of a label."""
 _KINDS = (*BILLED, ChargeKind.INFO)
 _Groups = dict[tuple[str, str, str], Sums]
 """Sums by payer, group and currency."""
@@ -38,7 +40,7 @@ async def usage_rows(store: ChargeStore, scope: ReportScope, group_by: str) -> A
     on the number of records. Usage without the label has an empty group.
     """
     groups: _Groups = defaultdict(Sums)
-    label = USER_LABEL if group_by == "user" else group_by.partition(":")[2]
+    label = GROUP_LABELS.get(group_by, group_by.partition(":")[2])
     if label:
         async for charge in store.totals(scope.period, scope.payer, label=label, kinds=_KINDS):
             if scope.includes(charge):

@@ -236,3 +236,10 @@ def test_finops_validator_accepts_credit_notes(tmp_path: Path, background: Backg
         billed.harness.ok("bill", "export", "--out", str(tmp_path / "focus.csv"), identity=BILLING)
     assert "goodwill" in (tmp_path / "focus.csv").read_text()
     assert failed_rules(tmp_path / "focus.csv") == set()
+
+
+def test_usage_by_day_agrees_with_the_hourly_export(billed: BilledMonth) -> None:
+    hours = [row for row in billed.rows("export") if row["PricingQuantity"]]
+    days = [{**row, "day": row["ChargePeriodStart"][:10]} for row in hours]
+    rows = billed.rows("usage", "--by", "day")
+    assert totals(rows, "cost", "day") == totals(days, "ListCost", "day")
