@@ -683,7 +683,6 @@ class Application:
         activity = ActivityMonitor(
             running=self._running,
             stats=stats,
-            supervisor=self.supervisor,
             sandbox=self.sandbox,
             directories=directories,
             clock=self._clock,

@@ -26,6 +26,7 @@ FLOWER_VENV = TOOLS / "flower"
 AWS_VENV = TOOLS / "aws"
 CONDA_PREFIX = TOOLS / "conda"
 FOCUS_PREFIX = TOOLS / "focus"
+CODE_SERVER_PREFIX = TOOLS / "code-server"
 WHEELS = TOOLS / "wheels"
 NOTEBOOK_WHEELS = WHEELS / "notebooks"
 GPU_SOFTWARE = TOOLS / "gpu"
@@ -183,6 +184,7 @@ def main(purpose: str) -> int:
         install_flower()
         install_gpu_software()
         install_focus_validator()
+        install_code_server()
         install_axe()
         install_node_modules()
     return 0
@@ -285,6 +287,15 @@ def install_focus_validator() -> Path:
     return python
 
 
+def install_code_server() -> Path:
+    """Install code-server, with its own Node.js, if it is missing. Return its prefix."""
+    if not (CODE_SERVER_PREFIX / "bin" / "code-server").exists():
+        progress("installing code-server into .tools/")
+        create = ["micromamba", "create", "-qy", "-p", str(CODE_SERVER_PREFIX), "-c", "conda-forge"]
+        subprocess.run([*create, "code-server"], check=True)
+    return CODE_SERVER_PREFIX.resolve()
+
+
 def missing_packages(purpose: str) -> list[str]:
     """Return the Debian packages whose programs are not installed."""
     programs = dict(DEMO_PROGRAMS if purpose == "demo" else TEST_PROGRAMS)
@@ -292,6 +303,7 @@ def missing_packages(purpose: str) -> list[str]:
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
     if purpose == "heavy":
         programs |= BROWSER_PROGRAMS | {"mmdebstrap": ("mmdebstrap",), "squid": ("squid",)}
+        programs["tmux"] = ("tmux",)
     if purpose == "hosts":
         programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | GUEST_PROGRAMS
     search = f"{os.environ.get('PATH', '')}:/usr/sbin"  # Only root has it in PATH on Debian.

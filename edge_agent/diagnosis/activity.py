@@ -1,20 +1,17 @@
 """Sample the usage of each run, for the console's plots and the idle timeout of workspaces."""
 
 import asyncio
-import os
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import islice
 
+from edge_agent.diagnosis.use_signs import read_signs
 from edge_agent.domain import idle
-from edge_agent.domain.events import EventSink, IdleChanged, RunKey
+from edge_agent.domain.events import ConditionChanged, EventSink, IdleChanged, RunKey
 from edge_agent.domain.run import NodeRun
-from edge_agent.drivers import translate
 from edge_agent.drivers.exec import ExecProcess
 from edge_agent.drivers.stats import StatsReader
-from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.run_files.directories import Directories
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.staging.bulkhead import Bulkhead
@@ -22,26 +19,31 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.formats.run_status import format_condition
 from intertie.model.agent_session import StartRun
-from intertie.model.debug import HISTORY_INTERVAL_MS, HISTORY_SAMPLES, RankStats
-from intertie.model.run_conditions import ConditionKind, find_condition
-from intertie.model.units import format_millis
+from intertie.model.debug import HISTORY_INTERVAL_MS, HISTORY_SAMPLES, RankStats, UseKind
+from intertie.model.run_conditions import ConditionKind, RunCondition, find_condition
+from intertie.model.units import format_millis, format_size
 
 _TICK_S = 1.0
 _WALL = 'for t in /dev/pts/[0-9]*; do printf "\\a\\r\\n%s\\r\\n" "$0" > "$t" & done; wait'
 _WALL_TIMEOUT_S = 10
-_MAX_TERMINALS = 256
-_MAX_PROCESSES = 16
+_FULL_DISK = 0.9
+_REST_FACTOR = 50
+"""Until a workspace seems idle, reading its files takes at most 2% of the time."""
 
 
 @dataclass(slots=True)
 class _Activity:
-    """One run. `used_ms` is on the boot clock, and `typed_ns` is a time of its terminals."""
+    """One run. Times are on the boot clock."""
 
     run: NodeRun
     used_ms: int
-    typed_ns: int = 0
-    is_warned: bool = False
+    last_use: UseKind = UseKind.START
+    warned_ms: int = 0
+    read_due_ms: int = 0
+    signs: dict[UseKind, int] = field(default_factory=dict)
+    seen: idle.SeenMessages = field(default_factory=set)
     history: deque[RankStats] = field(default_factory=lambda: deque(maxlen=HISTORY_SAMPLES))
 
 
@@ -51,7 +53,6 @@ class ActivityMonitor:
 
     running: Callable[[], Iterable[tuple[NodeRun, StartRun]]]
     stats: StatsReader
-    supervisor: SupervisorSession
     sandbox: Sandbox
     directories: Directories
     clock: Clock
@@ -63,10 +64,22 @@ class ActivityMonitor:
         """Return the samples of a run, oldest first."""
         return self._runs[key].history if key in self._runs else ()
 
-    def on_use(self, key: RunKey) -> None:
-        """Record that a user has done something in a run."""
-        if key in self._runs:
-            self._runs[key].used_ms = self._now_ms()
+    def on_use(self, key: RunKey, kind: UseKind | None) -> None:
+        """Record that a run is being used, unless `kind` is None."""
+        if kind is not None and key in self._runs:
+            self._runs[key].used_ms = self.now_ms()
+            self._runs[key].last_use = kind
+
+    def with_last_use(self, key: RunKey, stats: RankStats) -> RankStats:
+        """Add what last counted as use of a run, and when."""
+        if (activity := self._runs.get(key)) is None:
+            return stats
+        return changed(stats, last_use=activity.last_use, idle_ms=self.now_ms() - activity.used_ms)
+
+    def detector(self, key: RunKey, command: Sequence[str]) -> idle.InputDetector:
+        """Return the detector for a new session of a run."""
+        seen = self._runs[key].seen if key in self._runs else set()
+        return idle.InputDetector(command, seen, self.now_ms())
 
     async def run(self) -> None:
         """Watch the runs until cancelled."""
@@ -79,49 +92,78 @@ class ActivityMonitor:
                     await cancel_and_wait(watchers.pop(key))
                     del self._runs[key]
                 for key, (run, command) in running.items():
-                    self._runs.setdefault(key, _Activity(run, self._now_ms())).run = run
+                    self._runs.setdefault(key, _Activity(run, self.now_ms())).run = run
                     if key not in watchers or watchers[key].done():
                         watchers[key] = asyncio.create_task(self._watch(key, command))
         finally:
             await cancel_and_wait(*watchers.values())
 
     async def _watch(self, key: RunKey, command: StartRun) -> None:
-        timeout_ms = command.workspace.idle_timeout if command.workspace else 0
-        window_ms = max(1_000, min(HISTORY_INTERVAL_MS, timeout_ms // 4 or HISTORY_INTERVAL_MS))
-        history = self._runs[key].history
+        activity = self._runs[key]
+        history = activity.history
         before = None
         with self.bulkhead.catch(key, "usage sampling"), suppress(OSError, IntertieError):
             while True:
+                quarter_ms = _timeout_ms(activity.run, command) // 4 or HISTORY_INTERVAL_MS
+                window_ms = max(1_000, min(HISTORY_INTERVAL_MS, quarter_ms))
                 sample = await self.stats.read(command, window_ms / 1000)
                 at_ms = self.clock.now().utc_ms // HISTORY_INTERVAL_MS * HISTORY_INTERVAL_MS
                 if not history or history[-1].measured_ms < at_ms:
                     history.append(changed(sample, measured_ms=at_ms))
-                if idle.has_load(before or sample, sample, shares_device=command.device_share > 0):
-                    self.on_use(key)
-                if timeout_ms:
-                    await self._check_idle(self._runs[key], timeout_ms)
+                if command.workspace is not None:
+                    is_shared = command.device_share > 0
+                    self.on_use(
+                        key, idle.load_of(before or sample, sample, shares_device=is_shared)
+                    )
+                    await self._check_limits(activity.run, command, sample)
+                    await self._check_idle(activity, command)
                 before = sample
 
-    async def _check_idle(self, activity: _Activity, timeout_ms: int) -> None:
+    async def _check_limits(self, run: NodeRun, command: StartRun, sample: RankStats) -> None:
+        used = sample.disk_bytes or 0
+        is_full = 0 < command.disk * _FULL_DISK < used
+        details = {
+            ConditionKind.DISK_FULL: f"it has {format_size(command.disk)}" if is_full else "",
+            ConditionKind.OOM_KILLED: str(sample.oom_kills or ""),
+        }
+        for kind, detail in details.items():
+            self.post(ConditionChanged(key=run.key, kind=kind, detail=detail))
+            condition = RunCondition(kind=kind, detail=detail)
+            if detail and condition not in run.conditions:
+                await self._write_to_terminals(run.key, f"intertie: {format_condition(condition)}")
+
+    async def _read_signs(self, activity: _Activity, *, ignore: UseKind | None = None) -> None:
         key = activity.run.key
-        reply = await self.supervisor.call("processes", translate.run_fields(key, activity.run.n))
-        typed_ns = await asyncio.to_thread(_last_keystroke_ns, reply["pids"])
-        if typed_ns != activity.typed_ns:
-            activity.typed_ns = typed_ns
-            self.on_use(key)
+        started_ms = self.now_ms()
+        signs = await asyncio.to_thread(read_signs, self.directories.for_run(key))
+        activity.read_due_ms = started_ms + (self.now_ms() - started_ms) * _REST_FACTOR
+        for kind, value in signs.items():
+            if value != activity.signs.get(kind, value) and kind is not ignore:
+                self.on_use(key, kind)
+        activity.signs = signs
+
+    async def _check_idle(self, activity: _Activity, command: StartRun) -> None:
+        key = activity.run.key
+        now_ms = self.now_ms()
+        timeout_ms = _timeout_ms(activity.run, command)
         warning_ms = idle.warning_ms(timeout_ms)
-        left_ms = activity.used_ms + timeout_ms - self._now_ms()
+        idle_since_ms = now_ms - timeout_ms + warning_ms
         # A stop would lose the files that cannot be saved.
         unsaved = find_condition(activity.run.conditions, ConditionKind.CHECKPOINT_FAILING)
-        is_idle = left_ms <= warning_ms and not unsaved
-        is_overdue = is_idle and activity.is_warned and left_ms <= 0
+        may_stop = timeout_ms > 0 and not unsaved
+        if now_ms >= activity.read_due_ms or (may_stop and activity.used_ms <= idle_since_ms):
+            await self._read_signs(activity)
+        is_idle = may_stop and activity.used_ms <= idle_since_ms
+        # The user gets the whole warning period.
+        is_overdue = is_idle and 0 < activity.warned_ms <= now_ms - warning_ms
         self.post(IdleChanged(key=key, is_idle=is_idle, is_overdue=is_overdue))
-        was_warned = activity.is_warned
-        activity.is_warned = is_idle
-        if is_idle and not was_warned:
-            activity.used_ms += warning_ms - left_ms  # The user gets the whole warning period.
+        if not is_idle:
+            activity.warned_ms = 0
+        elif not activity.warned_ms:
+            activity.warned_ms = now_ms
             text = f"This workspace is idle. It stops in {format_millis(warning_ms)}"
             await self._write_to_terminals(key, f"intertie: {text} unless you press Enter.")
+            await self._read_signs(activity, ignore=UseKind.OUTPUT)  # The warning is output too.
 
     async def _write_to_terminals(self, key: RunKey, text: str) -> None:
         state_dir = self.directories.for_run(key).sandbox
@@ -135,20 +177,12 @@ class ActivityMonitor:
         finally:
             await process.close()
 
-    def _now_ms(self) -> int:
+    def now_ms(self) -> int:
+        """Return the time on the boot clock."""
         return self.clock.now().boot_ns // NS_PER_MS
 
 
-def _last_keystroke_ns(pids: Iterable[int]) -> int:
-    """Return when a terminal of the sandbox was last read, as w(1) does. Blocks."""
-    newest_ns = 0
-    for pid in sorted(pids)[:_MAX_PROCESSES]:
-        directory = f"/proc/{pid}/root/dev/pts"
-        with suppress(OSError):
-            if os.path.samefile(directory, "/dev/pts"):  # noqa: PTH121 - both are strings
-                continue  # The container's runtime sees the terminals of the host.
-            with os.scandir(directory) as entries:
-                for entry in islice(entries, _MAX_TERMINALS):
-                    if entry.name.isdigit():
-                        newest_ns = max(newest_ns, entry.stat(follow_symlinks=False).st_atime_ns)
-    return newest_ns
+def _timeout_ms(run: NodeRun, command: StartRun) -> int:
+    if run.idle_timeout_ms is not None:
+        return run.idle_timeout_ms
+    return command.workspace.idle_timeout if command.workspace else 0

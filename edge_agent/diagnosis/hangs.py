@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
-from edge_agent.domain.events import DeviceUseChanged, EventSink, ProgressChanged, RunKey
+from edge_agent.domain.events import ConditionChanged, EventSink, ProgressChanged, RunKey
 from edge_agent.domain.progress import (
     ActivitySample,
     DeviceUse,
@@ -27,6 +27,7 @@ from intertie.base.logs import logger
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.devices import DeviceSample
+from intertie.model.run_conditions import ConditionKind
 
 _TICK_S = 1.0
 _MAX_INTERVAL_MS = 5_000
@@ -59,7 +60,7 @@ class _History:
 
 @dataclass(eq=False)
 class HangDetector:
-    """Posts `ProgressChanged` and `DeviceUseChanged`. The region decides whether to restart a run.
+    """Posts `ProgressChanged` and `ConditionChanged`. The region decides whether to restart a run.
 
     Attributes:
         running: Returns the start commands of the runs that have processes.
@@ -107,7 +108,7 @@ class HangDetector:
             history.stuck = {s: pids & history.stuck.get(s, pids) for s, pids in now_in.items()}
         history.last = sample
         if (unused := history.device_use.update(sample, may_idle=command.may_idle)) is not None:
-            self.post(DeviceUseChanged(key=key, unused=unused))
+            self.post(ConditionChanged(key=key, kind=ConditionKind.DEVICE_UNUSED, detail=unused))
         await self._report(key, command, history, warning_ms)
 
     async def _report(

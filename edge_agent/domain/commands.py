@@ -9,8 +9,8 @@ and the region have already done so.
 from collections import deque
 
 from edge_agent.domain.events import (
+    ConditionChanged,
     DeviceMemoryExceeded,
-    DeviceUseChanged,
     DiskReserveUsed,
     IdleChanged,
     ImageResolved,
@@ -35,6 +35,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome
 from intertie.model.telemetry import DiskProblem, NodeTelemetry, reclaim_reason
+from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.residency.paths import check_path_bounds
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
@@ -168,6 +169,12 @@ class CommandHandler:
             reason, limit = event.message, Evidence.DEVICE_MEMORY
             self._stop(run, Stop(outcome=Outcome.FAILED, reason=reason, notice_ms=0, limit=limit))
 
+    def on_idle_timeout(self, message: SetIdleTimeout) -> None:
+        """Store a workspace's new idle timeout."""
+        run = self._store.runs.get(RunKey(message.task, message.token))
+        if run is not None and run.idle_timeout_ms != message.timeout_ms:
+            self._store.put(changed(run, idle_timeout_ms=message.timeout_ms))
+
     def on_idle_changed(self, event: IdleChanged) -> None:
         """Report or stop an idle workspace."""
         run = self._store.runs.get(event.key)
@@ -179,12 +186,12 @@ class CommandHandler:
             self._store.put(after)
             self._outbox.flush(after, resend=True)
 
-    def on_device_use_changed(self, event: DeviceUseChanged) -> None:
-        """Set or clear the warning about devices that a run holds without using them."""
+    def on_condition_changed(self, event: ConditionChanged) -> None:
+        """Set or clear a condition that a monitor has observed."""
         run = self._store.runs.get(event.key)
         if run is None or run.phase is not Phase.RUNNING:
             return
-        after = with_condition(run, ConditionKind.DEVICE_UNUSED, bool(event.unused), event.unused)
+        after = with_condition(run, event.kind, bool(event.detail), event.detail)
         if after != run:
             self._store.put(after)
             self._outbox.flush(after, resend=True)

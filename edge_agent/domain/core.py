@@ -11,8 +11,8 @@ from edge_agent.domain.checkpointing import CheckpointScheduler
 from edge_agent.domain.commands import CommandHandler
 from edge_agent.domain.events import (
     Collected,
+    ConditionChanged,
     DeviceMemoryExceeded,
-    DeviceUseChanged,
     DiskReserveUsed,
     Effect,
     Event,
@@ -73,6 +73,7 @@ from intertie.model.agent_session import (
 )
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices
+from intertie.model.workspaces import SetIdleTimeout
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
 from serverlib.runtime.timers import earliest
@@ -205,8 +206,8 @@ class AgentCore:
                 self._commands.on_disk_reserve_used(event)
             case ProgressChanged():
                 self._lifecycle.on_progress_changed(event)
-            case DeviceUseChanged():
-                self._commands.on_device_use_changed(event)
+            case ConditionChanged():
+                self._commands.on_condition_changed(event)
             case IdleChanged():
                 self._commands.on_idle_changed(event)
             case Staged():
@@ -258,6 +259,8 @@ class AgentCore:
                 self._commands.on_stop(message)
             case ScheduleStop():
                 self._commands.on_schedule_stop(message)
+            case SetIdleTimeout():
+                self._commands.on_idle_timeout(message)
             case AckRun():
                 self._commands.on_ack(RunKey(message.task, message.token))
             case AckUsage():

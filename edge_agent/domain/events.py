@@ -12,7 +12,7 @@ from intertie.base.values import Value, field
 from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
-from intertie.model.run_conditions import RunCondition, StagingProgress
+from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.task import SaveState, StoredFile
 from intertie.model.telemetry import DiskProblem, NodeTelemetry
 from intertie.model.token import Token
@@ -226,11 +226,12 @@ class ProgressChanged(Value, frozen=True, kw_only=True):
     is_overdue: bool = False
 
 
-class DeviceUseChanged(Value, frozen=True, kw_only=True):
-    """`unused` says how many of a run's devices have been idle for minutes, or is empty."""
+class ConditionChanged(Value, frozen=True, kw_only=True):
+    """Sets a condition of a running run, or clears it if `detail` is empty."""
 
     key: RunKey
-    unused: str
+    kind: ConditionKind
+    detail: str
 
 
 class IdleChanged(Value, frozen=True, kw_only=True):
@@ -339,7 +340,7 @@ Event = (
     | DiskReserveUsed
     | ProgressChanged
     | IdleChanged
-    | DeviceUseChanged
+    | ConditionChanged
     | Staged
     | StagingAdvanced
     | ImageResolved

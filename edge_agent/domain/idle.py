@@ -1,67 +1,121 @@
 """Decide whether a workspace is in use (docs/tasks/workspaces.md, "Idle timeout")."""
 
 import re
+from collections import deque
 from collections.abc import Sequence
 
-from intertie.model.debug import PORT_COMMAND, SSH_COMMAND, RankStats
+from intertie.model.debug import PORT_COMMAND, SSH_COMMAND, RankStats, UseKind
 
 MAX_WARNING_MS = 600_000
-MIN_DOWNLOAD_BYTES = 16 << 10
-"""A message of this size to the client is part of a copy, and not a refresh of a terminal."""
 _MIN_CPU_MILLIS = 100
 """JupyterLab, TensorBoard and the servers of editors stay below this while they only poll."""
 _MIN_DEVICE_PERCENT = 5
 _MIN_DISK_BYTES = 1 << 20
-_MAX_SSH_KEEPALIVE_BYTES = 160
-_POLLING = re.compile(rb"(GET|HEAD|OPTIONS) /|PUT /lab/api/workspaces/|POST \S{0,99}/data/plugin/")
-"""An unattended JupyterLab saves its layout every 10 seconds, and TensorBoard reads with POST."""
+_MIN_COPY_BYTES = 16 << 10
+"""A message of this size to the client is part of a copy, and not a refresh of a terminal."""
+_MIN_ACTION_BYTES = 400
+"""Running a notebook's cell sends more than this. An untouched code-server sends less than 200."""
+_MAX_REMEMBERED = 10_000
+_REQUEST = re.compile(rb"[A-Z]{3,7} (/[^ ?]{0,200})")
 _MAX_HEAD_BYTES = 16 << 10
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d{1,9})\r\n", re.IGNORECASE)
 _NAVIGATION = re.compile(rb"\r\nsec-fetch-mode: navigate\r\n", re.IGNORECASE)
-_CONTROL_FRAMES = b"\x88\x89\x8a"
-"""The first byte of a WebSocket's close, ping and pong (RFC 6455, section 5.5)."""
-_MASKED_HEADER_BYTES = 6
+_INTERVAL_MS = 5_000
+_MINUTE = 60_000 // _INTERVAL_MS
+_HISTORY = 5 * _MINUTE
+_ASSUMED_POLLING = 5
+"""Messages in an interval, until a session has a history of its own."""
+
+SeenMessages = set[tuple[bytes, int]]
+"""The URL path, if any, and the size of the messages that a run has received."""
+
+
+class _MessageRate:
+    """Counts messages in intervals of 5 seconds, for 5 minutes."""
+
+    def __init__(self, assumed: int, now_ms: int) -> None:
+        self._counts = deque([assumed] * _HISTORY, maxlen=_HISTORY)
+        self._interval = now_ms // _INTERVAL_MS
+
+    def add(self, now_ms: int) -> int:
+        """Count a message. Return the lowest count of the last 3 intervals, to ignore bursts."""
+        interval = now_ms // _INTERVAL_MS
+        self._counts.extend([0] * min(_HISTORY, interval - self._interval))
+        self._interval = interval
+        self._counts[-1] += 1
+        return min(self._counts[-age] for age in (1, 2, 3))
+
+    def baseline(self) -> float:
+        """Return the average count of the quietest minute."""
+        counts = list(self._counts)
+        return min(sum(counts[at : at + _MINUTE]) for at in range(0, _HISTORY, _MINUTE)) / _MINUTE
 
 
 class InputDetector:
-    """Tells a user's input from polling and keepalives, in one session with a `command`."""
+    """Tells a user's input from the timers of a client, in one session with a `command`.
 
-    def __init__(self, command: Sequence[str]) -> None:
+    Timers repeat their messages at a steady rate, so input is a rise of the rate or a new message.
+    Only the rate is visible through SSH. A browser changes connections, so sessions share `seen`.
+    """
+
+    def __init__(self, command: Sequence[str], seen: SeenMessages, now_ms: int) -> None:
         self._program = command[0] if command else ""
+        self._seen = seen
+        self._received = _MessageRate(_ASSUMED_POLLING, now_ms)
+        self._copied = _MessageRate(0, now_ms)
         self._body_bytes = 0
-        """What remains of the body of a polling request."""
+        """What remains of the body of an HTTP request."""
 
-    def is_input(self, data: bytes) -> bool:
-        """Classify the next data from the client. What is not recognized counts as input."""
-        if self._program == SSH_COMMAND:
-            # A keystroke is as small as a keepalive, so it is detected at the terminal instead.
-            return len(data) > _MAX_SSH_KEEPALIVE_BYTES
-        if self._program != PORT_COMMAND:
-            return bool(data)
+    def on_input(self, data: bytes, now_ms: int) -> UseKind | None:
+        """Return the use that the next data from the client shows, if any."""
+        if not data:
+            return None
+        if self._program not in (PORT_COMMAND, SSH_COMMAND):
+            return UseKind.SESSION
+        # In an interval, code-server sends 7 to 12 messages by itself, and 3 more for each key.
+        has_risen = self._received.add(now_ms) > 2 * self._received.baseline() + 3
+        is_new = self._program == PORT_COMMAND and self._is_new(data)
+        return UseKind.CONNECTION if has_risen or is_new else None
+
+    def on_output(self, data: bytes, now_ms: int) -> UseKind | None:
+        """Return SESSION if data to the client is part of a lasting copy."""
+        is_large = self._program != PORT_COMMAND and len(data) >= _MIN_COPY_BYTES
+        return UseKind.SESSION if is_large and self._copied.add(now_ms) else None
+
+    def _is_new(self, data: bytes) -> bool:
         skipped = min(self._body_bytes, len(data))
         self._body_bytes -= skipped
         data = data[skipped:]
-        if _POLLING.match(data):
+        message = (b"", len(data))
+        if request := _REQUEST.match(data):
             head = data[:_MAX_HEAD_BYTES].partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
-            if length := _CONTENT_LENGTH.search(head):
-                self._body_bytes = max(0, len(head) + int(length[1]) - len(data))
-            return _NAVIGATION.search(head) is not None
-        if len(data) >= _MASKED_HEADER_BYTES and data[0] in _CONTROL_FRAMES:
-            return len(data) != _MASKED_HEADER_BYTES + (data[1] & 0x7F)
-        return bool(data)
+            length = _CONTENT_LENGTH.search(head)
+            if length is None:
+                return _NAVIGATION.search(head) is not None
+            self._body_bytes = max(0, len(head) + int(length[1]) - len(data))
+            message = (request[1], int(length[1]))
+        elif len(data) < _MIN_ACTION_BYTES:
+            return False
+        if len(self._seen) >= _MAX_REMEMBERED:
+            self._seen.clear()
+        is_new = message not in self._seen
+        self._seen.add(message)
+        return is_new
 
 
-def has_load(before: RankStats, after: RankStats, *, shares_device: bool) -> bool:
-    """Return whether a run has computed or downloaded something between two samples.
+def load_of(before: RankStats, after: RankStats, *, shares_device: bool) -> UseKind | None:
+    """Return how a run has computed or downloaded something between two samples, if it has.
 
     The utilization of a shared device may be a neighbor's, so only the run's CPU counts then.
     """
-    if (after.cpu_millis or 0) >= min(_MIN_CPU_MILLIS, after.cpu_limit_millis / 2):
-        return True
-    if abs((after.disk_bytes or 0) - (before.disk_bytes or 0)) >= _MIN_DISK_BYTES:
-        return True
     percent = max((device.utilization_percent or 0 for device in after.devices), default=0)
-    return percent >= _MIN_DEVICE_PERCENT and not shares_device
+    if percent >= _MIN_DEVICE_PERCENT and not shares_device:
+        return UseKind.DEVICE
+    if (after.cpu_millis or 0) >= min(_MIN_CPU_MILLIS, after.cpu_limit_millis / 2):
+        return UseKind.CPU
+    if abs((after.disk_bytes or 0) - (before.disk_bytes or 0)) >= _MIN_DISK_BYTES:
+        return UseKind.FILES
+    return None
 
 
 def warning_ms(timeout_ms: int) -> int:

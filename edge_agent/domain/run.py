@@ -142,6 +142,8 @@ class NodeRun(Value, frozen=True, kw_only=True):
     is_overdue: bool = False
     """Whether `stall` has lasted for the task's hang timeout."""
     conditions: tuple[RunCondition, ...] = ()
+    idle_timeout_ms: int | None = None
+    """Replaces `workspace.idle_timeout` of the start command."""
     needs_launch: bool = False
     """Whether the region has yet to confirm that all ranks of the gang have staged."""
     term_at_ns: int | None = None

@@ -31,6 +31,7 @@ from edge_agent.drivers.environment import (
     expanded_environment,
     rendezvous_port,
     search_path,
+    shell_of,
     task_argv,
     task_environment,
     with_host_port,
@@ -40,6 +41,7 @@ from edge_agent.drivers.rank_address import host_rank_address, with_rank_variabl
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
 from edge_agent.run_files.image_users import allow_host_access
 from edge_agent.run_files.steps import Mount, Prepared
+from edge_agent.sandbox import toolbox
 from edge_agent.sandbox.addresses import with_own_address
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.image import SandboxUser, read_file
@@ -141,7 +143,7 @@ class StartSpecBuilder:
             task_environment,
             directories=paths,
             prepared=prepared,
-            defaults=self._default_variables(prepared, user, cwd, container),
+            defaults=self._default_variables(command, prepared, user, cwd, container),
             operator=self._operator_variables(command, container),
             devices=settings.devices,
             device_variables=exposure.variables(command.devices, sandboxed=bool(container)),
@@ -180,12 +182,18 @@ class StartSpecBuilder:
         return FALLBACK_BIN if container else str(self._directories.bin)
 
     def _default_variables(
-        self, prepared: Prepared, user: SandboxUser, cwd: str, container: ContainerSpec | None
+        self,
+        command: StartRun,
+        prepared: Prepared,
+        user: SandboxUser,
+        cwd: str,
+        container: ContainerSpec | None,
     ) -> dict[str, str]:
         fallback = self._bin_directory(container)
         return {
             "PATH": search_path(prepared, self._settings.task_path, fallback),
             **_login_variables(user, cwd, container),
+            **({"SHELL": shell_of(prepared.image)} if command.workspace else {}),
             **({"TMPDIR": INSIDE.scratch} if container else {}),
         }
 
@@ -215,6 +223,7 @@ class StartSpecBuilder:
             cpu_millis=command.cpu or None,
             pids=max(pids, self._settings.pids),
             disk_bytes=disk_limit_bytes(command, directories) or None,
+            survives_oom=command.workspace is not None,
         )
 
     def _device_files(self, command: StartRun) -> dict[str, str]:
@@ -249,6 +258,10 @@ class StartSpecBuilder:
             self._sandbox, command, directories, prepared, uid=uid, user=user, device_mounts=mounts
         )
         container.files.update(settings)
+        if command.workspace is not None:
+            container.files.update(
+                toolbox.profile_files(prepared.image.rootfs if prepared.image else None)
+            )
         if command.workspace is not None and prepared.image is not None:
             # ssh looks for its keys in the account's home, whatever HOME says.
             accounts = read_file(prepared.image.rootfs, "/etc/passwd")
@@ -268,7 +281,10 @@ def disk_limit_bytes(command: StartRun, directories: RunDirectories) -> int:
     """Return the disk space that a run may use, or 0 if it has no limit."""
     disk = command.disk
     if disk and command.checkpoint is not None:
-        disk += Restored.read(directories).borrowed_bytes
+        restored = Restored.read(directories)
+        # A full home gets some more space, so that its user can log in and delete files.
+        for_home = min(restored.home_bytes, 4 * disk) + disk // 4
+        disk = max(disk + restored.borrowed_bytes, for_home)
     return disk
 
 

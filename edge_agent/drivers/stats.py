@@ -62,6 +62,7 @@ class StatsReader:
             memory_limit_bytes=command.memory,
             disk_bytes=usage["disk_bytes"],
             pids=usage["pids"],
+            oom_kills=usage["oom_kills"] or 0,
             output_age_ms=self._output_age_ms(key),
             devices=tuple(self._device_stats(i) for i in command.devices if i in self._devices),
         )

@@ -37,6 +37,8 @@ class Restored(Value, frozen=True, kw_only=True):
     borrowed: tuple[FileRef, ...] = ()
     live: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    home_bytes: int = 0
+    """The disk usage of a workspace's home, as the supervisor counts it."""
 
     def history(self, entries: Iterable[FileRef]) -> list[ObservedFile]:
         """Return the history with which some of its entries start."""

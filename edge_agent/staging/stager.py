@@ -46,6 +46,7 @@ from edge_agent.staging.home_restore import HomeRestorer
 from edge_agent.staging.overlap import Overlap, StagingSteps
 from edge_agent.staging.snapshot_restore import Restored, SnapshotWriter
 from edge_agent.staging.time_limit import with_time_limit
+from edge_agent.supervisor.machine.quota import scan
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.logs import logger
 from intertie.base.values import changed
@@ -265,7 +266,8 @@ class Stager:
         digests = _manifests_to_restore(snapshot, run.command)
         if run.command.workspace is not None:
             await HomeRestorer(run, self._blobs, self._snapshots).restore(snapshot)
-            return Restored(step=snapshot.step)
+            home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
+            return Restored(step=snapshot.step, home_bytes=home_bytes)
         if run.command.checkpoint_uri:
             async with open_snapshot(self._transfers, run, digests, self._directories.trees) as s3:
                 if s3 is not None:

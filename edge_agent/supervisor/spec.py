@@ -39,6 +39,8 @@ class Limits(NamedTuple):
     pids: int | None = None
     disk_bytes: int | None = None
     nofile: int | None = None
+    survives_oom: bool = False
+    """Whether exceeding `memory_bytes` kills only the largest process, instead of the run."""
 
 
 class StartSpec(NamedTuple):
@@ -229,7 +231,8 @@ def _limits(body: Body) -> Limits:
             f"limits.{unknown[0]}", f"unknown limit; expected one of {', '.join(Limits._fields)}"
         )
     try:
-        return Limits(*(read_optional_int(value, name, minimum=1) for name in Limits._fields))
+        numbers = [read_optional_int(value, name, minimum=1) for name in Limits._fields[:-1]]
+        return Limits._make([*numbers, value.get("survives_oom") is True])
     except ProtocolError as error:
         raise _invalid(f"limits.{error.field}", error.message) from None
 

@@ -18,9 +18,8 @@ from intertie.model.secrets import StoredSecret
 from intertie.model.services import ServiceKey
 from intertie.model.spec import Replicas, TaskSpec
 from intertie.model.states import RegionState
-from intertie.model.task import Task
+from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.token import Epoch
-from intertie.model.workspaces import WorkspaceChanges
 from intertie.rules.residency import Policy
 from intertie.rules.scheduling.settings import RouterWeights
 

@@ -53,6 +53,7 @@ from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
+from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.learned import QueueScore
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.assignments import Assignments
@@ -514,6 +515,8 @@ class RegionCore:
                 self._assignments.on_cancel(message)
             case StartMove():
                 self._stops.on_start_move(message)
+            case SetIdleTimeout():
+                self._assignments.on_idle_timeout(message)
             case GrantRenewal():
                 self._assignments.on_grant_renewal(message)
             case RunClosed():

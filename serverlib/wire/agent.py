@@ -28,6 +28,7 @@ from intertie.model.agent_session import (
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices, DeviceReport
 from intertie.model.pilots import PilotStatus
+from intertie.model.workspaces import SetIdleTimeout
 from serverlib.wire.oneof import OneOf
 
 FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
@@ -62,6 +63,7 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
         "prepare_run": PrepareRun,
         "cancel_preparation": CancelPreparation,
         "schedule_stop": ScheduleStop,
+        "set_idle_timeout": SetIdleTimeout,
     },
 )
 

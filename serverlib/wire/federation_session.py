@@ -40,6 +40,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.pool import Summary
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
+from intertie.model.workspaces import SetIdleTimeout
 from serverlib.wire.oneof import OneOf
 
 FROM_REGION: OneOf[FromRegion, session_pb2.RegionMessage] = OneOf(
@@ -88,6 +89,7 @@ FROM_FEDERATION: OneOf[FromFederation, session_pb2.FederationMessage] = OneOf(
         "copy_request": CopyRequest,
         "release_copy": ReleaseCopy,
         "start_move": StartMove,
+        "set_idle_timeout": SetIdleTimeout,
     },
 )
 

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.errors import IntertieError
 from intertie.formats.run_status import format_workspace
 from intertie.model.spec import (
     CheckpointSpec,
@@ -19,7 +18,8 @@ from intertie.model.spec import (
     TaskSpec,
     WorkspaceSpec,
 )
-from intertie.model.workspaces import Workspace, WorkspaceChanges, WorkspaceState
+from intertie.model.task import WorkspaceChanges
+from intertie.model.workspaces import Workspace, WorkspaceState
 from intertie.sdk.calls.debug import Terminal
 from intertie.sdk.client import Client
 from tests.support.cluster import DEV_LEASES, RealCluster, User, connect, last_run
@@ -73,6 +73,13 @@ class Lab:
         assert not workspace.unsaved
         return workspace
 
+    async def reports(self, text: str) -> None:
+        async def check() -> bool:
+            assert text in format_workspace(await self.get())
+            return True
+
+        await eventually(check, 90, 0.2)
+
     async def get(self) -> Workspace:
         return await self.client.get_workspace("lab")
 
@@ -124,16 +131,84 @@ async def test_a_restricted_home_survives_failed_starts_and_can_become_empty(
 
 
 @pytest.mark.heavy
-async def test_a_full_home_is_saved_and_needs_a_larger_disk(lab: Lab) -> None:
+@pytest.mark.parametrize(
+    "fill",
+    ["fallocate -l 99M junk/large", "fallocate -l 250M junk/large", "cd junk; touch $(seq 18000)"],
+)
+async def test_an_overfull_home_starts_and_can_be_cleaned(lab: Lab, fill: str) -> None:
     await lab.create()
-    await lab.run("echo kept > notes; head -c 99000000 /dev/zero > large", check=False)
+    await lab.run(f"echo kept > notes; mkdir junk; {fill}", check=False)
     stopped = await lab.stopped()
     assert "disk" in format_workspace(stopped)
     assert len(stopped.task.runs) == 1
-    with pytest.raises(IntertieError, match="but the home has"):
-        await lab.start(disk=32 << 20)
-    await lab.start(disk=256 << 20)
-    assert await lab.run("cat notes") == b"kept\n"
+
+    await lab.start()
+    await lab.reports("the disk is full")
+    await lab.run("rm -r junk")
+    await lab.stop()
+
+    assert (await lab.start()).spec.resources.disk == SIZE.disk
+    assert await lab.run("cat *") == b"kept\n"
+
+
+@pytest.mark.heavy
+async def test_a_process_that_runs_out_of_memory_dies_alone(lab: Lab) -> None:
+    await lab.create(run=RunSpec(command=("until [ -e end ]; do sleep 1; done",), shell=True))
+    assert await lab.run("tail /dev/zero || echo $?") == b"137\n"
+    await lab.reports("processes killed for lack of memory: 1")
+    await lab.run("touch end", check=False)
+    assert "memory" not in format_workspace(await lab.stopped())
+
+
+@pytest.mark.heavy
+async def test_shells_read_the_start_files_and_keep_the_path(
+    cluster: RealCluster, lab: Lab
+) -> None:
+    await lab.create()
+    await lab.run("echo 'conda() { echo from-bashrc; }' > .bashrc; echo P=from-profile > .profile")
+    probe = "echo $(conda) $P $(command -v python3) > new; mv new seen; exit"
+    expected = b"from-bashrc from-profile /intertie/checkpoint/.local/share/intertie/venv/"
+    result = "until [ -e seen ]; do sleep 0.1; done; cat seen; rm seen"
+    await lab.run("until [ -e $VIRTUAL_ENV/bin/python3 ]; do sleep 0.1; done")
+
+    in_tmux = await lab.run(f"tmux new -d; tmux send-keys '{probe}' Enter; {result}")
+    assert in_tmux.startswith(expected)
+    cluster.cli("workspace", "open", stdin=probe)
+    assert (await lab.run(result)).startswith(expected)
+    assert cluster.cli("task", "ssh", "lab", "--", "conda").stdout == "from-bashrc\n"
+
+
+@pytest.mark.heavy
+async def test_settings_change_at_once_or_at_the_next_start(cluster: RealCluster, lab: Lab) -> None:
+    await lab.create()
+    result = cluster.cli("workspace", "start", "--memory=300MiB")
+    assert "new resources at the next start" in result.stderr
+    assert cluster.cli("workspace", "start", "--idle-timeout=30s").returncode == 0
+    await lab.reports("stops soon")
+    await lab.client.start_workspace("lab", WorkspaceChanges(workspace=WorkspaceSpec()))
+
+    async def is_no_longer_idle() -> bool:
+        return format_workspace(await lab.get()) == "new resources at the next start"
+
+    await eventually(is_no_longer_idle)
+    assert len((await lab.stop()).task.runs) == 1
+    assert (await lab.start()).spec.resources.memory == 300 << 20
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(
+    ("output", "use"), [(">> log", "FILES"), (">> /tmp/log", "FILES"), ("", "OUTPUT")]
+)
+async def test_a_quiet_job_is_use_until_it_ends(lab: Lab, output: str, use: str) -> None:
+    await lab.create(workspace=WorkspaceSpec(idle_timeout=20_000))
+    job = f"for i in $(seq 40); do date {output}; sleep 1; done; touch .local/done; sleep 600"
+    await lab.run(f"tmux new -d top; tmux new -d '{job}'")
+    await lab.reports("stops soon")
+    usage = (await lab.client.with_last_use(await lab.get())).usage
+    assert usage is not None
+    assert usage.last_use == use
+    name = str((await lab.stopped()).task.name)
+    assert ".local/done" in {file.path for file in (await lab.client.get_checkpoint(name)).files}
 
 
 @pytest.mark.heavy

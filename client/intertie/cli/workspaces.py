@@ -20,14 +20,20 @@ from intertie.cli.tasks.plan_view import print_price
 from intertie.cli.tasks.specs import Changes, parse_changes, read_task
 from intertie.cli.tasks.ssh import exec_ssh
 from intertie.errors import Exit, IntertieError, Reason, error, invalid
-from intertie.formats.run_status import format_condition, format_workspace
+from intertie.formats.run_status import (
+    format_condition,
+    format_last_use,
+    format_pending,
+    format_workspace,
+)
 from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import format_spec
 from intertie.formats.text import format_accelerators, format_age, format_time, format_time_left
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import WaitReason
+from intertie.model.task import WorkspaceChanges
 from intertie.model.units import format_millis, format_size
-from intertie.model.workspaces import Workspace, WorkspaceChanges, WorkspaceState
+from intertie.model.workspaces import Workspace, WorkspaceState
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
 
@@ -59,6 +65,9 @@ def _json(workspace: Workspace) -> dict[str, Any]:
         "state": workspace.state.value,
         "details": format_workspace(workspace),
         "unsaved": format_condition(workspace.unsaved) if workspace.unsaved else "",
+        "pending": workspace.pending_sections,
+        "last_use": workspace.usage and workspace.usage.last_use,
+        "idle_ms": workspace.usage and workspace.usage.idle_ms,
         "saved_ms": workspace.saved_ms,
         "expires_ms": workspace.expires_ms,
         "task": json_of(workspace.task),
@@ -76,6 +85,7 @@ WORKSPACES: View[Workspace] = View(
         Column("HOME", lambda w: format_size(w.task.checkpoint.size) if w.task.checkpoint else ""),
         Column("SAVED", lambda w: format_age(w.saved_ms)),
         Column("EXPIRES", lambda w: format_time_left(w.expires_ms)),
+        Column("LAST USE", format_last_use),
         Column("DETAILS", format_workspace),
     ],
     lambda workspace: workspace.name,
@@ -159,7 +169,9 @@ def start(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Resume a stopped workspace with its home. New settings also apply to later starts.
+    """Resume a stopped workspace with its home, or change the settings of a running one.
+
+    A new idle timeout or retention applies at once, and other settings from the next start on.
 
     Example: intertie workspace start --gpus A100:4 --region east
     """
@@ -168,7 +180,7 @@ def start(
     async def call(client: Client) -> Workspace:
         target = await _name_or_default(client, name)
         workspace = await client.get_workspace(target)
-        new = _changes_of(workspace.spec, parse_changes(fields)) if fields else None
+        new = _changes_of(workspace.next_spec, parse_changes(fields)) if fields else None
         try:
             async with asyncio.timeout(timeout):
                 workspace = await client.start_workspace(
@@ -177,7 +189,9 @@ def start(
         except TimeoutError:
             print_notice(f"{target} may still be stopping. Start it again later.")
             raise typer.Exit(Exit.TASK_TIMED_OUT) from None
-        if new is not None:
+        if workspace.pending_sections:
+            print_notice(format_pending(workspace))
+        if new is not None or workspace.pending_sections:
             await _print_price_and_copies(client, workspace)
         return await _wait_until_running(client, workspace, timeout) if wait else workspace
 
@@ -261,7 +275,11 @@ def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TAB
 
     Example: intertie workspace list
     """
-    WORKSPACES.print_list(call_api(open_client(ctx, project), _list), output)
+
+    async def call(client: Client) -> list[Workspace]:
+        return await asyncio.gather(*map(client.with_last_use, await _list(client)))
+
+    WORKSPACES.print_list(call_api(open_client(ctx, project), call), output)
 
 
 @app.command()

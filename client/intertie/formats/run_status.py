@@ -5,6 +5,7 @@ The console passes its translation function as `_`. Details come from peers, so 
 
 from collections.abc import Callable, Iterable, Mapping
 
+from intertie.model.debug import UseKind
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
 from intertie.model.states import Outcome
 from intertie.model.task import Task
@@ -23,6 +24,8 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ConditionKind.POSSIBLE_HANG: "possible hang",
     ConditionKind.LINK_DOWN: "the link to port %(port)s is down",
     ConditionKind.IDLE: "the workspace is idle, and stops soon unless you use it",
+    ConditionKind.DISK_FULL: "the disk is full or nearly so; delete files, or raise --disk",
+    ConditionKind.OOM_KILLED: "processes killed for lack of memory",
     ConditionKind.DEVICE_UNUSED: "unused accelerators",
     ConditionKind.MOVING_SOON: "it must move, and runs until its next node is prepared",
     ConditionKind.DELAYS_GANG: "the other ranks wait for it to finish staging",
@@ -30,6 +33,16 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ConditionKind.HOME_INCOMPLETE: "not everything was saved",
     ConditionKind.HOME_SAVED: "the home was saved",
     ConditionKind.CHECKPOINT_BEHIND: "newer files are not yet saved",
+}
+_USE_TEXTS: Mapping[UseKind, str] = {
+    UseKind.START: "the start",
+    UseKind.SESSION: "a login or copy",
+    UseKind.TERMINAL: "typing",
+    UseKind.CONNECTION: "a browser or editor",
+    UseKind.CPU: "CPU load",
+    UseKind.DEVICE: "accelerator load",
+    UseKind.FILES: "changed files",
+    UseKind.OUTPUT: "a job's output",
 }
 STEP_TEXTS: Mapping[ProgressStep, str] = {
     ProgressStep.RESOLVING: "looking it up",
@@ -93,13 +106,28 @@ def format_workspace(workspace: Workspace, _: Translate = str) -> str:
     if task.wait is not None:
         advice = task.wait.next if task.is_stranded else ""
         return "; ".join(filter(None, (status, task.wait.detail, advice)))
-    return (status or _earlier_loss(task, _)) if run else ""
+    loss = _earlier_loss(task, _) if run else ""
+    return "; ".join(filter(None, (status, loss, format_pending(workspace, _))))
+
+
+def format_pending(workspace: Workspace, _: Translate = str) -> str:
+    """Say which changes of a workspace do not apply yet, or return ""."""
+    sections = ", ".join(workspace.pending_sections)
+    return sections and _("new %(sections)s at the next start") % {"sections": sections}
+
+
+def format_last_use(workspace: Workspace) -> str:
+    """Return a text such as `typing, 5m ago`, or "" if the workspace has no `usage`."""
+    usage = workspace.usage
+    if usage is None or usage.last_use is None:
+        return ""
+    return f"{_USE_TEXTS[usage.last_use]}, {format_millis(usage.idle_ms // 1000 * 1000)} ago"
 
 
 def _earlier_loss(task: Task, _: Translate) -> str:
     """Describe what was lost since the last start, before the workspace restarted by itself."""
     for run in reversed([run for run in task.runs if run.n > task.retried_run]):
-        if run.started_ms and (problem := unsaved_by(run)):
+        if run.started_ms and run.ended_ms and (problem := unsaved_by(run)):
             return _("run %(n)s") % {"n": run.n} + f": {format_condition(problem, _)}"
         for failure in run.failures:
             if failure.is_retried and failure.outcome is Outcome.LOST:

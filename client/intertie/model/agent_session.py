@@ -19,6 +19,7 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, SaveState, StoredFile
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
+from intertie.model.workspaces import SetIdleTimeout
 
 MAX_OUTPUT_FILES = 10_000
 MAX_OUTPUT_PATH_BYTES = 1_000_000
@@ -398,6 +399,7 @@ FromRegionToAgent = (
     | PrepareRun
     | CancelPreparation
     | ScheduleStop
+    | SetIdleTimeout
     | StopRun
     | AckRun
     | AckUsage

@@ -1,5 +1,7 @@
 """Values of debug sessions. debug_service.proto documents every field."""
 
+from enum import StrEnum
+
 from intertie.base.values import Value
 from intertie.errors import IntertieError, Reason, error
 
@@ -39,6 +41,19 @@ class DeviceStats(Value, frozen=True, kw_only=True):
     error: str = ""
 
 
+class UseKind(StrEnum):
+    """What keeps a workspace from being idle."""
+
+    START = "START"
+    SESSION = "SESSION"
+    TERMINAL = "TERMINAL"
+    CONNECTION = "CONNECTION"
+    CPU = "CPU"
+    DEVICE = "DEVICE"
+    FILES = "FILES"
+    OUTPUT = "OUTPUT"
+
+
 class RankStats(Value, frozen=True, kw_only=True):
     """Current resource usage of one rank. A value is None if the node cannot measure it."""
 
@@ -54,6 +69,9 @@ class RankStats(Value, frozen=True, kw_only=True):
     devices: tuple[DeviceStats, ...] = ()
     error: str = ""
     measured_ms: int = 0
+    oom_kills: int = 0
+    last_use: UseKind | None = None
+    idle_ms: int = 0
 
 
 def not_running_error(task: str, state: str) -> IntertieError:

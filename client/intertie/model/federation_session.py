@@ -18,6 +18,7 @@ from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
+from intertie.model.workspaces import SetIdleTimeout
 
 # --- region -> federation ------------------------------------------------------------------------
 
@@ -534,6 +535,7 @@ FromFederation = (
     | Assign
     | CancelRun
     | StartMove
+    | SetIdleTimeout
     | RunClosed
     | InventoryRequest
     | ReadBytes

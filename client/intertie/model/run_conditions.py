@@ -20,6 +20,8 @@ class ConditionKind(StrEnum):
     MOVING_SOON = "MOVING_SOON"
     LINK_DOWN = "LINK_DOWN"
     IDLE = "IDLE"
+    DISK_FULL = "DISK_FULL"
+    OOM_KILLED = "OOM_KILLED"
     DEVICE_UNUSED = "DEVICE_UNUSED"
     DELAYS_GANG = "DELAYS_GANG"
     HOME_NOT_SAVED = "HOME_NOT_SAVED"
@@ -36,6 +38,8 @@ NODE_KINDS = FINAL_KINDS | {
     ConditionKind.CHECKPOINT_FAILING,
     ConditionKind.CHECKPOINT_BEHIND,
     ConditionKind.IDLE,
+    ConditionKind.DISK_FULL,
+    ConditionKind.OOM_KILLED,
 }
 """The kinds that a node may report."""
 

@@ -3,13 +3,13 @@
 from collections.abc import Mapping
 from enum import StrEnum
 
-from intertie.base.values import Value, field
+from intertie.base.values import Value, changed, field
 from intertie.model.decision import Decision
 from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
 from intertie.model.names import TaskName
 from intertie.model.run_conditions import RunCondition, StagingProgress
-from intertie.model.spec import Kind, TaskSpec
+from intertie.model.spec import Kind, Placement, Resources, TaskSpec, WorkspaceSpec
 from intertie.model.states import (
     TASK_FINAL,
     FailureClass,
@@ -311,6 +311,23 @@ class Producer(Value, frozen=True, kw_only=True):
     ended_ms: int = 0
 
 
+class WorkspaceChanges(Value, frozen=True, kw_only=True):
+    """The sections of a spec that the start of a workspace can replace. None keeps a section."""
+
+    resources: Resources | None = None
+    placement: Placement | None = None
+    workspace: WorkspaceSpec | None = None
+
+    def applied_to(self, spec: TaskSpec) -> TaskSpec:
+        """Return the spec with these sections."""
+        return changed(
+            spec,
+            resources=self.resources or spec.resources,
+            placement=self.placement or spec.placement,
+            workspace=self.workspace or spec.workspace,
+        )
+
+
 class Task(Value, frozen=True, kw_only=True):
     """A task. `state` and `region` describe the last entry of `runs`.
 
@@ -336,6 +353,7 @@ class Task(Value, frozen=True, kw_only=True):
     user: str = ""
     shared_with: tuple[str, ...] = ()
     resumes_home: bool = False
+    next_start: WorkspaceChanges | None = None
     request_id: str = ""
     state: TaskState = TaskState.PENDING
     wait: Wait | None = None

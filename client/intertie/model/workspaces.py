@@ -3,10 +3,12 @@
 from enum import StrEnum
 
 from intertie.base.values import Value, changed
+from intertie.model.debug import RankStats
 from intertie.model.run_conditions import ConditionKind, RunCondition, find_condition
-from intertie.model.spec import Placement, Resources, TaskSpec, WorkspaceSpec
+from intertie.model.spec import TaskSpec, WorkspaceSpec
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Run, Task
+from intertie.model.token import Token
 from intertie.model.units import DAY_MS
 
 MAX_HOME_ENTRIES = 2_000_000
@@ -23,27 +25,20 @@ class WorkspaceState(StrEnum):
     STOPPED = "STOPPED"
 
 
-class WorkspaceChanges(Value, frozen=True, kw_only=True):
-    """The sections of a spec that the start of a workspace can replace. None keeps a section."""
+class SetIdleTimeout(Value, frozen=True):
+    """Replaces the idle timeout of a live run. The region passes it on to the node."""
 
-    resources: Resources | None = None
-    placement: Placement | None = None
-    workspace: WorkspaceSpec | None = None
-
-    def applied_to(self, spec: TaskSpec) -> TaskSpec:
-        """Return the spec with these sections."""
-        return changed(
-            spec,
-            resources=self.resources or spec.resources,
-            placement=self.placement or spec.placement,
-            workspace=self.workspace or spec.workspace,
-        )
+    task: str
+    token: Token
+    timeout_ms: int
 
 
 class Workspace(Value, frozen=True):
     """A view of the task of a workspace. Times are UTC milliseconds."""
 
     task: Task
+    usage: RankStats | None = None
+    """Set by `Client.with_last_use`."""
 
     @property
     def name(self) -> str:
@@ -57,10 +52,23 @@ class Workspace(Value, frozen=True):
         return self.task.spec
 
     @property
+    def next_spec(self) -> TaskSpec:
+        """The spec of its next start."""
+        changes = self.task.next_start
+        return changes.applied_to(self.spec) if changes else self.spec
+
+    @property
+    def pending_sections(self) -> list[str]:
+        """The names of the sections whose changes wait for the next start."""
+        new = changed(self.next_spec, workspace=self.spec.workspace)
+        return [n for n in TaskSpec.__struct_fields__ if getattr(new, n) != getattr(self.spec, n)]
+
+    @property
     def settings(self) -> WorkspaceSpec:
-        """The `workspace` section."""
-        assert self.spec.workspace is not None, "the task is not a workspace"
-        return self.spec.workspace
+        """The `workspace` section. A change of it applies at once."""
+        settings = self.next_spec.workspace
+        assert settings is not None, "the task is not a workspace"
+        return settings
 
     @property
     def state(self) -> WorkspaceState:

@@ -21,8 +21,8 @@ from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.services import Service
 from intertie.model.spec import Replicas, TaskSpec
-from intertie.model.task import Plan, Run, Task, TaskEvent
-from intertie.model.workspaces import Workspace, WorkspaceChanges
+from intertie.model.task import Plan, Run, Task, TaskEvent, WorkspaceChanges
+from intertie.model.workspaces import Workspace
 from intertie.rules.latency import Stats
 from intertie.sdk.calls.checkpoints import Checkpoint
 from intertie.sdk.calls.debug import (
@@ -502,6 +502,10 @@ class SyncMethods:
     def get_workspace(self, name: str) -> Workspace:
         """Return a workspace. Its `task` works with all methods for tasks, such as `exec`."""
         return self._loop.run(self._client.get_workspace(name))
+
+    def with_last_use(self, workspace: Workspace) -> Workspace:
+        """Return a workspace with its `usage`, if it runs and its node answers within 5 seconds."""
+        return self._loop.run(self._client.with_last_use(workspace))
 
     def wait_for_workspace(
         self, name: str, on_poll: Callable[[Workspace], None] = lambda _: None

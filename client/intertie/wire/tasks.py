@@ -19,9 +19,8 @@ from intertie.model.retry import RetryLimits
 from intertie.model.service_routes import KeyUsage
 from intertie.model.services import Service, ServiceKey
 from intertie.model.spec import FileRef, Replicas, TaskSpec
-from intertie.model.task import Plan, Run, StoredFile, Task, TaskEvent
+from intertie.model.task import Plan, Run, StoredFile, Task, TaskEvent, WorkspaceChanges
 from intertie.model.validate.counts import check_counts
-from intertie.model.workspaces import WorkspaceChanges
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.mapping import mapper
 from intertie.wire.matching import Override
@@ -55,7 +54,7 @@ EVENT = mapper(TaskEvent, task_pb2.TaskEvent)
 PLAN = mapper(Plan, task_pb2.Plan)
 WHAT_IF_RECLAIM = mapper(WhatIfReclaim, task_service_pb2.WhatIfReclaim)
 RETRY_LIMITS = mapper(RetryLimits, task_service_pb2.RetryLimits)
-WORKSPACE_CHANGES = mapper(WorkspaceChanges, task_service_pb2.WorkspaceChanges)
+WORKSPACE_CHANGES = mapper(WorkspaceChanges, task_pb2.WorkspaceChanges)
 FILE_REF = mapper(FileRef, task_spec_pb2.FileRef)
 STORED_FILE = mapper(StoredFile, files_pb2.StoredFile)
 TASK_OUTPUT = mapper(TaskOutput, task_service_pb2.TaskOutput)

@@ -9,7 +9,7 @@ from edge_agent.adapters.region.ports import connect_to_port, relay_socket
 from edge_agent.adapters.region.worker_socket import relay_to_worker
 from edge_agent.diagnosis.activity import ActivityMonitor
 from edge_agent.domain.events import RunKey
-from edge_agent.domain.idle import MIN_DOWNLOAD_BYTES, InputDetector
+from edge_agent.domain.idle import InputDetector
 from edge_agent.domain.run import NodeRun, Phase
 from edge_agent.drivers.exec import STDOUT, ExecProcess
 from edge_agent.drivers.stats import StatsReader
@@ -26,6 +26,7 @@ from intertie.model.debug import (
     MAX_CONNECTIONS_PER_RUN,
     PORT_COMMAND,
     UPLOAD_COMMAND,
+    UseKind,
     not_running_error,
 )
 from intertie.wire.secrets import RANK_STATS
@@ -89,16 +90,20 @@ class DebugSessions:
             if kind == _CONNECTIONS:
                 watchdog = asyncio.create_task(self._end_with(run.key, asyncio.current_task()))
             else:
-                self._activity.on_use(run.key)
+                self._activity.on_use(run.key, UseKind.SESSION)
+            # All data of a link is use, because it comes from a running task.
+            detector = self._activity.detector(
+                run.key, () if start.HasField("source") else start.command
+            )
             session = await self._open(
-                run.key, command, start, self._watched(run.key, start, requests)
+                run.key, command, start, self._watched(run.key, detector, requests)
             )
             async with aclosing(session) as responses:
                 async for response in responses:
                     if response.exit_code and start.command[0] in toolbox.SCRIPTS:
                         self._check_still_running(start)
-                    if kind == _SESSIONS and len(response.stdout) >= MIN_DOWNLOAD_BYTES:
-                        self._activity.on_use(run.key)
+                    use = detector.on_output(response.stdout, self._activity.now_ms())
+                    self._activity.on_use(run.key, use)
                     yield response
         except IntertieError:
             raise
@@ -126,7 +131,10 @@ class DebugSessions:
             return DebugResponse(
                 stats={}, history=map(RANK_STATS.to_pb, self._activity.history(key))
             )
-        return DebugResponse(stats=RANK_STATS.to_pb(await self._stats.read(command)))
+        stats = await self._stats.read(command)
+        if command.workspace is not None:
+            stats = self._activity.with_last_use(key, stats)
+        return DebugResponse(stats=RANK_STATS.to_pb(stats))
 
     def _is_live(self, key: RunKey) -> bool:
         found = self._find(key.task, key.token.epoch.n)
@@ -141,11 +149,9 @@ class DebugSessions:
             await asyncio.sleep(_DRAIN_S)
         session.cancel()
 
-    async def _watched(self, key: RunKey, start: DebugStart, requests: Requests) -> Requests:
-        detector = InputDetector(start.command)
+    async def _watched(self, key: RunKey, detector: InputDetector, requests: Requests) -> Requests:
         async for request in requests:
-            if detector.is_input(request.stdin):
-                self._activity.on_use(key)
+            self._activity.on_use(key, detector.on_input(request.stdin, self._activity.now_ms()))
             yield request
 
     async def _open(

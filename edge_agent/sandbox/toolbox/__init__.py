@@ -49,6 +49,14 @@ def login_files(user: SandboxUser, rootfs: Layers | None) -> dict[str, str]:
     }
 
 
+def profile_files(rootfs: Layers | None) -> dict[str, str]:
+    """Return the start files for the login shells of a workspace. See `profile.sh`."""
+    return {
+        "/etc/profile": (files(__name__) / "profile.sh").read_text(),
+        "/etc/profile.image": image.read_file(rootfs, "/etc/profile") if rootfs else "",
+    }
+
+
 def missing_packages(command: str) -> str:
     """Return what the host lacks for a key of `SCRIPTS`, or "" if it has everything. Blocks."""
     names = _PACKAGES if command == SSH_COMMAND else ["busybox"]

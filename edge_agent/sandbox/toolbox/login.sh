@@ -12,7 +12,11 @@ case $2 in
     /usr/lib*/sftp-server) exec $toolbox/sftp-server ;;
 esac
 export PATH="$PATH:$toolbox/bin"
-# Not a login shell, because /etc/profile would replace the task's PATH.
+# Only a workspace gets a login shell. In a task, /etc/profile would replace PATH.
+if [ -e /etc/profile.image ]; then
+    [ $# = 0 ] && set -- -l
+    unset SHLVL  # Otherwise bash does not read ~/.bashrc before a command.
+fi
 for SHELL in "$SHELL" /bin/bash /bin/sh; do
     [ -x "$SHELL" ] && export SHELL && exec "$SHELL" "$@"
 done

@@ -66,12 +66,7 @@ def may_connect(state_dir: str, port: int) -> bool:
     init = init_pid(state_dir)
     if not _shares_host_network(init):
         return True
-    listeners = set()
-    for path in glob.glob(f"/proc/{init}/net/tcp*"):
-        with open(path, encoding="ascii") as table:
-            for _, address, _, state, _, _, _, _, _, inode, *_ in map(str.split, table):
-                if state == _LISTEN and address.endswith(f":{port:04X}"):
-                    listeners.add(f"socket:[{inode}]")
+    listeners = {name for name, number in listening_ports(init).items() if number == port}
     if not listeners:
         return False
     for path in glob.iglob(f"/proc/{init}/root/proc/[0-9]*/fd/*"):
@@ -80,6 +75,17 @@ def may_connect(state_dir: str, port: int) -> bool:
         if not listeners:
             return True
     return False
+
+
+def listening_ports(pid: int) -> dict[str, int]:
+    """Return the TCP ports in a process's network, by the name of their socket in /proc/PID/fd."""
+    ports = {}
+    for path in glob.glob(f"/proc/{pid}/net/tcp*"):
+        with open(path, encoding="ascii") as table:
+            for _, address, _, state, _, _, _, _, _, inode, *_ in map(str.split, table):
+                if state == _LISTEN:
+                    ports[f"socket:[{inode}]"] = int(address.rpartition(":")[2], 16)
+    return ports
 
 
 def _shares_host_network(init: int) -> bool:

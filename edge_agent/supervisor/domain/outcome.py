@@ -9,6 +9,7 @@ from edge_agent.supervisor.domain.events import FinalStats as FinalFacts
 from edge_agent.supervisor.domain.record import SupervisedRun
 from edge_agent.supervisor.report import BY_DISK, BY_LOST, BY_MEMORY, BY_SELF, ENDED, Ended, Usage
 
+SIGKILL: Final = 9
 SIGXFSZ: Final = 25
 _NEAR_LIMIT: Final = 0.8
 """A run that has all of a node's memory reaches the node's limit just before its own."""
@@ -85,6 +86,10 @@ def _peak(group: int | None, first_process: int) -> int:
 
 
 def _out_of_memory(run: SupervisedRun, final: FinalFacts) -> str | None:
+    assert run.exit is not None
+    was_killed = run.exit.signal == SIGKILL or run.exit.code == 128 + SIGKILL
+    if run.admission.limits.survives_oom and not (run.by == BY_SELF and was_killed):
+        return None  # A process that died earlier does not explain the end.
     if final.usage.oom_kills:
         limit, peak = run.admission.limits.memory_bytes, final.usage.memory_peak_bytes
         is_near_limit = limit is not None and (peak or 0) >= _NEAR_LIMIT * limit

@@ -151,7 +151,7 @@ class BackendV2:
         return (self._base,)
 
     def create(self, mark: str, limits: Limits) -> GroupV2:
-        """Create a cgroup with limits. An OOM kill affects all of it (memory.oom.group)."""
+        """Create a cgroup with limits."""
         path = f"{self._base}/{mark}"
         self._fs.mkdir(path)
         self._set_limits(path, limits)
@@ -209,7 +209,7 @@ class BackendV2:
             settings.append(("memory.max", str(limits.memory_bytes)))
             if self._fs.exists(f"{path}/memory.swap.max"):
                 settings.append(("memory.swap.max", "0"))
-            settings.append(("memory.oom.group", "1"))
+            settings.append(("memory.oom.group", "0" if limits.survives_oom else "1"))
         if limits.pids is not None and "pids" in self.controllers:
             settings.append(("pids.max", str(limits.pids)))
         if limits.cpu_millis is not None and "cpu" in self.controllers:

@@ -93,6 +93,8 @@ class RunProcess:
         self.internal_error = ""
         self.is_sampled = False
         """Whether its memory is sampled, because no cgroup has counted all of it."""
+        self.oom_victims: set[int] = set()
+        """The PIDs that were killed after such a sample."""
 
     def set_started(self, started: Started) -> None:
         """Replace the launcher with the container's command as the main process."""
@@ -425,7 +427,13 @@ class Children:
             if limit is not None and child_run.is_sampled:
                 with self.contained(child_run.key):
                     procs = members.members(child_run.identity, self._others(child_run))
-                    samples.append(MemoryUsed(child_run.key, memory.used_bytes(procs, limit, now)))
+                    used = memory.used_bytes(procs, limit, now)
+                    if used > limit and child_run.spec.limits.survives_oom:
+                        largest = max(procs, key=lambda proc: proc.rss_pages)
+                        procfs.send(largest, signal.SIGKILL)
+                        child_run.oom_victims.add(largest.pid)
+                        used = limit
+                    samples.append(MemoryUsed(child_run.key, used))
         rest_ns = (time.process_time_ns() - cpu_before_ns) * _MEMORY_REST_FACTOR
         self._memory_due_at = now + max(_MEMORY_INTERVAL_NS, rest_ns) if samples else None
         return samples
@@ -445,6 +453,8 @@ class Children:
         if child_run is None:
             return Usage()
         usage = child_run.group.usage() if child_run.group else self._usage_by_proc(child_run)
+        if child_run.oom_victims:
+            usage = usage._replace(oom_kills=(usage.oom_kills or 0) + len(child_run.oom_victims))
         disk_bytes = child_run.meter.used_bytes if child_run.meter else None
         return usage._replace(disk_bytes=disk_bytes, egress_bytes=child_run.read_egress())
 

@@ -17,7 +17,7 @@ from federation.domain.regions.runs import RunTracker
 from federation.domain.restore.region_resync import RegionResync
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.tasks import lifecycle
-from federation.domain.tasks.assignment import send_cancel
+from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
 from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
@@ -156,6 +156,7 @@ class InventoryReconciler:
         if task.state is TaskState.CANCELLING:
             send_cancel(self._effects, task, run.region)
             return
+        send_idle_timeout(self._effects, task)
         if entry.state is not run.state or entry.token != run.token:
             self._resend(task, run)
         is_unknown = task.state is TaskState.UNKNOWN and run is task.run

@@ -10,7 +10,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.routing.router import Router
 from federation.domain.tasks import lifecycle
-from federation.domain.tasks.assignment import send_cancel
+from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
 from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.recovery import (
@@ -128,6 +128,7 @@ class RunTracker:
             send_cancel(self._effects, after, region)
         elif is_primary:
             self._enqueuer.enqueue_duplicate_if_due(after)
+            send_idle_timeout(self._effects, after)
 
     def _without_forged_checkpoint(self, task: Task, update: RunUpdate) -> RunUpdate:
         """Remove a new checkpoint that has the token of another run.

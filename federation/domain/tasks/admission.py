@@ -19,7 +19,6 @@ from intertie.model.spec import HERE, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
-from intertie.model.units import format_size
 from intertie.rules.residency.trust import TRUST_REMEDY
 
 
@@ -94,14 +93,6 @@ class Admission:
         rejection = rejection or self._untrusted_error(project, spec)
         if rejection := rejection or self._quotas.submit_error(project, spec, 0):
             raise rejection
-        home = workspace.checkpoint
-        disk = spec.resources.filled().disk
-        if home is not None and home.size > disk:
-            raise invalid(
-                "resources.disk",
-                f"is {format_size(disk)}, but the home has {format_size(home.size)}",
-                remedy=f"Run: intertie workspace start {spec.name} --disk SIZE",
-            )
 
     def _untrusted_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         refusals = [self._router.refusal(project, region) for region in spec.placement.only]

@@ -41,6 +41,7 @@ from intertie.model.task import Run, Task, Wait
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.variants import required_variant, variant_name
+from intertie.model.workspaces import SetIdleTimeout
 
 LOCAL_RETRIES = 2
 """How many times a region may retry a run on another of its nodes."""
@@ -328,6 +329,14 @@ def store_grant(effects: EffectBuffer, task_id: str, grant: bytes) -> None:
     """Store a grant. Usage records cite only its digest, so the digest is also its scope."""
     digest = grant_sha256(grant)
     effects.write_with_task(task_id, GRANT, digest, grant, digest, task_id)
+
+
+def send_idle_timeout(effects: EffectBuffer, task: Task) -> None:
+    """Send a workspace's idle timeout to its region, if it was changed. This is idempotent."""
+    settings = task.next_start.workspace if task.next_start else None
+    if settings is not None and (run := task.live_run) is not None:
+        message = SetIdleTimeout(str(task.name), run.token, settings.idle_timeout)
+        effects.send(run.region, message)
 
 
 def send_cancel(effects: EffectBuffer, task: Task, region: str) -> None:

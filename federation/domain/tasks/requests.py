@@ -19,13 +19,19 @@ from federation.domain.rows import REQUESTS
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
-from federation.domain.tasks.assignment import send_cancel
+from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
 from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.domain.tasks.resume import resume_from
-from federation.domain.tasks.retries import apply_retry, retry_array, retry_member
+from federation.domain.tasks.retries import (
+    apply_retry,
+    change_workspace,
+    retry_array,
+    retry_member,
+    with_disk_for_home,
+)
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
@@ -34,7 +40,8 @@ from intertie.model.dependencies import upstreams_of
 from intertie.model.federation_session import CancelRun
 from intertie.model.names import shard_of_id
 from intertie.model.states import TaskState
-from intertie.model.task import ArrayStatus, Task
+from intertie.model.task import ArrayStatus, Task, WorkspaceChanges
+from intertie.model.workspaces import Workspace
 from serverlib.runtime.effects import Reserve
 
 _STATES_WITH_RUN = frozenset({TaskState.ASSIGNED, TaskState.RUNNING, TaskState.UNKNOWN})
@@ -150,11 +157,24 @@ class TaskRequests:
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, after)
 
+    def _change_workspace(self, task: Task, event: RetryTask) -> Task:
+        after = change_workspace(task, event, self._effects.now.utc_ms)
+        self._admission.check_start(changed(after, spec=Workspace(after).next_spec))
+        self._tasks.update(task, after, "WORKSPACE_CHANGED")
+        self._tasks.record_event(task, after, "WORKSPACE_CHANGED", actor=event.actor)
+        send_idle_timeout(self._effects, after)
+        return after
+
     def _retry(self, task: Task, event: RetryTask) -> Task:
+        is_started = task.is_workspace and task.state is not TaskState.HELD
+        if is_started and event.workspace != WorkspaceChanges():
+            return self._change_workspace(task, event)
         after = apply_retry(task, event, self._effects.now.utc_ms)
         if problem := untrusted_writer_error(after, self._router):
             raise problem
         if task.is_workspace:
+            if task.state is TaskState.HELD:
+                after = with_disk_for_home(after)
             self._admission.check_start(after)
         if task.is_final:
             self._admission.check_reopen(after)

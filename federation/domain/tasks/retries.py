@@ -6,6 +6,8 @@ waits for its checkpoint tries again at once. The task keeps its name, its histo
 request says otherwise, its checkpoint.
 """
 
+from msgspec.structs import asdict
+
 from federation.domain.events import RetryTask
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.fence import fence_advice, is_run_unreachable
@@ -14,9 +16,8 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.validate import validate
-from intertie.model.workspaces import WorkspaceChanges
 
 
 def _retried_spec(spec: TaskSpec, event: RetryTask) -> TaskSpec:
@@ -42,16 +43,46 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
         raise _not_retryable(task)
     assert task.spec is not None, "the server resolves shared specs"
     spec = _retried_spec(task.spec, event)
-    if event.workspace != WorkspaceChanges():
-        if not task.is_workspace or task.state is not TaskState.HELD:
-            raise invalid("workspace", "applies only to a stopped workspace")
-        spec = event.workspace.applied_to(spec)
+    if task.is_workspace and task.state is TaskState.HELD:
+        spec = _all_changes(task, event).applied_to(spec)
+        after = changed(after, next_start=None)
+    elif event.workspace != WorkspaceChanges():
+        raise invalid("workspace", "applies only to a workspace")
     if spec != task.spec:
         validate(spec)
         after = changed(after, spec=spec, spec_ref="")  # An array member gets its own copy.
     if event.from_start:
         return lifecycle.give_up_checkpoint(after, now_ms)
     return _roll_back_checkpoint(after) if event.previous_checkpoint else after
+
+
+def change_workspace(task: Task, event: RetryTask, now_ms: int) -> Task:
+    """Return a started workspace with the request's settings in `next_start`.
+
+    Raises:
+        IntertieError: The settings are invalid, or the request needs a stopped workspace.
+    """
+    spec = lifecycle.spec_of(task)
+    if event.from_start or event.previous_checkpoint or _retried_spec(spec, event) != spec:
+        raise _not_retryable(task)
+    changes = _all_changes(task, event)
+    validate(changes.applied_to(spec))
+    return lifecycle.transition(task, task.state, now_ms, next_start=changes)
+
+
+def _all_changes(task: Task, event: RetryTask) -> WorkspaceChanges:
+    new = {name: value for name, value in asdict(event.workspace).items() if value is not None}
+    return changed(task.next_start or WorkspaceChanges(), **new)
+
+
+def with_disk_for_home(task: Task) -> Task:
+    """Enlarge the disk for one start, if the home is more overfull than a node tolerates."""
+    spec = lifecycle.spec_of(task)
+    size = task.checkpoint.size if task.checkpoint else 0
+    if size <= 2 * spec.resources.filled().disk:
+        return task
+    larger = changed(spec, resources=changed(spec.resources, disk=size))
+    return changed(task, spec=larger, next_start=WorkspaceChanges(resources=spec.resources))
 
 
 def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool) -> Task:

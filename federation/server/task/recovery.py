@@ -11,7 +11,6 @@ from federation.domain.events import FenceRun, RetryTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS, scope_of
 from federation.domain.tasks.blobs import digests_of
-from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.purge import created_ms_of
 from federation.server.ownership import (
     Ownership,
@@ -29,6 +28,7 @@ from intertie.model.links import targets_of
 from intertie.model.names import TaskName, order_at_ms
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
+from intertie.model.workspaces import Workspace
 from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.tasks import RETRY_LIMITS, WORKSPACE_CHANGES
 from serverlib.rpc.layers.authorization import denied
@@ -99,7 +99,7 @@ class ManualRecovery:
             accept_writers=tuple(request.accept_writers),
         )
         task = await self._tasks.get(name)
-        if event.workspace.placement not in (None, spec_of(task).placement):
+        if event.workspace.placement not in (None, Workspace(task).next_spec.placement):
             await self._ownership.check(AccessKind.HOME, task)  # It chooses who gets the home.
         if event.accept_writers:  # It lets their code into the run, with the owner's secrets.
             await self._ownership.check(AccessKind.ENTER, task)

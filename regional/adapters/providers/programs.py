@@ -9,10 +9,9 @@ import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 
-from serverlib.runtime.subprocesses import communicate
-
 from intertie.model.pilots import TOKEN_VARIABLE
 from regional.adapters.providers.base import PilotRequest, ProviderError
+from serverlib.runtime.subprocesses import communicate
 
 _ERROR_LINES = 3
 

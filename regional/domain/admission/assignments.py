@@ -21,6 +21,7 @@ from intertie.model.requires import NETWORK_NAMESPACES, SANDBOX
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
+from intertie.model.workspaces import SetIdleTimeout
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import USER_BANNED, rejection_reason
 from regional.domain.admission.residency import ResidencyPolicy
@@ -157,6 +158,14 @@ class Assignments:
         for rank in self.runs.ranks(run) if run is not None else ():
             if rank.is_live and 0 < rank.billing.budget_ms < renewal.budget_ms:
                 self.runs.save(rank, rank.with_billing(budget_ms=renewal.budget_ms).revised())
+
+    def on_idle_timeout(self, message: SetIdleTimeout) -> None:
+        """Store a workspace's new idle timeout, and pass it to the node."""
+        run = self.runs.get(key_of(message.task, message.token.epoch))
+        if run is not None and run.is_live and run.idle_timeout_ms != message.timeout_ms:
+            after = run.revised(idle_timeout_ms=message.timeout_ms)
+            self.runs.save(run, after)
+            self.controller.send_idle_timeout(after)
 
     def on_run_closed(self, closed: RunClosed) -> None:
         """Close a run, because the federation has committed its end."""

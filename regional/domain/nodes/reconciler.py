@@ -79,6 +79,7 @@ class RunReconciler:
         self.fencing.on_run_listed(run, hello, agent_run.state)
         if agent_run.needs_start_command:
             self.controller.send_start(run)  # The agent attaches it to the existing process.
+        self.controller.send_idle_timeout(run)
         if run.stop is not None:
             self.controller.send_stop(run)
 
@@ -124,6 +125,7 @@ class RunReconciler:
                 self.completion.on_ended(*first)
                 self.first_cause.on_ended(run)
             return
+        self.controller.send_idle_timeout(run)
         self._apply_state(run, update)
         if Evidence.AWAITS_LAUNCH in update.evidence:
             self.barrier.on_report(run)

@@ -6,6 +6,7 @@ from intertie.base.values import changed
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
+from intertie.model.workspaces import SetIdleTimeout
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.pool import NodePool
@@ -85,6 +86,11 @@ class RunController:
         if long_ms := run.long_lease_ms(self.timing.long_lease_ms):
             command = changed(command, long_lease_ms=long_ms, save_ms=self.session.save_ms(run))
         self.pool.send(run.node, command)
+
+    def send_idle_timeout(self, run: RegionRun) -> None:
+        """Send a workspace's idle timeout to its node, if it was changed."""
+        if run.node and run.idle_timeout_ms is not None:
+            self.pool.send(run.node, SetIdleTimeout(run.task, run.token, run.idle_timeout_ms))
 
     def pin_image(self, run: RegionRun, digest: str) -> None:
         """Store the first digest that a node reports, and start the ranks that waited for it."""

@@ -304,6 +304,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     """The snapshot of another region's checkpoint that this region has fetched and verified."""
     image_digest: str = ""
     """The digest that all ranks and placements use, once a node has resolved the image."""
+    idle_timeout_ms: int | None = None
+    """Replaces `workspace.idle_timeout` of the spec."""
     placement: RunPlacement = RunPlacement()
     attempts: PlacementHistory = PlacementHistory()
     billing: RunBilling = RunBilling()

@@ -139,6 +139,16 @@ def test_memory_limit_violation_reports_oom(harness: SupervisorHarness) -> None:
         assert ended.max_rss_bytes <= 80 << 20
 
 
+def test_a_run_can_survive_the_oom_kill_of_its_largest_process(harness: SupervisorHarness) -> None:
+    client = harness.up()
+    child = "import time; data = b'x' * (128 << 20); time.sleep(600)"
+    code = f"import subprocess, sys; sys.exit(-subprocess.call([sys.executable, '-c', {child!r}]))"
+    spec = harness.python(code, limits=Limits(memory_bytes=64 << 20, survives_oom=True))
+    client.start(spec)
+    ended = client.ended(spec.run)
+    assert (ended.code, ended.oom) == (signal.SIGKILL, None)
+
+
 def test_many_files_above_disk_quota_stop_task(harness: SupervisorHarness) -> None:
     client = harness.up()
     code = (

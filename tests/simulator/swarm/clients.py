@@ -29,9 +29,8 @@ from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, Placement, Resources
 from intertie.model.states import FailureClass, RegionState, TaskState
-from intertie.model.task import Task
+from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.units import DAY_MS
-from intertie.model.workspaces import WorkspaceChanges
 from regional.domain.events import (
     CreateNative,
     CreateReclaim,

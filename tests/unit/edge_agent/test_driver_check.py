@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.domain.events import DeviceUseChanged, RunKey, StagingFailed
+from edge_agent.domain.events import ConditionChanged, RunKey, StagingFailed
 from edge_agent.domain.progress import ActivitySample, DeviceUse
 from edge_agent.run_files.steps import DriverMismatchError, Image, Prepared
 from edge_agent.software.driver_check import SETUP_CHECK_VARIABLE, check_driver, with_setup_check
@@ -203,5 +203,11 @@ def test_an_unused_device_is_a_condition(agent: CoreHarness) -> None:
     command = agent.start()
     agent.connect_supervisor(agent.process(command, running=True))
     for unused, kinds in (("1 of 1", [ConditionKind.DEVICE_UNUSED]), ("", [])):
-        agent.handle(DeviceUseChanged(key=RunKey(command.task, command.token), unused=unused))
+        agent.handle(
+            ConditionChanged(
+                key=RunKey(command.task, command.token),
+                kind=ConditionKind.DEVICE_UNUSED,
+                detail=unused,
+            )
+        )
         assert [each.kind for each in agent.updates(command)[-1].conditions] == kinds

@@ -2,12 +2,14 @@
 
 import pytest
 
+from intertie.model.federation_session import InventoryEntry
 from intertie.model.pool import LendingTerms
 from intertie.model.run_conditions import ConditionKind
-from intertie.model.spec import Kind, WorkspaceSpec
+from intertie.model.spec import Kind, Resources, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, TaskState
-from intertie.model.workspaces import Workspace
-from tests.support.federation import CoreHarness, make_node_class, make_spec
+from intertie.model.task import WorkspaceChanges
+from intertie.model.workspaces import SetIdleTimeout, Workspace
+from tests.support.federation import CoreHarness, make_node_class, make_spec, messages
 
 SPEC = make_spec(name="lab", kind=Kind.WORKSPACE, workspace=WorkspaceSpec(retention=100_000))
 NODES = (make_node_class(tags={"task_isolation": "sandbox"}),)
@@ -64,3 +66,24 @@ def test_the_reason_of_a_stop_cannot_suppress_the_warning_about_expiry() -> None
     harness.cancel(task, reason="done; it expires soon unless it is started")
     harness.advance(60)
     assert harness.events(task)[-1].reason == "WORKSPACE_EXPIRING"
+
+
+def test_changes_of_a_running_workspace_keep_its_signed_spec_and_survive_a_restart() -> None:
+    harness = CoreHarness()
+    harness.connect(classes=NODES)
+    task = harness.task(harness.run_task(SPEC))
+    harness.retry(task, workspace=WorkspaceChanges(workspace=WorkspaceSpec(idle_timeout=0)))
+    harness.retry(task, workspace=WorkspaceChanges(resources=Resources(cpu=700)))
+    harness.restart()
+    assert harness.task(task).spec == task.spec
+
+    run = task.runs[0]
+    entry = InventoryEntry(task=str(task.name), token=run.token, state=run.state, revision=1)
+    effects = harness.send_inventory(harness.connect(classes=NODES), [entry])
+    assert messages(effects, SetIdleTimeout) == [("eu", SetIdleTimeout(entry.task, run.token, 0))]
+
+    harness.end(task, Outcome.SUCCEEDED)
+    harness.retry(task)
+    started = Workspace(harness.task(task))
+    assert (started.spec.resources.cpu, started.settings.idle_timeout) == (700, 0)
+    harness.check_invariants()

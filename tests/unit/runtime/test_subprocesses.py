@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 from subprocess import PIPE, Popen
 
 from serverlib.runtime.subprocesses import communicate
-
 from tests.support.waiting import eventually
 
 

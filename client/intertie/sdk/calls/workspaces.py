@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -14,14 +14,15 @@ from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.run_status import format_condition
 from intertie.model.spec import Kind, TaskSpec
-from intertie.model.task import Task
-from intertie.model.workspaces import Workspace, WorkspaceChanges, WorkspaceState
+from intertie.model.task import Task, WorkspaceChanges
+from intertie.model.workspaces import Workspace, WorkspaceState
 from intertie.sdk.calls.client import ServiceClient
-from intertie.sdk.calls.debug import ExecOutput
+from intertie.sdk.calls.debug import ExecOutput, read_stats
 from intertie.sdk.calls.names import TaskSource, other_user_error
 from intertie.wire.tasks import WORKSPACE_CHANGES, task_from_pb
 
 _POLL_S = 0.5
+_NODE_TIMEOUT_S = 5
 _MAX_SERVER_FILE_BYTES = 8192
 _SLEEP = "while :; do sleep 3600 || :; done"
 # With -I, a file such as ~/random.py cannot shadow a module that JupyterLab needs. The token
@@ -110,6 +111,14 @@ class WorkspaceCalls(ServiceClient):
             remedy="See `intertie workspace list`. `intertie task list` also shows expired ones.",
         )
 
+    async def with_last_use(self, workspace: Workspace) -> Workspace:
+        """Return a workspace with its `usage`, if it runs and its node answers within 5 seconds."""
+        with suppress(IntertieError, TimeoutError):
+            async with asyncio.timeout(_NODE_TIMEOUT_S):
+                ranks = await read_stats(self.connection, workspace.task)
+                return changed(workspace, usage=ranks[0])
+        return workspace
+
     async def _workspace_to_use(self, name: str) -> Workspace:
         """Refuse another user's workspace by name: they may have reused that of a deleted one."""
         workspace = await self.get_workspace(name)
@@ -155,10 +164,12 @@ class WorkspaceCalls(ServiceClient):
     ) -> Workspace:
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way.
 
+        In a started workspace, a change of the `workspace` section applies at once. Other changes
+        wait for the next start, and `Workspace.pending_sections` lists them.
+
         Raises:
-            IntertieError: WRONG_STATE if it is already started with other settings, or its run is
-                unreachable; INVALID_FIELD if its home is larger than its disk; CONSENT_REQUIRED if
-                a less trusted region has written its home, and is not in `accept_writers`.
+            IntertieError: WRONG_STATE if its run is unreachable; CONSENT_REQUIRED if a less trusted
+                region has written its home, and is not in `accept_writers`.
         """
         changes = changes or WorkspaceChanges()
         while True:
@@ -166,11 +177,8 @@ class WorkspaceCalls(ServiceClient):
             _check_reachable(workspace)
             if workspace.state is WorkspaceState.STOPPING:
                 workspace = await self.wait_for_workspace(workspace.task.id, _check_reachable)
-            if workspace.state is not WorkspaceState.STOPPED:
-                if changes.applied_to(workspace.spec) != workspace.spec:
-                    message = f"{name} is {workspace.state}, so its settings cannot change."
-                    remedy = f"First run: intertie workspace stop {name}"
-                    raise error(Reason.WRONG_STATE, message, remedy=remedy)
+            is_same = changes.applied_to(workspace.next_spec) == workspace.next_spec
+            if is_same and workspace.state is not WorkspaceState.STOPPED:
                 return workspace
             request = pb.RetryTaskRequest(
                 name=str(workspace.task.name),

@@ -1,12 +1,34 @@
 from google.rpc import status_pb2 as _status_pb2
 from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class UseKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    USE_KIND_UNSPECIFIED: _ClassVar[UseKind]
+    USE_KIND_START: _ClassVar[UseKind]
+    USE_KIND_SESSION: _ClassVar[UseKind]
+    USE_KIND_TERMINAL: _ClassVar[UseKind]
+    USE_KIND_CONNECTION: _ClassVar[UseKind]
+    USE_KIND_CPU: _ClassVar[UseKind]
+    USE_KIND_DEVICE: _ClassVar[UseKind]
+    USE_KIND_FILES: _ClassVar[UseKind]
+    USE_KIND_OUTPUT: _ClassVar[UseKind]
+USE_KIND_UNSPECIFIED: UseKind
+USE_KIND_START: UseKind
+USE_KIND_SESSION: UseKind
+USE_KIND_TERMINAL: UseKind
+USE_KIND_CONNECTION: UseKind
+USE_KIND_CPU: UseKind
+USE_KIND_DEVICE: UseKind
+USE_KIND_FILES: UseKind
+USE_KIND_OUTPUT: UseKind
 
 class DebugRequest(_message.Message):
     __slots__ = ("start", "stdin", "size")
@@ -123,7 +145,7 @@ class SaveStatus(_message.Message):
     def __init__(self, delay_ms: _Optional[int] = ..., step: _Optional[int] = ..., is_committed: bool = ..., is_failing: bool = ...) -> None: ...
 
 class RankStats(_message.Message):
-    __slots__ = ("rank", "node", "cpu_millis", "cpu_limit_millis", "memory_bytes", "memory_limit_bytes", "disk_bytes", "pids", "output_age_ms", "devices", "error", "measured_ms")
+    __slots__ = ("rank", "node", "cpu_millis", "cpu_limit_millis", "memory_bytes", "memory_limit_bytes", "disk_bytes", "pids", "output_age_ms", "devices", "error", "measured_ms", "oom_kills", "last_use", "idle_ms")
     RANK_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +158,9 @@ class RankStats(_message.Message):
     DEVICES_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     MEASURED_MS_FIELD_NUMBER: _ClassVar[int]
+    OOM_KILLS_FIELD_NUMBER: _ClassVar[int]
+    LAST_USE_FIELD_NUMBER: _ClassVar[int]
+    IDLE_MS_FIELD_NUMBER: _ClassVar[int]
     rank: int
     node: str
     cpu_millis: int
@@ -148,7 +173,10 @@ class RankStats(_message.Message):
     devices: _containers.RepeatedCompositeFieldContainer[DeviceStats]
     error: str
     measured_ms: int
-    def __init__(self, rank: _Optional[int] = ..., node: _Optional[str] = ..., cpu_millis: _Optional[int] = ..., cpu_limit_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_limit_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., pids: _Optional[int] = ..., output_age_ms: _Optional[int] = ..., devices: _Optional[_Iterable[_Union[DeviceStats, _Mapping]]] = ..., error: _Optional[str] = ..., measured_ms: _Optional[int] = ...) -> None: ...
+    oom_kills: int
+    last_use: UseKind
+    idle_ms: int
+    def __init__(self, rank: _Optional[int] = ..., node: _Optional[str] = ..., cpu_millis: _Optional[int] = ..., cpu_limit_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_limit_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., pids: _Optional[int] = ..., output_age_ms: _Optional[int] = ..., devices: _Optional[_Iterable[_Union[DeviceStats, _Mapping]]] = ..., error: _Optional[str] = ..., measured_ms: _Optional[int] = ..., oom_kills: _Optional[int] = ..., last_use: _Optional[_Union[UseKind, str]] = ..., idle_ms: _Optional[int] = ...) -> None: ...
 
 class DeviceStats(_message.Message):
     __slots__ = ("index", "model", "utilization_percent", "memory_bytes", "memory_total_bytes", "temperature_c", "power_mw", "error")

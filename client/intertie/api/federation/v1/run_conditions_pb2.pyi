@@ -25,6 +25,8 @@ class ConditionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONDITION_KIND_HOME_SAVED: _ClassVar[ConditionKind]
     CONDITION_KIND_CHECKPOINT_BEHIND: _ClassVar[ConditionKind]
     CONDITION_KIND_MOVING_SOON: _ClassVar[ConditionKind]
+    CONDITION_KIND_DISK_FULL: _ClassVar[ConditionKind]
+    CONDITION_KIND_OOM_KILLED: _ClassVar[ConditionKind]
 
 class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -52,6 +54,8 @@ CONDITION_KIND_HOME_INCOMPLETE: ConditionKind
 CONDITION_KIND_HOME_SAVED: ConditionKind
 CONDITION_KIND_CHECKPOINT_BEHIND: ConditionKind
 CONDITION_KIND_MOVING_SOON: ConditionKind
+CONDITION_KIND_DISK_FULL: ConditionKind
+CONDITION_KIND_OOM_KILLED: ConditionKind
 PROGRESS_STEP_UNSPECIFIED: ProgressStep
 PROGRESS_STEP_RESOLVING: ProgressStep
 PROGRESS_STEP_WAITING_FOR_REGION: ProgressStep

@@ -280,19 +280,9 @@ class RetryTaskRequest(_message.Message):
     limits: RetryLimits
     previous_checkpoint: bool
     from_start: bool
-    workspace: WorkspaceChanges
+    workspace: _task_pb2.WorkspaceChanges
     accept_writers: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class WorkspaceChanges(_message.Message):
-    __slots__ = ("resources", "placement", "workspace")
-    RESOURCES_FIELD_NUMBER: _ClassVar[int]
-    PLACEMENT_FIELD_NUMBER: _ClassVar[int]
-    WORKSPACE_FIELD_NUMBER: _ClassVar[int]
-    resources: _task_spec_pb2.Resources
-    placement: _task_spec_pb2.Placement
-    workspace: _task_spec_pb2.WorkspaceSpec
-    def __init__(self, resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryLimits(_message.Message):
     __slots__ = ("timeout_ms", "deadline_ms", "memory_bytes", "disk_bytes", "budget")
