@@ -1,14 +1,18 @@
 """Spill-over from edge to centre: `python -m bench.spillover [--trace CSV | --clumps] [-o json]`.
 
 Open-loop arrivals from a trace reach the edge's gateway for 60 s, with a fivefold burst from 8 s to
-28 s. During the burst, more requests go straight to the centre for comparison. A rolling update
-and a reclaim of the edge follow, and the arrivals continue until both are over. Then the campus is
-flooded, and last the burst is repeated against a service that has only the edge.
+28 s. A rolling update and a reclaim of the edge follow, and the arrivals continue until both are
+over. The campus is also flooded, and the burst is repeated against a service with only the edge.
+
+For the cost of a spill, each arrival of the burst is sent twice at the same moment: to the full
+edge, and straight to the centre. `spill_overhead_` gives quantiles of the difference within a pair.
 
 The trace is compressed to the benchmark's mean rate. A trace with long gaps then has clumps of
 thousands of requests per second, more than a small machine can carry. `peak_rate` and
-`client_lag_p99_ms` show that, and `--max-rate` stretches the clumps. The `clump_` figures separate
-the other causes of delay: new TLS connections between the proxies, and queues.
+`client_lag_p99_ms` show that, and `--max-rate` stretches the clumps.
+
+`--clumps` uses synthetic clumps as the trace. It first compares the first clump after a start,
+after idleness and after a reload with a warm one. `cold_vs_warm_burst` is the worst of the three.
 
 All regions are on one machine, so the figures contain no network distance.
 """
@@ -20,13 +24,14 @@ import gzip
 import itertools
 import math
 import random
+import re
 import ssl
 import sys
 import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -50,6 +55,7 @@ from intertie.model.spec import (
 )
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
+from serverlib.haproxy.process import HAProxy
 from tests.support.cluster import make_cluster
 from tests.support.waiting import eventually
 
@@ -58,8 +64,8 @@ PLACES = {EDGE: "CN/CN-JS/suzhou-park", CORE: "CN/CN-JS/suzhou-park", OFF_CAMPUS
 RATE, BURST = 20.0, 5.0
 """Requests per second outside the burst, and the factor of the burst."""
 BURST_S, DURATION_S = (8.0, 28.0), 60.0
-DIRECT_SHARE = 0.5
-"""Requests sent straight to the centre during the burst, per arrival at the edge."""
+SHORT_MS = 20
+"""A handler time with which requests do not queue at the centre."""
 CONCURRENCY, CORE_REPLICAS = 12, 5
 HANDLER_MS = (300, 250, 200, 150, 100, 50, 20, 10)
 QUEUE_MS = 3_000
@@ -99,6 +105,7 @@ class Caller:
         """Close the idle connections."""
         for _, writer in self._idle:
             writer.transport.abort()
+        self._idle.clear()
 
     async def get(self, handler_ms: int, at_s: float = 0.0) -> Answer:
         """Send one request, without a retry."""
@@ -265,14 +272,87 @@ async def flood(caller: Caller, capacity: int) -> list[Answer]:
     return await asyncio.gather(*(caller.get(QUEUE_MS + 1_000) for _ in range(capacity + 24)))
 
 
-async def measure_clumps(caller: Caller, out: Report) -> None:
-    """Send clumps of 1,000 requests per second to a service that has just started."""
-    times = [n / 1000 for n in range(CLUMP)]
-    for state, connections in (("cold", "must open"), ("warm", "reuse")):
-        answers = await replay(caller, times, 20)
-        against = f"handler 20 ms; the proxies {connections} their TLS connections"
-        out.add(Figure(f"clump_{state}_p99_ms", p99(answers), "ms", against))
+async def handshakes(gateways: Iterable[HAProxy]) -> int:
+    """Return the TLS handshakes of the gateways' current workers, including health checks."""
+    total = 0
+    for gateway in gateways:
+        info = await gateway.send((await gateway.workers())[0], "show info")
+        total += int(re.findall(r"CumSslConns: (\d+)", info)[0])
+    return total
 
+
+async def measure_cold_bursts(config: Path, root: Path, idle_s: float, out: Report) -> None:
+    """Send clumps of 1,000 requests per second. `root` contains the state of the regions."""
+    times = [n / 1000 for n in range(CLUMP)]
+    spec = spec_of("clumps", "1", {EDGE: 1, CORE: CORE_REPLICAS}, campus=True)
+    other = spec_of("other", "1", {EDGE: 1, CORE: 1}, campus=True)
+
+    async def clump(state: str, when: str) -> float:
+        before = await handshakes(gateways)
+        answers = await replay(caller, times, SHORT_MS)
+        count = await handshakes(gateways) - before
+        against = (
+            f"{when}; handler {SHORT_MS} ms; {count} TLS handshakes at the gateways, "
+            f"with health checks; {failures(answers).total()} failed"
+        )
+        out.add(Figure(f"clump_{state}_p99_ms", p99(answers), "ms", against))
+        return p99(answers)
+
+    async def current_workers() -> set[int]:
+        return {(await gateway.workers())[0] for gateway in gateways}
+
+    async def has_reloaded() -> bool:
+        with suppress(OSError):  # A master does not answer during its reload.
+            return workers.isdisjoint(await current_workers())
+        return False
+
+    async with Client.from_context(EDGE, config=config) as client:
+        await client.create_task(other)
+        async with deployed(client, spec) as callers:
+            caller = callers[EDGE]
+            gateways = [HAProxy(path) for path in root.rglob("proxy/gateway")]
+            # The client's own handshakes would otherwise compete with the measured requests.
+            await caller.connect(CLUMP)
+            cold = [await clump("cold", "after the start")]
+            warm = await clump("warm", "right after another clump")
+            await asyncio.sleep(idle_s)
+            cold.append(await clump("idle", f"after {idle_s:g} s without requests"))
+
+            caller.close()
+            workers = await current_workers()
+            await client.delete_service(other.name)
+            await eventually(has_reloaded, SETUP_S, what="the reload of both gateways")
+            reloaded_s = time.perf_counter()
+            await caller.connect(CLUMP)
+            delay_s = time.perf_counter() - reloaded_s
+            when = f"once the client has reconnected, {delay_s:.1f} s after both gateways reloaded"
+            cold.append(await clump("reloaded", when))
+    out.add(Figure("cold_vs_warm_burst", max(cold) / warm, "ratio", "target: 2; the worst clump"))
+
+
+async def measure_overhead(callers: dict[str, Caller], times: Sequence[float], out: Report) -> None:
+    """Send each arrival both through the full edge and straight to the centre.
+
+    The p99 of two separate samples would mostly show which of them met a queue.
+    """
+    hold_ms = round(1000 * (times[-1] + 1))
+    holding = asyncio.gather(*(callers[EDGE].get(hold_ms) for _ in range(CONCURRENCY)))
+    await asyncio.sleep(0.5)
+    both = await asyncio.gather(*(replay(callers[at], times, SHORT_MS) for at in (EDGE, CORE)))
+    await holding
+    pairs = [(a, b) for a, b in zip(*both, strict=True) if a.region == b.region == CORE]
+    added = [spilled.ms - direct.ms for spilled, direct in pairs]
+    against = (
+        f"target: 5 ms; {len(pairs)} pairs of {len(times)}; p99 {p99(a for a, _ in pairs):.1f} ms "
+        f"spilled, {p99(b for _, b in pairs):.1f} ms direct; handler {SHORT_MS} ms"
+    )
+    out.add(Figure("spill_overhead_p99_ms", quantile(added, 0.99), "ms", against))
+    out.add(Figure("spill_overhead_p50_ms", quantile(added, 0.5), "ms"))
+
+
+async def measure_overflow(caller: Caller, out: Report) -> None:
+    """Send a clump of 1,000 requests per second, for which all regions must queue."""
+    times = [n / 1000 for n in range(CLUMP)]
     # This clump exceeds all replicas. The reference is one queue for them, without any overhead.
     slots, handler_ms = CONCURRENCY * (1 + CORE_REPLICAS), 200
     ideal = [handler_ms + n // slots * (handler_ms - slots) for n in range(CLUMP)]
@@ -289,14 +369,10 @@ async def measure_campus(
     client: Client, pool: PoolClient, gaps: Sequence[float], max_rate: float, out: Report
 ) -> tuple[int, list[Answer]]:
     """Run the burst, the update and the reclaim. Return the handler time and a flood's answers."""
-    rng, sizes = random.Random(1), {EDGE: 1, CORE: CORE_REPLICAS}
+    sizes = {EDGE: 1, CORE: CORE_REPLICAS}
     times = until(arrivals(gaps, max_rate), DURATION_S)
-    direct_times = sorted(
-        at + rng.uniform(0, 0.05)
-        for at in times
-        if BURST_S[0] <= at < BURST_S[1] and rng.random() < DIRECT_SHARE
-    )
-    ms = handler_time(sorted(times + direct_times))
+    burst = [at - BURST_S[0] for at in times if BURST_S[0] <= at < BURST_S[1]]
+    ms = handler_time(times)
 
     async def disturb() -> str:
         await asyncio.sleep(BURST_S[1] + 2)
@@ -314,35 +390,25 @@ async def measure_campus(
     async with deployed(client, spec_of("inspect", "1", sizes, campus=True)) as callers:
         # The client's own handshakes would otherwise compete with the measured requests.
         await callers[EDGE].connect(CLUMP)
-        await measure_clumps(callers[EDGE], out)
+        await measure_overflow(callers[EDGE], out)
         full = await flood(callers[EDGE], CONCURRENCY * (1 + CORE_REPLICAS))
         await callers[CORE].connect(CLUMP)
+        await measure_overhead(callers, burst, out)
         events = asyncio.create_task(asyncio.wait_for(disturb(), SETUP_S))
         ongoing = itertools.takewhile(
             lambda s: s < DURATION_S or not events.done(), arrivals(gaps, max_rate)
         )
-        answers, direct = await asyncio.gather(
-            replay(callers[EDGE], ongoing, ms), replay(callers[CORE], direct_times, ms)
-        )
+        answers = await replay(callers[EDGE], ongoing, ms)
     await pool.cancel_reclaim(await events)
 
     assert {answer.revision for answer in answers} >= {"1", "2"}, "both revisions answered"
     assert answers[-1].region != EDGE, "the edge was reclaimed"
-    spilled = [answer for answer in in_burst(answers) if answer.region == CORE]
-    straight = [answer for answer in direct if answer.region == CORE]
-    medians = [quantile([a.ms for a in each] or [0], 0.5) for each in (spilled, straight)]
-    against = (
-        f"target: 5 ms; p99 {p99(spilled):.1f} ms of {len(spilled)} spilled, "
-        f"{p99(straight):.1f} ms of {len(straight)} direct; handler {ms} ms"
-    )
-    out.add(Figure("spill_overhead_p99_ms", p99(spilled) - p99(straight), "ms", against))
-    out.add(Figure("spill_overhead_p50_ms", medians[0] - medians[1], "ms"))
-    failed = failures(answers + direct)
-    against = f"target: 0 of {len(answers + direct)} in burst, update and reclaim"
+    failed = failures(answers)
+    against = f"target: 0 of {len(answers)} in burst, update and reclaim"
     against += f"; by status: {dict(failed)}" if failed else ""
     out.add(Figure("failed_requests", failed.total(), "requests", against))
     out.add(Figure("burst_p99_ms", p99(in_burst(answers)), "ms", "edge and centre"))
-    rate = peak(sorted(times + direct_times), 100) * 10
+    rate = peak(times, 100) * 10
     out.add(Figure("peak_rate", rate, "requests/s", "offered in the busiest 100 ms"))
     lag_ms = quantile([answer.lag_ms for answer in in_burst(answers)], 0.99)
     out.add(Figure("client_lag_p99_ms", lag_ms, "ms", "delay of the client; not in the latencies"))
@@ -393,6 +459,9 @@ def main() -> None:
     parser.add_argument(
         "--max-rate", type=float, default=math.inf, help="requests per second at the edge, at most"
     )
+    parser.add_argument(
+        "--idle", type=float, default=240, metavar="S", help="seconds of idleness for --clumps"
+    )
     options = parser.parse_args()
     if not options.max_rate >= RATE * BURST:
         parser.error(f"--max-rate must be at least {RATE * BURST:g}, the mean rate of the burst")
@@ -419,7 +488,10 @@ def main() -> None:
     try:
         cluster.up(plan=read_plan(plan))
         out = Report("spillover", options.output == "json")
-        uvloop.run(measure(cluster.layout.context_file, gaps, options.max_rate, out))
+        layout = cluster.layout
+        if options.clumps:
+            uvloop.run(measure_cold_bursts(layout.context_file, layout.root, options.idle, out))
+        uvloop.run(measure(layout.context_file, gaps, options.max_rate, out))
     finally:
         cluster.end()
 

@@ -129,7 +129,7 @@ class HAProxy:
             status = {(r.backend, r.server): r.status for r in rows if r.server.startswith(managed)}
             unused = [key for key in status if key not in servers and status[key] != "MAINT"]
             for key in unused:
-                await self._send(worker, f"set server {'/'.join(key)} state maint")
+                await self.send(worker, f"set server {'/'.join(key)} state maint")
             for key, options in servers.items() if not position else ():
                 if status.get(key, "MAINT") == "MAINT":
                     await self._enable(worker, "/".join(key), options, is_new=key not in status)
@@ -143,27 +143,27 @@ class HAProxy:
         """Set existing keys of a map in the current worker."""
         current = await self._read_map(name) if values else {}
         for key, value in values.items() - current.items():
-            await self._send((await self.workers())[0], f"set map {name} {key} {value}")
+            await self.send((await self.workers())[0], f"set map {name} {key} {value}")
 
     async def _read_map(self, name: str) -> dict[str, str]:
-        text = await self._send((await self.workers())[0], f"show map {name}")
+        text = await self.send((await self.workers())[0], f"show map {name}")
         return {row[1]: row[2] for row in map(str.split, text.splitlines()) if len(row) == 3}
 
     async def await_check(self, server: str) -> None:
         """Put a server with weight 0 into use as soon as its health check passes."""
         worker = (await self.workers())[0]
-        await self._send(worker, f"set server {server} health down", f"set weight {server} 1")
+        await self.send(worker, f"set server {server} health down", f"set weight {server} 1")
 
     async def table_keys(self, worker: int, table: str) -> list[str]:
         """Return the keys of a worker's stick table that are in use."""
-        return re.findall(r" key=(\S+) use=[1-9]", await self._send(worker, f"show table {table}"))
+        return re.findall(r" key=(\S+) use=[1-9]", await self.send(worker, f"show table {table}"))
 
     async def disconnect(self, worker: int, clients: Collection[str]) -> None:
         """End a worker's streams from these `ip:port` addresses."""
-        listed = await self._send(worker, "show sess")
+        listed = await self.send(worker, "show sess")
         for stream, client in re.findall(r"(0x\w+): proto=\S+ src=(\S+)", listed):
             if client in clients:
-                await self._send(worker, f"shutdown session {stream}")
+                await self.send(worker, f"shutdown session {stream}")
 
     async def stop(self) -> None:
         """End all processes and their connections. Idempotent."""
@@ -183,15 +183,15 @@ class HAProxy:
     async def _enable(self, worker: int, server: str, options: str, *, is_new: bool) -> None:
         # A server that leaves maintenance counts as healthy, so weight 0 keeps requests from it.
         if is_new:
-            answer = await self._send(worker, f"add server {server} {options} weight 0")
+            answer = await self.send(worker, f"add server {server} {options} weight 0")
             if "New server registered" not in answer:
                 raise OSError(f"HAProxy did not add {server}: {answer.strip()}")
         ready = f"set server {server} state ready"
         if "check" in options.split():
-            await self._send(worker, f"set weight {server} 0", f"enable health {server}", ready)
+            await self.send(worker, f"set weight {server} 0", f"enable health {server}", ready)
             await self.await_check(server)
         else:
-            await self._send(worker, ready)
+            await self.send(worker, ready)
 
     def _spawn(self) -> None:
         descriptors = []
@@ -236,7 +236,7 @@ class HAProxy:
         raise OSError("HAProxy has no worker")
 
     async def _stats(self, worker: int, *, is_current: bool) -> list[Stat]:
-        text = await self._send(worker, "show stat -1 6 -1", "clear counters")
+        text = await self.send(worker, "show stat -1 6 -1", "clear counters")
         if not text.startswith("# pxname"):
             if is_current:
                 raise OSError(f"HAProxy sent no counters: {text[:200]!r}")
@@ -257,7 +257,8 @@ class HAProxy:
             if row["status"] is not None
         ]
 
-    async def _send(self, worker: int, *commands: str) -> str:
+    async def send(self, worker: int, *commands: str) -> str:
+        """Run commands of the runtime API in the worker with this PID, and return its answers."""
         return await self._ask("; ".join(f"@!{worker} {plain(each)}" for each in commands))
 
     async def _ask(self, line: str) -> str:
