@@ -137,6 +137,7 @@ _QUICK_LINT = (
         "ruff", "style and likely errors", _tool("ruff", "check", "--output-format=concise", ".")
     ),
     Check("format", "formatting", _tool("ruff", "format", "--check", ".")),
+    Check("lua", "likely errors in the gateway's Lua", ("luacheck", "-q", "regional")),
     Check("layers", "import rules", _tool("lint-imports", "--no-cache")),
     Check("stubs", "client/intertie/api matches proto/", _module("tools.stubs", "--check")),
     Check("protocol-lint", "style of the protocol", _module("tools.protocol", "lint")),

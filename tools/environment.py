@@ -85,6 +85,7 @@ TEST_PROGRAMS = {
     "gosu": ("gosu",),
     "ip": ("iproute2",),
     "jq": ("jq",),
+    "luacheck": ("lua-check",),
     "make": ("make",),
     "mkfs.ext4": ("e2fsprogs",),
     "openssl": ("openssl",),

@@ -13,5 +13,4 @@ service:
   affinity: prompt
   concurrency: 4                      # as --parallel in serve.sh
   readiness: {path: /health}
-  queue_timeout: 1m
   replicas: {min: 0, max: 2}

@@ -12,5 +12,4 @@ service:
   affinity: prompt
   concurrency: 64                     # as --max-num-seqs
   readiness: {path: /health, timeout: 20m}
-  queue_timeout: 1m
   replicas: {min: 1, max: 4}

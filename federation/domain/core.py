@@ -102,7 +102,7 @@ from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
 from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.services import Service
 from intertie.model.spec import Priority, TaskSpec
-from intertie.model.task import Task
+from intertie.model.task import Task, Wait
 from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from serverlib.runtime.effects import Tick
@@ -382,8 +382,21 @@ class FederationCore:
 
         self.routes = routes = Routes(effects, self.registry, router, tasks)
         self.catalog = Catalog(effects, routes, cancel)
+
+        def wait_of(task: Task, now: Now) -> Wait | None:
+            return self.explainer.wait_of(task, now)  # The explainer is created later.
+
         self.services = ServiceController(
-            effects, self.catalog, routes, tasks, self.arrays, self.fleet, router, cancel, step_ms
+            effects,
+            self.catalog,
+            routes,
+            tasks,
+            self.arrays,
+            self.fleet,
+            router,
+            wait_of,
+            cancel,
+            step_ms,
         )
 
     def _init_moves(self, delay_ms: int) -> None:

@@ -92,7 +92,8 @@ class ServingServicer(ServingServiceServicer):
         for replica in message.replicas:
             task = core.tasks.live[replica.task]
             wait = core.explainer.wait_of(task, self._clock.now())
-            replica.message = wait.detail if wait else ""
+            notes = (replica.message, wait.detail if wait else "")
+            replica.message = "; ".join(filter(None, notes))
             if task.run is not None and task.run.progress is not None:
                 STAGING_PROGRESS.fill(task.run.progress, replica.progress)
         return message

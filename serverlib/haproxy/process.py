@@ -13,8 +13,8 @@ import signal
 import socket
 import subprocess
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,7 +35,8 @@ class Stat(NamedTuple):
 
     `active` counts requests, including the queued ones of a backend. The peaks are the highest
     values since the previous `HAProxy.sync`. `is_current` is false for a worker that is finishing.
-    `check_status` is the result of the last health check, such as `L4TOUT`.
+    `check_status` is the result of the last health check, such as `L4TOUT`. `worker` is a PID.
+    `max_active` is a server's limit, or 0. `idle` counts its connections that await a request.
     """
 
     backend: str
@@ -47,6 +48,9 @@ class Stat(NamedTuple):
     peak_queued: int
     is_current: bool
     check_status: str
+    worker: int
+    max_active: int
+    idle: int
 
 
 class HAProxy:
@@ -139,11 +143,21 @@ class HAProxy:
             stats += [row for row in rows if (row.backend, row.server) not in unused]
         return stats
 
-    async def update_map(self, name: str, values: Mapping[str, str]) -> None:
-        """Set existing keys of a map in the current worker."""
-        current = await self._read_map(name) if values else {}
-        for key, value in values.items() - current.items():
-            await self.send((await self.workers())[0], f"set map {name} {key} {value}")
+    async def update_map(
+        self, name: str, values: Mapping[str, str], *, keeps_values: bool = False
+    ) -> None:
+        """Replace a map in the current worker. With `keeps_values`, only add and delete keys."""
+        worker = (await self.workers())[0]
+        current = await self._read_map(name)
+        commands = [f"del map {name} {key}" for key in current if key not in values]
+        for key, value in values.items():
+            if key not in current:
+                commands.append(f"add map {name} {key} {value}")
+            elif value != current[key] and not keeps_values:
+                commands.append(f"set map {name} {key} {value}")
+        for command in commands:
+            if answer := (await self.send(worker, command)).strip():
+                raise OSError(f"HAProxy did not change {name}: {answer}")
 
     async def _read_map(self, name: str) -> dict[str, str]:
         text = await self.send((await self.workers())[0], f"show map {name}")
@@ -229,10 +243,12 @@ class HAProxy:
                 self._on_line(line)
 
     async def workers(self) -> list[int]:
-        """Return the PIDs of the workers, the current one first."""
+        """Return the PIDs of the workers, the current one first and then the oldest."""
         rows = [line.split() for line in (await self._ask("show proc")).splitlines()]
-        if workers := [int(row[0]) for row in rows if row[1:2] == ["worker"]]:
-            return workers
+        reloads = {int(row[0]): int(row[2]) for row in rows if row[1:2] == ["worker"]}
+        if reloads:
+            current, *old = reloads
+            return [current, *sorted(old, key=lambda pid: -reloads[pid])]
         raise OSError("HAProxy has no worker")
 
     async def _stats(self, worker: int, *, is_current: bool) -> list[Stat]:
@@ -252,6 +268,9 @@ class HAProxy:
                 peak_queued=int(row["qmax"] or 0),
                 is_current=is_current,
                 check_status=row["check_status"].removeprefix("* "),  # while the next one runs
+                worker=worker,
+                max_active=int(row["slim"] or 0),
+                idle=int(row["idle_conn_cur"] or 0) + int(row["safe_conn_cur"] or 0),
             )
             for row in csv.DictReader(text.splitlines())
             if row["status"] is not None
@@ -261,17 +280,22 @@ class HAProxy:
         """Run commands of the runtime API in the worker with this PID, and return its answers."""
         return await self._ask("; ".join(f"@!{worker} {plain(each)}" for each in commands))
 
-    async def _ask(self, line: str) -> str:
-        # The path of a Unix socket has at most 107 bytes, and the directory's may be longer.
+    @contextmanager
+    def socket_path(self, name: str) -> Iterator[str]:
+        """Yield a path to one of HAProxy's Unix sockets that is within their limit of 107 bytes."""
         directory = os.open(self._directory, os.O_PATH)
-        loop, answer = asyncio.get_running_loop(), b""
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as master:
-                master.connect(f"/proc/self/fd/{directory}/{_MASTER}")
-                async with asyncio.timeout(TIMEOUT_S):
-                    await loop.sock_sendall(master, f"{line}; quit\n".encode())
-                    while data := await loop.sock_recv(master, 1 << 16):
-                        answer += data
+            yield f"/proc/self/fd/{directory}/{name}"
         finally:
             os.close(directory)
+
+    async def _ask(self, line: str) -> str:
+        loop, answer = asyncio.get_running_loop(), b""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as master:
+            with self.socket_path(_MASTER) as path:
+                master.connect(path)
+            async with asyncio.timeout(TIMEOUT_S):
+                await loop.sock_sendall(master, f"{line}; quit\n".encode())
+                while data := await loop.sock_recv(master, 1 << 16):
+                    answer += data
         return answer.decode(errors="replace")

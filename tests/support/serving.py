@@ -21,13 +21,13 @@ from intertie.model.gateway import Gateway
 from intertie.model.service_routes import REPLICA_PREFIX, ServicePeer, ServiceRoute
 from intertie.model.spec import ServiceProtocol, ServiceSpec
 from regional.adapters.serving.files import (
-    BUCKETS_MAP,
     REPLICAS_MAP,
     GatewaySettings,
     gateway_files,
     replica_backends,
     replica_lists,
 )
+from regional.adapters.serving.workers import GatewayWorkers
 from serverlib.haproxy import config
 from serverlib.haproxy.process import CONFIG, HAProxy, Stat
 from tests.support.pki import TRUST_DOMAIN, FederationPki, federation_pki
@@ -107,6 +107,8 @@ class Site:
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.node_address = f"127.0.0.1:{self._node_listener.getsockname()[1]}"
         self.gateway = self._proxy("gateway", self._listener)
+        self.workers = GatewayWorkers(self.gateway)
+        self.now_ns = 0
         self._node = self._proxy("node", self._node_listener)
         self._bridges: dict[tuple[str, str], str] = {}
 
@@ -116,7 +118,9 @@ class Site:
         gateway = Gateway(address=self.address, trust_pem=trust_pem, service_address=self.address)
         return ServicePeer(region=self.region, gateway=gateway)
 
-    async def load(self, *known: "Site", **changes: Any) -> GatewaySettings:
+    async def load(
+        self, *known: "Site", must_reload: bool = True, **changes: Any
+    ) -> GatewaySettings:
         """Start or reload the gateway with a changed route."""
         self.route = changed(self.route, **changes)
         settings = GatewaySettings(
@@ -129,17 +133,20 @@ class Site:
             self.public_pem,
         )
         fd = self._listener.fileno()
-        await self.gateway.load(
-            gateway_files(
+        await self.workers.apply(
+            settings,
+            lambda: gateway_files(
                 settings, self.servers, fd=fd, region=self.region, trust_domain=TRUST_DOMAIN
             ),
-            keep=BUCKETS_MAP,
+            self.now_ns,
+            must_reload=must_reload,
         )
         return settings
 
     async def sync(self) -> list[Stat]:
         stats = await self.gateway.sync(self.servers, REPLICA_PREFIX)
         await self.gateway.update_map(REPLICAS_MAP, replica_lists([self.route], self.servers))
+        await self.workers.maintain(stats)
         return stats
 
     async def wait_for(self, backend: str, server: str, **values: object) -> None:
@@ -175,7 +182,7 @@ class Site:
             ServiceSpec(concurrency=concurrency, websockets=2, protocol=self.route.protocol),
         )
         self.servers |= {(f"vision.inspect:{kind}", name): each for kind, each in backends.items()}
-        for kind in backends:
+        for kind in backends.keys() - {"pool"}:
             await self.wait_for(kind, name, status="UP")
         return replica
 

@@ -431,8 +431,8 @@ class ServiceSpec(Value, frozen=True, kw_only=True):
     concurrency: int = 8
     idempotent: bool = False
     max_rtt: Millis = 0
-    queue_timeout: Millis = 10_000
-    request_timeout: Millis = 300_000
+    queue_timeout: Millis = 300_000
+    request_timeout: Millis = 600_000
     scale_down_after: Millis = 300_000
     scale_ahead: bool = False
     models: tuple[str, ...] = ()

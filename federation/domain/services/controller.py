@@ -2,7 +2,7 @@
 
 A new revision first runs one replica beside the serving revision. When that replica is ready, the
 revision takes over and `rollout.plan` replaces the old replicas. If it keeps failing or is not
-ready in time, the revision fails and the old one is untouched.
+ready in time, the revision fails and the old one stays. See also `in_place`.
 
 Load, readiness and back-off are kept only in memory. Regions report them again to a new leader.
 """
@@ -14,19 +14,19 @@ from dataclasses import dataclass, field, replace
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.router import Router
-from federation.domain.services import autoscaling, rollout
+from federation.domain.services import autoscaling, in_place, rollout
 from federation.domain.services.autoscaling import RegionLimits
 from federation.domain.services.catalog import Catalog, with_revision
 from federation.domain.services.routes import Routes, settings_of
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
-from intertie.base.interfaces import NS_PER_MS
+from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
 from intertie.model.services import Replica, ReplicaState, Revision, RevisionState, Service
 from intertie.model.states import FailureClass, RegionState, TaskState
-from intertie.model.task import Task
+from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_SERVICE_REGIONS
 
@@ -51,6 +51,7 @@ class _Observed:
         failures: The number of recent failures and the time of the last one, by revision number.
         full_until_ms: Until when a region counts as having no capacity, by region.
         desired: The last allocation, by revision number and region.
+        update: The state of the revision that is being deployed beside a serving one.
     """
 
     due_ms: int = 0
@@ -60,6 +61,7 @@ class _Observed:
     full_until_ms: dict[str, int] = field(default_factory=dict)
     scalers: dict[str, autoscaling.RegionScaler] = field(default_factory=dict)
     desired: dict[int, dict[str, int]] = field(default_factory=dict)
+    update: in_place.InPlaceUpdate | None = None
 
 
 @dataclass(slots=True)
@@ -73,6 +75,7 @@ class ServiceController:
     _arrays: Arrays
     _fleet: Fleet
     _router: Router
+    _wait_of: Callable[[Task, Now], Wait | None]
     _cancel: Callable[[str, str], None]
     _forecast_step_ms: int
     _recommend: autoscaling.Recommender = autoscaling.by_concurrency
@@ -134,6 +137,7 @@ class ServiceController:
     def _reconcile(self, service: Service, observed: _Observed) -> None:
         observed.due_ms = self._now_ms + min(_IDLE_MS, self._forecast_step_ms // 2)
         service = self._catalog.store(self._advance_revisions(service, observed))
+        service = self._catalog.store(self._free_capacity(service, observed))
         replicas = self._observe(service, observed)
         current, update = service.current, service.revision(RevisionState.DEPLOYING)
         if current is None:
@@ -182,6 +186,8 @@ class ServiceController:
                 replica = Replica(
                     task=id_, revision=number, region=region, state=state, age_ms=age_ms
                 )
+                if observed.update and observed.update.revision == number:
+                    replica = changed(replica, message=observed.update.notice)
                 replicas.append(replica)
                 if rollout.is_stalled(replica) or state is ReplicaState.EVICTED:
                     observed.full_until_ms[region] = now_ms + _FULL_MS
@@ -230,6 +236,35 @@ class ServiceController:
                 service = with_revision(service, revision, state=RevisionState.FAILED, message=why)
         return service
 
+    def _free_capacity(self, service: Service, observed: _Observed) -> Service:
+        """Stop old replicas for an update that finds no node. Fail it if that does not help."""
+        current, update = service.current, service.revision(RevisionState.DEPLOYING)
+        if current is None or update is None or update is current:
+            observed.update = None
+            return service
+        live, now = self._tasks.live, self._effects.now
+        task = live[update.task]
+        if observed.update is None or observed.update.revision != update.number or task.waits_for:
+            held = spec_of(live[current.task]).resources
+            count = in_place.replicas_to_stop(held, spec_of(task).resources)
+            observed.update = in_place.InPlaceUpdate(update.number, count, self._now_ms)
+        replicas = self._observe(service, observed)
+        scheduling_class = self._router.classes.of_task(task)
+        regions = [
+            site.region
+            for site in self._region_limits(observed, update, task, ())
+            if site.max and self._router.is_feasible(scheduling_class, site.region, now)
+        ]
+        new = (r for r in replicas if r.revision == update.number and rollout.is_active(r))
+        wait = next((self._wait_of(live[replica.task], now) for replica in new), None)
+        for replica in observed.update.advance(replicas, regions, wait, self._now_ms):
+            self._cancel(replica.task, f"revision {update.number} needs its resources")
+        if not observed.update.has_failed(self._now_ms):
+            return service
+        why = f"it got no node in {observed.update.region}, even after old replicas had stopped"
+        observed.update = None
+        return with_revision(service, update, state=RevisionState.FAILED, message=why)
+
     def _record_failure(
         self, service: Service, observed: _Observed, task: Task, message: str, *, is_fatal: bool
     ) -> Service:
@@ -261,6 +296,9 @@ class ServiceController:
         low, high = revision.replicas.bounds
         if revision.state is RevisionState.DEPLOYING:  # A new revision is tested even with min: 0.
             low, high = max(1, low), max(1, high)
+        update = observed.update
+        if update and update.region and update.revision == revision.number:
+            sites = [site for site in sites if site.region == update.region]
         if revision is not service.current:
             low = high = 1
         else:
@@ -283,6 +321,8 @@ class ServiceController:
             return replica.revision != revision.number or self._is_draining(replica.region)
 
         starts, stops = rollout.plan(replicas, is_outdated, desired, (low, high))
+        if update and revision is service.current:
+            starts = [region for region in starts if not update.blocks(region)]
         for replica in stops:
             self._cancel(replica.task, "replaced" if is_outdated(replica) else "scaled down")
         failures, failed_ms = observed.failures.get(revision.number, (0, 0))

@@ -70,7 +70,7 @@ def plan(
         bounds: The minimum and maximum number of replicas of the service.
     """
     (low, high), total = bounds, sum(desired.values())
-    active = sorted(filter(is_active, replicas), key=_stop_order)
+    active = sorted(filter(is_active, replicas), key=stop_order)
     # An update keeps surplus replicas, so that a full region can stop its only replica.
     keeps_surplus = total < high and any(map(is_outdated, active))
     starts: list[str] = []
@@ -103,7 +103,7 @@ def plan(
     return starts[: max(0, free)], stops
 
 
-def _stop_order(replica: Replica) -> tuple[int, int]:
+def stop_order(replica: Replica) -> tuple[int, int]:
     """Sort the replicas that are least useful first."""
     rank = _STOP_ORDER.index(replica.state) if replica.state in _STOP_ORDER else len(_STOP_ORDER)
     return rank, replica.age_ms

@@ -4,7 +4,6 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from intertie.base.values import changed
 from intertie.identity.authority import region_ca_name, user_ca_names
 from intertie.identity.load import TlsCredentials
 from intertie.identity.serials import SERIAL_DIGITS, credential_of
@@ -16,6 +15,8 @@ from serverlib.haproxy.process import CONFIG
 
 REPLAY_BYTES = 256 << 10
 """The largest request body that can be sent a second time."""
+BODY_TIMEOUT_S = 120
+"""The time in which the body of a request for a model must arrive."""
 REPLICAS_MAP = "replicas.map"
 """Holds `replica_lists`. Lua cannot list the servers that were added at run time."""
 BUCKETS_MAP = "key-buckets.map"
@@ -26,7 +27,7 @@ _HERE = Path(__file__).parent
 
 
 class GatewaySettings(NamedTuple):
-    """Everything that HAProxy reads only when it loads its configuration."""
+    """Everything that HAProxy needs, except for the replicas."""
 
     routes: tuple[ServiceRoute, ...]
     peers: tuple[ServicePeer, ...]
@@ -43,27 +44,29 @@ def service_id(project: str, name: str) -> str:
     return f"{project}.{name}"
 
 
-def replica_options(address: str, dns_name: str, service: ServiceSpec) -> str:
-    """Return the options of a replica on the node with this `ip:port` and certificate name."""
+def replica_backends(address: str, dns_name: str, service: ServiceSpec) -> dict[str, str]:
+    """Return a replica's address and options for each kind of backend that lists it.
+
+    `address` is the `ip:port` of its node, and `dns_name` the name in the node's certificate.
+    """
+    tls = f"crt identity.pem ca-file region.pem verifyhost {dns_name}"
+    # A server that is added at run time keeps no idle connections by default.
+    reuse = "pool-max-conn -1 pool-purge-delay 1m"
     # A check must connect within `inter`, which takes two round trips. With a high `fall`, an
     # overloaded gateway keeps its replicas.
-    alpn = " alpn h2 check-alpn http/1.1" if service.protocol is ServiceProtocol.GRPC else ""
-    return (
-        f"{address} ssl crt identity.pem ca-file region.pem verifyhost {dns_name}{alpn} "
-        # A server that is added at run time keeps no idle connections by default.
-        f"maxconn {service.concurrency} pool-max-conn -1 pool-purge-delay 30s "
-        "check check-ssl inter 2s fastinter 100ms downinter 200ms rise 1 fall 5 "
-        "observe layer4 error-limit 1 on-error mark-down"
-    )
-
-
-def replica_backends(address: str, dns_name: str, service: ServiceSpec) -> dict[str, str]:
-    """Return `replica_options` for each kind of backend that lists the replica."""
-    options = {"local": replica_options(address, dns_name, service)}
-    if service.protocol is ServiceProtocol.HTTP:
-        sockets = changed(service, concurrency=service.websockets)
-        options["sockets"] = replica_options(address, dns_name, sockets)
-    return options
+    check = "check check-ssl inter 2s fastinter 100ms downinter 200ms rise 1 fall 5"
+    node = f"{address} ssl {tls} {reuse}"
+    direct = f"{node} {check} observe layer4 error-limit 1 on-error mark-down"
+    slots = f"maxconn {service.concurrency}"
+    if service.protocol is ServiceProtocol.GRPC:
+        # With `proto`, the calls of a channel share a connection even during its handshake.
+        return {"local": f"{direct} {slots} alpn h2 proto h2 check-alpn http/1.1 check-proto h1"}
+    port = address.rpartition(":")[2]
+    return {
+        "pool": node,
+        "local": f"unix@pools.sock {slots} {reuse} {check} addr {address} port {port} {tls}",
+        "sockets": f"{direct} maxconn {service.websockets}",
+    }
 
 
 def replica_lists(routes: Iterable[ServiceRoute], servers: Servers) -> dict[str, str]:
@@ -111,14 +114,18 @@ def gateway_files(
         sources=peers.values(),
         servers=ready,
         replay_bytes=REPLAY_BYTES,
+        body_timeout_s=BODY_TIMEOUT_S,
     )
     users = f"spiffe://{trust_domain}/project"
+    maps = access_maps(settings) | {REPLICAS_MAP: replica_lists(routes, ready)}
+    with_endpoints = [*routes, *endpoint_routes(routes)]
     return {
         CONFIG: text,
         **{path.name: path.read_text(encoding="utf-8") for path in _HERE.rglob("*.lua")},
         **{name: _lines(lines) for name, lines in model_lists(routes).items()},
-        **_access_files([*routes, *endpoint_routes(routes)]),
-        REPLICAS_MAP: _lines(map(" ".join, replica_lists(routes, ready).items())),
+        **{name: _lines(map(" ".join, values.items())) for name, values in maps.items()},
+        "services.acl": _lines(f"{route.project}/{route.name}" for route in with_endpoints),
+        "origins.acl": _lines(line for route in with_endpoints for line in _origins(route)),
         "identity.pem": (credentials.cert_pem + credentials.key_pem).decode(),
         "public.pem": settings.public_pem,
         "certificates.list": _certificates(settings, f"scheduler.{region}.{trust_domain}"),
@@ -130,22 +137,24 @@ def gateway_files(
             f"{der_pattern(f'{users}/{project}/', is_prefix=True)} project:{project}"
             for project in {route.project for route in routes}
         ),
-        "banned.acl": _lines(banned_patterns(settings)),
     }
 
 
-def _access_files(routes: list[ServiceRoute]) -> dict[str, str]:
-    """Return the files that say who may call each service, and how often."""
+def access_maps(settings: GatewaySettings) -> dict[str, dict[str, str]]:
+    """Return the maps that say who may call each service and how often, by file name.
+
+    They can change without a reload. In this order, a new key never works without its limit.
+    """
+    routes = [*settings.routes, *endpoint_routes(settings.routes)]
     limits = [(route, key, limit) for route in routes for key, limit in route.key_limits.items()]
     return {
-        "services.acl": _lines(f"{route.project}/{route.name}" for route in routes),
-        "callers.acl": _lines(line for route in routes for line in allowed_callers(route)),
-        "origins.acl": _lines({line for route in routes for line in _origins(route)}),
-        "key-intervals.map": _lines(
-            f"{route.project}/{route.name}:{key} {60_000_000 // limit}"
+        "banned.map": dict.fromkeys(banned_patterns(settings), "1"),
+        BUCKETS_MAP: {f"{route.project}:{key}": "0" for route, key, _ in limits},
+        "key-intervals.map": {
+            f"{route.project}/{route.name}:{key}": str(60_000_000 // limit)
             for route, key, limit in limits
-        ),
-        BUCKETS_MAP: _lines(f"{route.project}:{key} 0" for route, key, _ in limits),
+        },
+        "callers.map": {line: "1" for route in routes for line in allowed_callers(route)},
     }
 
 

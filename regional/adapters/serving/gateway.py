@@ -1,6 +1,6 @@
 """Keep the gateway's HAProxy in line with the routes and the replicas, and report its load.
 
-Replicas are added and removed through the runtime API. Every other change causes a reload.
+Replicas, keys and bans change through the runtime API. Every other change causes a reload.
 """
 
 import asyncio
@@ -8,6 +8,7 @@ import socket
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from intertie.base.background import cancel_and_wait
@@ -23,15 +24,16 @@ from intertie.model.service_routes import (
     REPLICA_PREFIX,
     ServiceLoadReport,
     ServicePeer,
+    ServiceRoute,
     ServiceRoutes,
     replica_id,
 )
-from intertie.rules.residency import day_of
+from intertie.model.spec import ServiceProtocol
+from intertie.rules.residency import Policy, day_of
 from regional.adapters.serving.addresses import Addresses
 from regional.adapters.serving.certificate import PublicCertificate, single_host_pem
 from regional.adapters.serving.drain import ReplicaDrains
 from regional.adapters.serving.files import (
-    BUCKETS_MAP,
     REPLICAS_MAP,
     GatewaySettings,
     gateway_files,
@@ -41,9 +43,11 @@ from regional.adapters.serving.files import (
 )
 from regional.adapters.serving.load import load_report
 from regional.adapters.serving.node_ports import NodePorts
+from regional.adapters.serving.pools import PoolWarmer
 from regional.adapters.serving.requests import RequestLog
 from regional.adapters.serving.revocation import close_revoked_websockets
 from regional.adapters.serving.routes import StoredRoutes
+from regional.adapters.serving.workers import GatewayWorkers
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.effects import ToNode
@@ -51,7 +55,7 @@ from regional.domain.rows import RUN
 from regional.domain.runs.run import RegionRun
 from regional.domain.serving import permitted_routes, takes_requests
 from serverlib.haproxy.config import bind, installation_problem
-from serverlib.haproxy.process import HAProxy
+from serverlib.haproxy.process import HAProxy, Stat
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry.registry import Metrics
 
@@ -71,6 +75,7 @@ class _Replica(NamedTuple):
     node: str
     options: dict[str, str]
     request_timeout_ms: int
+    protocol: ServiceProtocol
 
 
 class ServiceGateway:
@@ -99,7 +104,8 @@ class ServiceGateway:
         self._listener: socket.socket | None = None
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
-        self._loaded: GatewaySettings | None = None
+        self._policy: Policy | None = None
+        """The residency policy at the last reload."""
         self._revocation_due_ns = 0
         self._reported: ServiceLoadReport | None = None
         self._nodes, self._peers = Addresses(), Addresses()
@@ -181,6 +187,8 @@ class ServiceGateway:
         directory = self._config.state_dir / "proxy"
         directory.mkdir(0o700, exist_ok=True)
         proxy = HAProxy(directory / "gateway", listener=listener, on_line=self._on_line)
+        workers = GatewayWorkers(proxy)
+        pools = PoolWarmer(proxy)
         # Until HAProxy starts, connections are accepted and closed. A probe can then tell this port
         # from one that is not forwarded.
         loop = asyncio.get_running_loop()
@@ -190,19 +198,26 @@ class ServiceGateway:
         try:
             while True:
                 self._wake.clear()
-                is_used = bool(self._routes.current.routes or self._loaded)
+                is_used = bool(self._routes.current.routes or workers.loaded)
                 if is_used:
                     loop.remove_reader(listener)
                 try:
                     if is_used and isinstance(core := commit_loop.runtime.core, RegionCore):
+                        policy = core.residency.policy
                         settings = await self._settings(core, identity)
                         runs = commit_loop.runtime.view.values(RUN)
                         serving = [
                             r for r in runs if isinstance(r, RegionRun) and takes_requests(r)
                         ]
                         replicas = await self._replicas(core, settings, serving)
-                        await self._load(proxy, listener.fileno(), settings, replicas)
-                        await self._sync(proxy, settings, replicas)
+                        if await self._load(workers, policy, settings, replicas):
+                            await pools.reset()
+                        assert workers.loaded is not None, "HAProxy has started"
+                        routes = workers.loaded.routes
+                        replicas = _with_backends(replicas, routes)
+                        stats = await self._sync(proxy, settings, replicas)
+                        await workers.maintain(stats)
+                        pools.update(routes, stats, self._clock.now().boot_ns)
                 except (OSError, ValueError) as exc:
                     _log.warning("cannot update the gateway's proxy", error=str(exc))
                 except Exception:  # noqa: BLE001 - it would stop the proxy of all services
@@ -214,7 +229,7 @@ class ServiceGateway:
                         await self._wake.wait()
         finally:
             loop.remove_reader(listener)
-            await proxy.stop()
+            await asyncio.gather(pools.reset(), proxy.stop())
 
     async def _settings(self, core: RegionCore, identity: IdentityDirectory) -> GatewaySettings:
         config = self._config
@@ -268,6 +283,7 @@ class ServiceGateway:
                 run.node,
                 replica_backends(address, f"{run.node}.node.{domain}", run.spec.service),
                 run.spec.service.request_timeout,
+                run.spec.service.protocol,
             )
             for run in runs
             if run.spec.service and (run.project, run.spec.name) in services
@@ -276,26 +292,37 @@ class ServiceGateway:
         }
 
     async def _load(
-        self, proxy: HAProxy, fd: int, settings: GatewaySettings, replicas: dict[str, _Replica]
-    ) -> None:
-        """Start or reload HAProxy, if the runtime API cannot make the changes."""
+        self,
+        workers: GatewayWorkers,
+        policy: Policy,
+        settings: GatewaySettings,
+        replicas: dict[str, _Replica],
+    ) -> bool:
+        """Apply the settings. Return whether that has started or reloaded HAProxy."""
+        assert self._listener is not None, "the region serves"
+        files = partial(
+            gateway_files,
+            settings,
+            _servers({name: each for name, each in replicas.items() if name in self._ready}),
+            fd=self._listener.fileno(),
+            region=self._config.region,
+            trust_domain=self._config.trust_domain,
+        )
+        # No project can cause these changes, so they are never delayed.
         has_moved = any(self._servers.get(name, new) != new for name, new in replicas.items())
-        if settings != self._loaded or has_moved or not proxy.is_running:
-            ready = _servers({name: r for name, r in replicas.items() if name in self._ready})
-            region, domain = self._config.region, self._config.trust_domain
-            await proxy.load(
-                gateway_files(settings, ready, fd=fd, region=region, trust_domain=domain),
-                keep=BUCKETS_MAP,
-            )
-            self._loaded = settings
-        if (now_ns := self._clock.now().boot_ns) >= self._revocation_due_ns:
-            self._revocation_due_ns = now_ns + REVOCATION_NS
-            await close_revoked_websockets(proxy, settings)
+        must_reload = has_moved or policy != self._policy
+        now_ns = self._clock.now().boot_ns
+        has_reloaded = await workers.apply(settings, files, now_ns, must_reload=must_reload)
+        self._policy = policy
+        return has_reloaded
 
     async def _sync(
         self, proxy: HAProxy, settings: GatewaySettings, replicas: dict[str, _Replica]
-    ) -> None:
-        """Add and remove replicas, release the drained ones, and report the load."""
+    ) -> list[Stat]:
+        """Add and remove replicas, release the drained ones, and report and return the load."""
+        if (now_ns := self._clock.now().boot_ns) >= self._revocation_due_ns:
+            self._revocation_due_ns = now_ns + REVOCATION_NS
+            await close_revoked_websockets(proxy, settings)
         self._servers |= replicas
         draining = self._drains.replicas
         replicas = {name: each for name, each in replicas.items() if name not in draining}
@@ -304,11 +331,12 @@ class ServiceGateway:
         self._drains.release(draining - {row.server for row in stats if row.active})
         listed = replicas.keys() | {row.server for row in stats}
         self._servers = {name: each for name, each in self._servers.items() if name in listed}
-        self._ready = {row.server for row in stats if row.is_current and row.status == "UP"}
-        self._ready -= {row.server for row in stats if row.is_current and row.status != "UP"}
-        now_ns = self._clock.now().boot_ns
-        for row in stats:
-            if row.is_current and (replica := replicas.get(row.server)):
+        self._requests.tokens.live_workers = {str(row.worker) for row in stats}
+        checked = [row for row in stats if row.is_current and not row.backend.endswith(":pool")]
+        self._ready = {row.server for row in checked if row.status == "UP"}
+        self._ready -= {row.server for row in checked if row.status != "UP"}
+        for row in checked:
+            if replica := replicas.get(row.server):
                 address = self._nodes.known[replica.node]
                 self._node_ports.observe(replica.node, address, row.check_status, now_ns)
         ready = defaultdict(list)
@@ -318,6 +346,7 @@ class ServiceGateway:
         if report != self._reported:
             self._report(report)
             self._reported = report
+        return stats
 
     def _on_line(self, line: str) -> None:
         if line.startswith("request "):
@@ -331,6 +360,14 @@ class ServiceGateway:
 def _close_connection(listener: socket.socket) -> None:
     with suppress(OSError):
         listener.accept()[0].close()
+
+
+def _with_backends(
+    replicas: dict[str, _Replica], loaded: Iterable[ServiceRoute]
+) -> dict[str, _Replica]:
+    """Leave out the replicas of a new service whose reload is delayed."""
+    protocols = {service_id(route.project, route.name): route.protocol for route in loaded}
+    return {name: r for name, r in replicas.items() if protocols.get(r.service) is r.protocol}
 
 
 def _servers(replicas: dict[str, _Replica]) -> dict[tuple[str, str], str]:

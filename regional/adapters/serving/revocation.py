@@ -8,27 +8,24 @@ from serverlib.haproxy.process import HAProxy
 
 
 async def close_revoked_websockets(proxy: HAProxy, settings: GatewaySettings) -> None:
-    """Apply the keys and bans of `settings` to the workers that have earlier ones.
+    """Apply the keys and bans of `settings` to the open WebSockets of all workers.
 
     Each worker counts only its own WebSockets, and any tenant can cause reloads. So a project over
     its limit also loses some in the earlier workers.
     """
-    workers = await proxy.workers()
-    if len(workers) == 1:
-        return
-    counts = Counter[str]()
+    counts = Counter[tuple[str, bool]]()
     allowed = {line for route in settings.routes for line in allowed_callers(route)}
     banned = banned_patterns(settings)
-    for worker in workers:
+    for worker in await proxy.workers():
         revoked = set()
         for key in await proxy.table_keys(worker, "sockets"):  # browsers.cfg.j2 writes them.
             address, caller, certificate = key.split("|")
             if caller not in allowed or any(pattern in certificate for pattern in banned):
                 revoked.add(address)
                 continue
-            project = caller.partition("/")[0]
-            counts[project] += 1
-            if counts[project] > config.MAX_CONNECTIONS // 8:  # as in gateway.cfg.j2
+            share = caller.partition("/")[0], caller.endswith(":anonymous")
+            counts[share] += 1
+            if counts[share] > config.MAX_CONNECTIONS // 8:  # as in gateway.cfg.j2
                 revoked.add(address)
         if revoked:
             await proxy.disconnect(worker, revoked)

@@ -6,14 +6,16 @@ import signal
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import httpx
 import pytest
 
+from devcluster.layout import describe
 from intertie.base.values import changed
 from intertie.model.lending import Quantity
-from intertie.model.spec import Kind, Readiness, RunSpec, ServiceSpec, TaskSpec
+from intertie.model.spec import Accelerators, Kind, Readiness, RunSpec, ServiceSpec, TaskSpec
 from intertie.model.states import RunState, TaskState
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
@@ -21,10 +23,11 @@ from tests.support.cluster import SMALL, RealCluster, User, connect
 from tests.support.waiting import eventually
 
 SERVER = """
-import http.server, os
+import http.server, os, time
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
+        time.sleep(int(self.headers.get("work-seconds", 0)))
         self.send_response(200)
         self.end_headers()
         self.wfile.write(os.environ["INTERTIE_TASK"].encode())
@@ -47,8 +50,8 @@ SPEC = TaskSpec(
 
 
 @asynccontextmanager
-async def deployed(client: Client) -> AsyncIterator[httpx.AsyncClient]:
-    task = await client.create_task(SPEC)
+async def deployed(client: Client, spec: TaskSpec = SPEC) -> AsyncIterator[httpx.AsyncClient]:
+    task = await client.create_task(spec)
     key = await client.create_service_key(SPEC.name)
     [site] = (await client.wait_for_service(SPEC.name, task.id)).regions
     async with httpx.AsyncClient(
@@ -159,3 +162,33 @@ async def test_serving_survives_restarts_without_the_federation(
         assert answer.endswith(b"xy")
     cluster.down()
     await until_no_proxy(cluster.layout.root)
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_a_slow_model_on_the_only_gpu_queues_requests_and_is_updated(
+    new_cluster: Callable[[], RealCluster],
+) -> None:
+    cluster = new_cluster()
+    cluster.layout.save(replace(describe(agents=1), fake_gpus="H100:1"))
+    cluster.up(1)
+    spec = changed(SPEC, resources=changed(SPEC.resources, accelerators=Accelerators(count=1)))
+    async with connect(cluster) as user, deployed(user.client, spec) as http:
+        client = user.client
+        before = set(proxies(cluster.layout.process("region")))
+        http.headers["authorization"] = f"Bearer {await client.create_service_key(spec.name, 'b')}"
+        await until_served(http)
+        assert set(proxies(cluster.layout.process("region"))) <= before, "a key needs no reload"
+
+        slow = (http.get("/", headers={"work-seconds": "11"}) for _ in range(16))
+        assert [answer.status_code for answer in await asyncio.gather(*slow)] == [200] * 16
+
+        notices = set[str]()
+        update = await client.create_task(spec)
+        await client.wait_for_service(
+            spec.name,
+            update.id,
+            lambda service: notices.update(r.message for r in service.replicas),
+        )
+        assert any("means downtime" in notice for notice in notices), notices
+        assert (await client.get_task((await http.get("/")).text)).group == update.id

@@ -154,17 +154,17 @@ async def test_a_websocket_waits_for_the_first_replica(campus: Campus) -> None:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("is_ban", [True, False])
+@pytest.mark.parametrize(("is_ban", "must_reload"), [(True, True), (False, False)])
 async def test_a_ban_or_a_revoked_key_closes_only_its_websockets(
-    campus: Campus, is_ban: bool
+    campus: Campus, is_ban: bool, must_reload: bool
 ) -> None:
     edge, ann = campus.edge, campus.pki.identity(ANN)
     by_user = await websocket(edge.client("", ann.path))
     by_key = await websocket(edge.client())
     if is_ban:
         edge.banned_serials = frozenset({ann.current.identity.serial})
-    settings = await edge.load(campus.near, key_sha256s=ROUTE.key_sha256s if is_ban else ())
-    await eventually(lambda: any("stopped" in line for line in edge.lines))
+    keys = ROUTE.key_sha256s if is_ban else ()
+    settings = await edge.load(campus.near, must_reload=must_reload, key_sha256s=keys)
 
     await close_revoked_websockets(edge.gateway, settings)
 

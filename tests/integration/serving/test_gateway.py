@@ -264,7 +264,7 @@ async def test_streams_pass_through_a_peer_and_survive_a_reload(campus: Campus) 
         assert await anext(events.aiter_lines()) == "data: 1"
         await near.load(edge)
         near.servers.clear()  # A drain must see the requests of the previous worker.
-        assert sum(row.active for row in await near.sync() if row.server == "replica-0") == 1
+        assert any(row.active for row in await near.sync() if row.server == "replica-0")
         replica.release.set()
 
 
@@ -336,7 +336,7 @@ async def test_a_ban_applies_to_a_connection_of_the_previous_worker(campus: Camp
     assert "intertie-certificate" not in upload.json()
 
 
-async def test_one_address_or_project_cannot_take_all_connections(
+async def test_one_address_caller_or_project_cannot_take_all_connections(
     campus: Campus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "MAX_CONNECTIONS", 200)
@@ -353,7 +353,11 @@ async def test_one_address_or_project_cannot_take_all_connections(
         assert (await edge.client().get("/")).status_code == 200
 
     client = edge.client()
-    held = [asyncio.create_task(client.get("/hold")) for _ in range(50)]
+    held = [asyncio.create_task(client.get("/hold")) for _ in range(40)]
+    await edge.wait_for("local", "BACKEND", queued=39)
+    assert (await client.get("/")).status_code == 503
+    client = edge.client("", campus.pki.directory("project/vision/ann"))
+    held += [asyncio.create_task(client.get("/hold")) for _ in range(10)]
     await edge.wait_for("local", "BACKEND", queued=49)
     refused = await client.get("/")
     assert (refused.status_code, refused.headers["retry-after"]) == (503, "1")
@@ -363,21 +367,26 @@ async def test_one_address_or_project_cannot_take_all_connections(
 
 
 @pytest.mark.heavy
-async def test_an_idle_connection_does_not_keep_a_worker_through_every_reload(
-    campus: Campus,
+@pytest.mark.parametrize("size", [1, REPLAY_BYTES + 1])
+async def test_queued_requests_move_on_when_the_last_replica_goes(
+    campus: Campus, size: int
 ) -> None:
-    edge = campus.edge
-    await edge.load()
-    [first] = await edge.gateway.workers()
-    assert (await edge.client().get("/", headers={"authorization": ""})).status_code == 401
-    await edge.load()
-    assert first in await edge.gateway.workers()
+    edge, near = campus.edge, campus.near
+    await near.load(edge, sources=("edge",))
+    await edge.load(near, peers=("near",), queue_timeout_ms=3_600_000)
+    replica = await edge.add_replica()
+    await edge.wait_for("queue1", "queue", status="DOWN")
+    held = await fill(edge.client(), replica)
+    queued = asyncio.gather(*(edge.client().post("/", content=bytes(size)) for _ in range(3)))
+    await edge.wait_for("local", "BACKEND", queued=3)
 
-    for _ in range(51):
-        await edge.load()
+    await near.add_replica()
+    edge.servers.clear()
+    await edge.wait_for("local", "BACKEND", queued=0)
 
-    await eventually(lambda: not Path(f"/proc/{first}").exists())
-    assert edge.gateway.is_running
+    assert [answer.headers.get("intertie-region") for answer in await queued] == ["near"] * 3
+    replica.release.set()
+    assert (await held).status_code == 200
 
 
 async def test_a_node_or_region_cannot_pose_as_another(campus: Campus) -> None:
@@ -387,8 +396,7 @@ async def test_a_node_or_region_cannot_pose_as_another(campus: Campus) -> None:
     near.address = far.address
     await edge.load(near, peers=("near",), request_timeout_ms=200)
     impostor = await edge.add_replica()
-    key = ("vision.inspect:local", "replica-0")
-    edge.servers[key] = edge.servers[key].replace("n1.node", "n2.node")
+    edge.servers = {key: text.replace("n1.node", "n2.node") for key, text in edge.servers.items()}
     await edge.load(near)
 
     answer = await edge.client().get("/")

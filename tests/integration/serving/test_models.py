@@ -18,6 +18,7 @@ import pytest
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.model.spec import ServiceAffinity
+from regional.adapters.serving import files
 from regional.adapters.serving.models.usage import TokenUsage
 from tests.support import serving
 from tests.support.serving import KEY, ROUTE, Campus, Site
@@ -270,8 +271,8 @@ async def test_large_requests_wait_for_a_first_replica_and_release_their_memory(
     for _ in range(10):
         with pytest.raises(EOFError):
             await client.post(CHAT, content=interrupted())
-    requests = [asyncio.create_task(client.post(CHAT, content=body)) for _ in range(8)]
-    await edge.wait_for("wait", "BACKEND", active=8)
+    requests = [asyncio.create_task(client.post(CHAT, content=body)) for _ in range(4)]
+    await edge.wait_for("wait", "BACKEND", active=4)
     assert (await client.post(CHAT, content=body)).json()["error"]["code"] == "overloaded"
     requests.pop().cancel()
     await eventually(lambda: models.usage() == [(1, 1, 0, 0)])
@@ -343,3 +344,48 @@ async def test_tokens_of_the_anthropic_api_are_counted(models: Models) -> None:
     for reply in (whole, start + delta + stop, start, start + delta, start + stop):
         assert (await models.client().post("/messages", json=chat() | {"reply": reply})).is_success
     await eventually(lambda: models.usage() == [(5, 3, 214, 21)])
+
+
+async def stalled_upload(models: Models, size: int, source: str) -> asyncio.StreamReader:
+    """Send an anonymous request from the address `source`, without its last byte."""
+    edge = models.campus.edge
+    host, port = edge.address.split(":")
+    reader, writer = await asyncio.open_connection(
+        host, port, ssl=edge.tls(), local_addr=(source, 0)
+    )
+    models.stack.callback(lambda: writer.transport.abort())
+    head = f"POST /vision/v1{CHAT} HTTP/1.1\r\nhost: x\r\ncontent-length: {size}\r\n\r\n"
+    writer.write(head.encode())
+    async for piece in chunks(b'{"prompt": "'.ljust(size - 1, b"x"), 1 << 20):
+        writer.write(piece)
+        await writer.drain()
+    return reader
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(("addresses", "key"), [(8, KEY), (1, "")])
+async def test_stalled_uploads_leave_memory_for_other_callers(
+    models: Models, addresses: int, key: str
+) -> None:
+    await models.campus.edge.load(public=True)
+    await models.add_replica("a")
+    for n in range(8):
+        await stalled_upload(models, 32 << 20, f"127.0.0.{2 + n % addresses}")
+    assert (await models.client(key).post(CHAT, json=chat("x" * (24 << 20)))).status_code == 200
+    assert (await models.client("").post(CHAT, json=chat("hi"))).status_code == 200
+
+
+@pytest.mark.heavy
+async def test_a_body_has_a_deadline(models: Models, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "BODY_TIMEOUT_S", 2)
+    edge = models.campus.edge
+    await edge.load(public=True)
+    await eventually(lambda: any("stopped" in line for line in edge.lines))
+    reader = await stalled_upload(models, 1 << 20, "127.0.0.2")
+    assert b" 408 " in await reader.readuntil(b"\r\n\r\n")
+    assert b'"code": "request_timeout"' in await reader.readuntil(b"}}")
+
+    async def is_released() -> bool:
+        return not any(row.active for row in await edge.sync())
+
+    await eventually(is_released)

@@ -9,6 +9,7 @@ import pytest
 
 from federation.domain.events import ChangeService, CreateDrain, PolicyChanged
 from federation.domain.routing.latency import KnownLatencies, Measured
+from federation.domain.services.in_place import replicas_to_stop
 from federation.domain.timing import Timing
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
@@ -18,12 +19,14 @@ from intertie.model.money import Money
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoutes
 from intertie.model.services import ReplicaState, RevisionState, Service, ServiceKey
 from intertie.model.spec import (
+    Accelerators,
     Budget,
     Kind,
     Readiness,
     RegionReplicas,
     Replicas,
     Residency,
+    Resources,
     ServiceProtocol,
     ServiceSpec,
     TaskSpec,
@@ -418,3 +421,61 @@ def test_websockets_scale_by_their_own_limit(
     world.load["core"] = {"websockets": sockets, "in_flight": requests}
     world.deploy(service_spec(websockets=100, replicas=Replicas(min=0, max=5)), 45)
     assert world.ready == {"core": replicas}
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_an_update_without_spare_capacity_stops_an_old_replica_and_says_so(count: int) -> None:
+    world = World(slots={"edge": count, "core": 0, "far": 0})
+    spec = service_spec(replicas=Replicas(min=count))
+    world.deploy(spec, 30)
+    second = world.deploy(spec, 28)
+    assert min(world.ready_counts) == count
+    [notice] = [replica.message for replica in world.service.replicas if replica.revision == 2]
+    assert f"1 of {count} old replicas must stop" in notice
+    assert ("downtime" in notice) == (count == 1)
+
+    world.run(200)
+    assert min(world.ready_counts) == count - 1
+    assert [task.group for task in world.tasks(TaskState.RUNNING)] == [second.id] * count
+
+
+@pytest.mark.parametrize("fault", ["crash", "no node", "rollback"])
+def test_the_old_replica_returns_if_an_update_in_its_place_fails(fault: str) -> None:
+    world = World(slots={"edge": 1, "core": 0, "far": 0})
+    spec = service_spec(replicas=Replicas(regions=EDGE_AND_CORE[:1]))
+    first = world.deploy(spec, 6)
+    world.crashing.add(world.deploy(spec).id)
+    world.slots["edge"] = int(fault == "crash")
+    world.run(130 if fault == "no node" else 20)
+    assert min(world.ready_counts) == 0
+    if fault == "rollback":
+        world.change(rollback_to=1)
+    world.run(15)
+    assert world.states == [RevisionState.SERVING, RevisionState.FAILED]
+    world.slots["edge"] = 1
+    world.run(5)
+    assert [task.group for task in world.tasks(TaskState.RUNNING)] == [first.id]
+
+
+def test_an_update_prefers_spare_capacity_in_the_last_region_to_downtime() -> None:
+    world = World(slots={"edge": 0, "core": 1, "far": 1})
+    world.deploy(service_spec(), 6)
+    second = world.deploy(service_spec(), 60)
+    assert min(world.ready_counts) == 1
+    assert [task.group for task in world.tasks()] == [second.id]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "count"),
+    [
+        (Accelerators(count=1), Accelerators(count=2), 2),
+        (Accelerators(count=2), Accelerators(count=1), 1),
+        (Accelerators(fraction=250), Accelerators(count=1), 4),
+        (Accelerators(), Accelerators(count=1), 0),
+        (Accelerators(count=1, model=("A100",)), Accelerators(count=1, model=("H100",)), 0),
+    ],
+)
+def test_only_replicas_with_useful_devices_stop(
+    old: Accelerators, new: Accelerators, count: int
+) -> None:
+    assert replicas_to_stop(Resources(accelerators=old), Resources(accelerators=new)) == count

@@ -58,6 +58,8 @@ class ServiceCalls(ServiceClient):
                 message = f"Revision {revision.number} of {name} failed: {revision.message}"
                 serving = service.revision(RevisionState.SERVING)
                 remedy = f"Revision {serving.number} is still serving." if serving else ""
+                if serving and serving.replicas.bounds[0] and not service.count_ready():
+                    remedy = f"The service is down until revision {serving.number} has restarted."
                 metadata = {"task": revision.failed_task}
                 raise error(Reason.WRONG_STATE, message, remedy=remedy, metadata=metadata)
             if service.settled:

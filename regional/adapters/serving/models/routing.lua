@@ -13,7 +13,8 @@ local function read_set(file)
     return set
 end
 
-local callers, origins = read_set("callers.acl"), read_set("origins.acl")
+local callers = Map.new("callers.map", Map._str) -- It changes without a reload.
+local origins = read_set("origins.acl")
 local endpoints = {} -- the models of each PROJECT/v1
 for line in io.lines("models.list") do
     local endpoint, name, service = line:match("(%S+) (%S+) (%S+)")
@@ -38,7 +39,7 @@ local function caller_for(request, service)
         return nil
     end
     for _, caller in ipairs({ request.headers["intertie-caller"], "anonymous" }) do
-        if callers[service .. ":" .. caller] then
+        if callers:lookup(service .. ":" .. caller) then
             return caller
         end
     end
@@ -108,7 +109,7 @@ function routing.route(request, hash)
     local headers = request.headers
     local service, caller = headers["intertie-service"], headers["intertie-caller"]
     local models, prompt = endpoints[service], Prompt.new(hash)
-    if not callers[service .. ":" .. caller] then -- A worker that is finishing checks nothing.
+    if not callers:lookup(service .. ":" .. caller) then -- A worker that is finishing checks nothing.
         routing.refuse(401, "invalid_api_key", "The key is not valid for this service.")
     elseif models and request.method == "GET" and (request.path .. "/"):find("^/v1/models/") then
         error({ status = 200, body = list_models(request, models) })

@@ -8,6 +8,7 @@ local MIB = 1 << 20
 local MAX_BODY_BYTES = 32 * MIB
 local MAX_DISCARDED_BYTES = 256 * MIB
 local MAX_PROJECT_BYTES, MAX_TOTAL_BYTES = 256 * MIB, 1024 * MIB
+local MAX_ADDRESS_BYTES = 2 * MAX_BODY_BYTES -- without a key
 local CPU_SHARE, CPU_BURST_S = 0.5, 0.005 -- of one project
 local SLICE_BYTES = 2048 -- parsed between two checks of the budget
 local TURN_S, MAX_WAIT_S = 0.002, 2
@@ -15,7 +16,22 @@ local PIECE_BYTES = 64 << 10
 local REPLAY_BYTES = 256 << 10 -- as in files.py
 local IDLE_MS = 20 * 86400000
 
-local projects, total_bytes = {}, 0
+local projects, bytes_by_share = {}, {}
+
+-- Return the limit of each share of the memory that a request counts toward, by name.
+-- All anonymous callers count as one, so more addresses take nothing from callers with a key.
+local function shares_of(project, caller, address)
+    local shares = {
+        ["*"] = MAX_TOTAL_BYTES,
+        [project] = MAX_PROJECT_BYTES,
+        [project .. "/" .. caller] = MAX_PROJECT_BYTES // 2,
+    }
+    if caller == "anonymous" then
+        shares["*/anonymous"] = MAX_TOTAL_BYTES // 2
+        shares["*/" .. address] = MAX_ADDRESS_BYTES
+    end
+    return shares
+end
 
 local function refuse_overload()
     routing.refuse(503, "overloaded", "The gateway has too many large requests; try again.")
@@ -80,8 +96,10 @@ end
 
 function Spool:hold(bytes)
     self.held_bytes = self.held_bytes + bytes
-    self.project.bytes = self.project.bytes + bytes
-    total_bytes = total_bytes + bytes
+    for name in pairs(self.shares) do
+        local sum = (bytes_by_share[name] or 0) + bytes
+        bytes_by_share[name] = sum > 0 and sum or nil
+    end
 end
 
 function Spool:keep(piece, body)
@@ -90,8 +108,11 @@ function Spool:keep(piece, body)
         local message = ("The body is larger than %d MiB."):format(MAX_BODY_BYTES // MIB)
         routing.refuse(413, "request_too_large", message)
     end
-    if self.project.bytes > MAX_PROJECT_BYTES or total_bytes > MAX_TOTAL_BYTES then
-        refuse_overload()
+    for name, max_bytes in pairs(self.shares) do
+        -- Small bodies always pass. The limits on connections bound their sum.
+        if self.held_bytes > PIECE_BYTES and bytes_by_share[name] > max_bytes then
+            refuse_overload()
+        end
     end
     if #body > 0 and #body[#body] < 1024 then -- Tiny chunks would cost more than their size.
         piece = table.remove(body) .. piece
@@ -127,8 +148,9 @@ function Spool:rewrite()
     self.is_chunked = headers["transfer-encoding"] ~= nil
     self.remaining = tonumber(headers["content-length"] or 0)
     local project = headers["intertie-service"]:match("[^/]*")
+    self.shares = shares_of(project, headers["intertie-caller"], headers["x-forwarded-for"])
     self.project = projects[project]
-        or { bytes = 0, last_turn_s = 0, cpu = Budget.new(CPU_SHARE, CPU_BURST_S) }
+        or { last_turn_s = 0, cpu = Budget.new(CPU_SHARE, CPU_BURST_S) }
     projects[project] = self.project
 
     local request = { method = first:match("%S+"), path = headers["intertie-path"], headers = headers }
@@ -138,7 +160,7 @@ function Spool:rewrite()
         return routing.route(request, self.hash)
     end)
     if not is_routed then
-        body, request = nil, nil
+        body, request = nil, nil -- luacheck: ignore 311 (this frees the memory)
         return self:answer(result)
     end
     result["content-length"] = self.held_bytes

@@ -7,13 +7,15 @@ from intertie.model.service_routes import KeyUsage, ServiceRoute
 
 _FIELDS = ("requests", "uncounted", "prompt_tokens", "completion_tokens")
 _MAX_WORKERS = 128
-"""More than can be alive at a time (`mworker-max-reloads`)."""
+"""More than can be alive at a time (`MAX_OLD_WORKERS`)."""
 
 
 class TokenUsage:
     """Counts from its creation. A line has a worker's totals, so it may be repeated or skipped."""
 
     def __init__(self, clock: Clock) -> None:
+        self.live_workers = set[str]()
+        """The PIDs of the workers that can still log their totals."""
         self._since_ms = clock.now().utc_ms
         self._workers: dict[str, dict[tuple[str, str], Counter[str]]] = {}
         self._totals = defaultdict[tuple[str, str], Counter[str]](Counter)
@@ -28,7 +30,8 @@ class TokenUsage:
                 self._totals[service, key] += counts - seen.get((service, caller), Counter())
                 seen[service, caller] = counts
                 if len(self._workers) > _MAX_WORKERS:
-                    del self._workers[next(iter(self._workers))]
+                    ended = (w for w in self._workers if w.split("@")[0] not in self.live_workers)
+                    self._workers.pop(next(ended, ""), None)
 
     def of(self, route: ServiceRoute) -> tuple[KeyUsage, ...]:
         """Return the usage of a service's valid keys, and that of its callers without a key."""
