@@ -6,7 +6,7 @@ Replicas, keys and bans change through the runtime API. Every other change cause
 import asyncio
 import socket
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -215,7 +215,7 @@ class ServiceGateway:
                         assert workers.loaded is not None, "HAProxy has started"
                         routes = workers.loaded.routes
                         replicas = _with_backends(replicas, routes)
-                        stats = await self._sync(proxy, settings, replicas)
+                        stats = await self._sync(proxy, settings, routes, replicas)
                         await workers.maintain(stats)
                         pools.update(routes, stats, self._clock.now().boot_ns)
                 except (OSError, ValueError) as exc:
@@ -317,7 +317,11 @@ class ServiceGateway:
         return has_reloaded
 
     async def _sync(
-        self, proxy: HAProxy, settings: GatewaySettings, replicas: dict[str, _Replica]
+        self,
+        proxy: HAProxy,
+        settings: GatewaySettings,
+        loaded: Sequence[ServiceRoute],
+        replicas: dict[str, _Replica],
     ) -> list[Stat]:
         """Add and remove replicas, release the drained ones, and report and return the load."""
         if (now_ns := self._clock.now().boot_ns) >= self._revocation_due_ns:
@@ -326,7 +330,10 @@ class ServiceGateway:
         self._servers |= replicas
         draining = self._drains.replicas
         replicas = {name: each for name, each in replicas.items() if name not in draining}
-        stats = await proxy.sync(_servers(replicas), REPLICA_PREFIX)
+        # The queue of an old worker reaches a draining replica through the current worker's pool.
+        leaving = _with_backends({n: r for n, r in self._servers.items() if n in draining}, loaded)
+        pools = {key: text for key, text in _servers(leaving).items() if key[0].endswith(":pool")}
+        stats = await proxy.sync(_servers(replicas) | pools, REPLICA_PREFIX)
         await proxy.update_map(REPLICAS_MAP, replica_lists(settings.routes, _servers(replicas)))
         self._drains.release(draining - {row.server for row in stats if row.active})
         listed = replicas.keys() | {row.server for row in stats}

@@ -22,7 +22,7 @@ POOL_SIZE = 64
 MAX_POOLED = 1_000
 _STEP, _STEP_S = 8, 0.03
 """Connections that are opened at a time, and the pause. A handshake blocks HAProxy for 3 ms."""
-_REFILL_NS = 5 * NS_PER_S
+_REFILL_NS = 2 * NS_PER_S
 _REFRESH_NS = 50 * NS_PER_S
 """Shorter than `pool-purge-delay`, after which HAProxy closes unused connections."""
 

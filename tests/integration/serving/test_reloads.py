@@ -115,7 +115,7 @@ async def test_a_first_burst_spills_without_handshakes(
         idle = sum(row.idle for row in stats if row.backend.endswith(":pool"))
         if opened >= min_opened and idle >= size:
             return True
-        site.now_ns += NS_PER_S // 10
+        site.now_ns += NS_PER_S // 4
         warmers[site].update([site.route], stats, site.now_ns)
         return False
 
