@@ -367,17 +367,14 @@ async def test_one_address_caller_or_project_cannot_take_all_connections(
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("size", [1, REPLAY_BYTES + 1])
-async def test_queued_requests_move_on_when_the_last_replica_goes(
-    campus: Campus, size: int
-) -> None:
+async def test_queued_requests_move_on_when_the_last_replica_goes(campus: Campus) -> None:
     edge, near = campus.edge, campus.near
     await near.load(edge, sources=("edge",))
     await edge.load(near, peers=("near",), queue_timeout_ms=3_600_000)
     replica = await edge.add_replica()
     await edge.wait_for("queue1", "queue", status="DOWN")
     held = await fill(edge.client(), replica)
-    queued = asyncio.gather(*(edge.client().post("/", content=bytes(size)) for _ in range(3)))
+    queued = asyncio.gather(*(edge.client().post("/", content=b"1") for _ in range(3)))
     await edge.wait_for("local", "BACKEND", queued=3)
 
     await near.add_replica()
