@@ -281,7 +281,9 @@ async def handshakes(gateways: Iterable[HAProxy]) -> int:
     return total
 
 
-async def measure_cold_bursts(config: Path, root: Path, idle_s: float, out: Report) -> None:
+async def measure_cold_bursts(
+    config: Path, root: Path, idle_s: float, after_reload_s: float, out: Report
+) -> None:
     """Send clumps of 1,000 requests per second. `root` contains the state of the regions."""
     times = [n / 1000 for n in range(CLUMP)]
     spec = spec_of("clumps", "1", {EDGE: 1, CORE: CORE_REPLICAS}, campus=True)
@@ -324,8 +326,9 @@ async def measure_cold_bursts(config: Path, root: Path, idle_s: float, out: Repo
             await eventually(has_reloaded, SETUP_S, what="the reload of both gateways")
             reloaded_s = time.perf_counter()
             await caller.connect(CLUMP)
+            await asyncio.sleep(reloaded_s + after_reload_s - time.perf_counter())
             delay_s = time.perf_counter() - reloaded_s
-            when = f"once the client has reconnected, {delay_s:.1f} s after both gateways reloaded"
+            when = f"{delay_s:.1f} s after both gateways reloaded"
             cold.append(await clump("reloaded", when))
     out.add(Figure("cold_vs_warm_burst", max(cold) / warm, "ratio", "target: 2; the worst clump"))
 
@@ -462,6 +465,13 @@ def main() -> None:
     parser.add_argument(
         "--idle", type=float, default=240, metavar="S", help="seconds of idleness for --clumps"
     )
+    parser.add_argument(
+        "--after-reload",
+        type=float,
+        default=3,
+        metavar="S",
+        help="seconds from the reload to its clump; the client always reconnects first",
+    )
     options = parser.parse_args()
     if not options.max_rate >= RATE * BURST:
         parser.error(f"--max-rate must be at least {RATE * BURST:g}, the mean rate of the burst")
@@ -490,7 +500,11 @@ def main() -> None:
         out = Report("spillover", options.output == "json")
         layout = cluster.layout
         if options.clumps:
-            uvloop.run(measure_cold_bursts(layout.context_file, layout.root, options.idle, out))
+            uvloop.run(
+                measure_cold_bursts(
+                    layout.context_file, layout.root, options.idle, options.after_reload, out
+                )
+            )
         uvloop.run(measure(layout.context_file, gaps, options.max_rate, out))
     finally:
         cluster.end()

@@ -122,7 +122,7 @@ class PoolWarmer:
                         raise ConnectionError("the next proxy is unreachable or refuses")
                 for _, writer in streams:
                     writer.write(b".")
-                kept = [await _has_status(reader, 204) for reader, _ in streams]
+                kept = [await _has_status(reader, 200) for reader, _ in streams]
         return all(kept)
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from hashlib import sha256
 from pathlib import Path
 
@@ -115,25 +114,24 @@ async def test_a_first_burst_spills_without_handshakes(
         idle = sum(row.idle for row in stats if row.backend.endswith(":pool"))
         if opened >= min_opened and idle >= size:
             return True
-        site.now_ns += NS_PER_S // 4
+        site.now_ns += NS_PER_S
+        others = asyncio.all_tasks()
         warmers[site].update([site.route], stats, site.now_ns)
+        await asyncio.gather(*asyncio.all_tasks() - others)
         return False
 
-    async with AsyncExitStack() as stack:
-        for warmer in warmers.values():
-            stack.push_async_callback(warmer.reset)
-        await eventually(lambda: is_warm(edge))
-        await near.load(edge)  # The edge must notice this, and replace its connections.
-        await eventually(lambda: is_warm(near))
-        await eventually(lambda: is_warm(edge, 2 * size))
+    await eventually(lambda: is_warm(edge))
+    await near.load(edge)  # The edge must notice this, and replace its connections.
+    await eventually(lambda: any("stopped" in line for line in near.lines))
+    await eventually(lambda: is_warm(near))
+    await eventually(lambda: is_warm(edge, 2 * size))
     assert not replica.paths
 
     before = [await opened_connections(site) for site in sites]
     client = edge.client()
-    count = size - 1  # The end of the warmer may have interrupted a probe.
     headers = {"intertie-warmup": "1", "intertie-pool": "current"}
-    burst = asyncio.gather(*(client.get("/hold", headers=headers) for _ in range(count)))
-    await eventually(lambda: len(replica.paths) == count)
+    burst = asyncio.gather(*(client.get("/hold", headers=headers) for _ in range(size)))
+    await eventually(lambda: len(replica.paths) == size)
     replica.release.set()
     assert {answer.status_code for answer in await burst} == {200}
     assert [await opened_connections(site) for site in sites] == before
