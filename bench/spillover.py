@@ -4,8 +4,8 @@ Open-loop arrivals from a trace reach the edge's gateway for 60 s, with a fivefo
 28 s. A rolling update and a reclaim of the edge follow, and the arrivals continue until both are
 over. The campus is also flooded, and the burst is repeated against a service with only the edge.
 
-For the cost of a spill, each arrival of the burst is sent twice at the same moment: to the full
-edge, and straight to the centre. `spill_overhead_` gives quantiles of the difference within a pair.
+For the cost of a spill, the burst goes to a full edge, and every fourth request has a twin that
+goes straight to the centre. `spill_overhead_` gives quantiles of the difference within a pair.
 
 The trace is compressed to the benchmark's mean rate. A trace with long gaps then has clumps of
 thousands of requests per second, more than a small machine can carry. `peak_rate` and
@@ -334,21 +334,26 @@ async def measure_cold_bursts(
 
 
 async def measure_overhead(callers: dict[str, Caller], times: Sequence[float], out: Report) -> None:
-    """Send each arrival both through the full edge and straight to the centre.
+    """Send the arrivals through the full edge, and some of them also straight to the centre.
 
     The p99 of two separate samples would mostly show which of them met a queue.
     """
     hold_ms = round(1000 * (times[-1] + 1))
     holding = asyncio.gather(*(callers[EDGE].get(hold_ms) for _ in range(CONCURRENCY)))
     await asyncio.sleep(0.5)
-    both = await asyncio.gather(*(replay(callers[at], times, SHORT_MS) for at in (EDGE, CORE)))
+    through, twins = await asyncio.gather(
+        replay(callers[EDGE], times, SHORT_MS), replay(callers[CORE], times[::4], SHORT_MS)
+    )
     await holding
-    pairs = [(a, b) for a, b in zip(*both, strict=True) if a.region == b.region == CORE]
+    both = zip(through[::4], twins, strict=True)
+    pairs = [(a, b) for a, b in both if a.region == b.region == CORE]
     added = [spilled.ms - direct.ms for spilled, direct in pairs]
     against = (
-        f"target: 5 ms; {len(pairs)} pairs of {len(times)}; p99 {p99(a for a, _ in pairs):.1f} ms "
+        f"target: 5 ms; {len(pairs)} pairs of {len(twins)}; p99 {p99(a for a, _ in pairs):.1f} ms "
         f"spilled, {p99(b for _, b in pairs):.1f} ms direct; handler {SHORT_MS} ms"
     )
+    if p99(twins) > 3 * SHORT_MS:
+        against += "; NOT VALID: even direct requests were slow, so lower --max-rate"
     out.add(Figure("spill_overhead_p99_ms", quantile(added, 0.99), "ms", against))
     out.add(Figure("spill_overhead_p50_ms", quantile(added, 0.5), "ms"))
 
@@ -463,7 +468,7 @@ def main() -> None:
         "--max-rate", type=float, default=math.inf, help="requests per second at the edge, at most"
     )
     parser.add_argument(
-        "--idle", type=float, default=240, metavar="S", help="seconds of idleness for --clumps"
+        "--idle", type=float, default=300, metavar="S", help="seconds of idleness for --clumps"
     )
     parser.add_argument(
         "--after-reload",

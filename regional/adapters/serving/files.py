@@ -51,19 +51,19 @@ def replica_backends(address: str, dns_name: str, service: ServiceSpec) -> dict[
     """
     tls = f"crt identity.pem ca-file region.pem verifyhost {dns_name}"
     # A server that is added at run time keeps no idle connections by default.
-    reuse = "pool-max-conn -1 pool-purge-delay 1m"
+    reuse = "pool-max-conn -1 pool-purge-delay 30s"
     # A check must connect within `inter`, which takes two round trips. With a high `fall`, an
     # overloaded gateway keeps its replicas.
     check = "check check-ssl inter 2s fastinter 100ms downinter 200ms rise 1 fall 5"
-    node = f"{address} ssl {tls} {reuse}"
-    direct = f"{node} {check} observe layer4 error-limit 1 on-error mark-down"
+    node = f"{address} ssl {tls}"
+    direct = f"{node} {reuse} {check} observe layer4 error-limit 1 on-error mark-down"
     slots = f"maxconn {service.concurrency}"
     if service.protocol is ServiceProtocol.GRPC:
         # With `proto`, the calls of a channel share a connection even during its handshake.
         return {"local": f"{direct} {slots} alpn h2 proto h2 check-alpn http/1.1 check-proto h1"}
     port = address.rpartition(":")[2]
     return {
-        "pool": node,
+        "pool": f"{node} pool-max-conn -1 pool-purge-delay 5m",
         "local": f"unix@pools.sock {slots} {reuse} {check} addr {address} port {port} {tls}",
         "sockets": f"{direct} maxconn {service.websockets}",
     }

@@ -23,7 +23,7 @@ MAX_POOLED = 1_000
 _STEP, _STEP_S = 8, 0.03
 """Connections that are opened at a time, and the pause. A handshake blocks HAProxy for 3 ms."""
 _REFILL_NS = 2 * NS_PER_S
-_REFRESH_NS = 50 * NS_PER_S
+_REFRESH_NS = 240 * NS_PER_S
 """Shorter than `pool-purge-delay`, after which HAProxy closes unused connections."""
 
 _log = logger(__name__)
@@ -73,7 +73,9 @@ class PoolWarmer:
             pool = self._pools.setdefault((row.backend, row.server), _Pool())
             if pool.task is not None and not pool.task.done():
                 continue
-            is_due = now_ns - pool.filled_ns >= (_REFILL_NS if row.idle < wanted else _REFRESH_NS)
+            # Filling occupies the idle connections for a moment, so a small loss is tolerated.
+            is_low = row.idle < 0.75 * wanted
+            is_due = now_ns - pool.filled_ns >= (_REFILL_NS if is_low else _REFRESH_NS)
             if is_due:
                 pool.filled_ns = now_ns
             # Peers reload far more often than nodes, and only a request shows it.
