@@ -62,6 +62,7 @@ class Reason(StrEnum):
     SHUTTING_DOWN = "SHUTTING_DOWN"
     UNREACHABLE = "UNREACHABLE"
     DEADLINE_EXCEEDED = "DEADLINE_EXCEEDED"
+    WAIT_TIMED_OUT = "WAIT_TIMED_OUT"
     SOURCE_CHANGED = "SOURCE_CHANGED"
     CACHE_FULL = "CACHE_FULL"
     NOT_COSIGNED = "NOT_COSIGNED"
@@ -241,6 +242,9 @@ CATALOGUE: Mapping[Reason, CatalogueEntry] = {
     ),
     Reason.DEADLINE_EXCEEDED: CatalogueEntry(
         "DEADLINE_EXCEEDED", Exit.UNAVAILABLE, _W, "The call timed out."
+    ),
+    Reason.WAIT_TIMED_OUT: CatalogueEntry(
+        "DEADLINE_EXCEEDED", Exit.TASK_TIMED_OUT, _W, "The caller's timeout ended a wait."
     ),
     Reason.SOURCE_CHANGED: CatalogueEntry(
         "ABORTED", Exit.CONFLICT, _W, "A remote input changed while it was being downloaded."

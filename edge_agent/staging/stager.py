@@ -68,6 +68,7 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
+from intertie.model.workspaces import HOME_COPY_VARIABLE
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
 _BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.TOO_LARGE})
@@ -264,7 +265,7 @@ class Stager:
 
     async def _restore_snapshot(self, run: StagingContext, snapshot: Snapshot) -> Restored:
         digests = _manifests_to_restore(snapshot, run.command)
-        if run.command.workspace is not None:
+        if run.command.workspace is not None or HOME_COPY_VARIABLE in run.command.execution.env:
             await HomeRestorer(run, self._blobs, self._snapshots).restore(snapshot)
             home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
             return Restored(step=snapshot.step, home_bytes=home_bytes)

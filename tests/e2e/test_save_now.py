@@ -37,7 +37,7 @@ async def test_all_ranks_are_saved(user: User, nodes: int) -> None:
     assert await saved_sizes(user, name) == [2] * nodes
     with pytest.raises(IntertieError) as caught:
         await user.client.save_checkpoint(name, timeout_s=0.01)
-    assert caught.value.reason is Reason.DEADLINE_EXCEEDED
+    assert caught.value.reason is Reason.WAIT_TIMED_OUT
     await user.clear()
     with pytest.raises(IntertieError, match="is not running"):
         await user.client.save_checkpoint(name)

@@ -30,7 +30,7 @@ EXITS = {
     Exit.TASK_FAILED: "with `--wait`: the task failed",
     Exit.TASK_CANCELLED: "with `--wait`: the task was cancelled",
     Exit.TASK_HELD: "with `--wait`: the task is held and needs manual action",
-    Exit.TASK_TIMED_OUT: "with `--wait`: the task exceeded its time limit",
+    Exit.TASK_TIMED_OUT: "with `--wait`: the task exceeded its time limit, or `--timeout` passed",
 }
 
 

@@ -118,7 +118,8 @@ def deploy(
     name, base = loaded.spec.name, loaded.base
 
     async def call(client: Client) -> tuple[Service, str]:
-        spec = await client.attach_secrets(loaded.spec, secrets)
+        (spec,) = await client.link_pipeline([loaded.spec])
+        spec = await client.attach_secrets(spec, secrets)
         with transfer_progress("uploading") as on_progress:
             task = await client.create_task(spec, base=base, on_progress=on_progress)
         plan = await client.explain_task(str(task.name))

@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterator, Mapping
 
 from intertie.base.values import changed
-from intertie.errors import Reason, error
+from intertie.errors import Reason, error, invalid
 from intertie.model.inputs import items_of
-from intertie.model.spec import DataItem, FileRef, TaskSpec
+from intertie.model.spec import DataItem, FileRef, Kind, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -50,6 +50,24 @@ def upstreams_of(spec: TaskSpec) -> tuple[str, ...]:
     if not (spec.depends_on or spec.data or spec.model_weights):
         return ()
     return tuple(dict.fromkeys(name for _, name in references(spec)))
+
+
+def input_tasks(spec: TaskSpec) -> list[str]:
+    """Return the tasks and arrays whose outputs a spec reads. `depends_on` alone reads nothing."""
+    if not (spec.data or spec.model_weights):
+        return []
+    return sorted({split_task_uri(item.uri)[0] for _, item in items_of(spec)} - {""})
+
+
+def check_can_succeed(field: str, upstream: TaskSpec) -> None:
+    """Raise INVALID_FIELD for an upstream service or workspace, whose dependents never start."""
+    remedies = {
+        Kind.SERVICE: "Name a task that ends. If one has the same name, pass its ID.",
+        Kind.WORKSPACE: "To read its files, use task:WORKSPACE/PATH with the CLI or SDK.",
+    }
+    if upstream.kind in remedies:
+        problem = f"{upstream.name} is a {upstream.kind}, so it never succeeds"
+        raise invalid(field, problem, remedy=remedies[upstream.kind])
 
 
 def satisfies(upstream: Task, spec: TaskSpec) -> bool:

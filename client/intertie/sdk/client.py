@@ -74,7 +74,7 @@ from intertie.sdk.calls.names import find_task
 from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
 from intertie.sdk.calls.payloads import PayloadSender, with_details
-from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, with_ids
+from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, steps_from, with_ids
 from intertie.sdk.calls.project_residency import ProjectResidency
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
@@ -291,24 +291,28 @@ class Client(WorkspaceCalls, ServiceCalls):
         fail_if_unmatched: bool = False,
         on_progress: OnProgress | None = None,
         on_task: OnTask | None = None,
+        from_step: str = "",
     ) -> list[Task]:
         """Validate all tasks of a pipeline, then submit them and return them, upstream first.
 
         The arguments and errors are those of `create_task` and `link_pipeline`. `on_task` receives
         each task as it is created. If a call is interrupted, repeating it with the same
         `request_id` submits only the missing tasks. All tasks get the same `pipeline` label.
+        `from_step` submits only that step and those that need it, as `submit --from` does.
         """
+        specs = steps_from(specs, from_step) if from_step else specs
         pipeline_id = UUID(request_id or self._ids.uuid7())
-        linked = await self.link_pipeline(specs)
+        label = {PIPELINE_LABEL: pipeline_id.hex[-8:]}
+        linked = await self.link_pipeline([changed(s, labels={**label, **s.labels}) for s in specs])
+        linked = await self.save_workspace_inputs(linked, base=base, request_id=str(pipeline_id))
         for spec in linked:
             await self.validate_task(
                 standalone(spec), base=base, fail_if_unmatched=fail_if_unmatched
             )
         created: dict[str, Task] = {}
         for spec in linked:
-            labels = {PIPELINE_LABEL: pipeline_id.hex[-8:], **spec.labels}
             created[spec.name] = await self.create_task(
-                with_ids(changed(spec, labels=labels), created),
+                with_ids(spec, created),
                 base=base,
                 request_id=str(uuid5(pipeline_id, spec.name)),
                 on_progress=on_progress,
@@ -350,7 +354,9 @@ class Client(WorkspaceCalls, ServiceCalls):
             IntertieError: INVALID_FIELD for an invalid spec; RESIDENCY_VIOLATION if neither a
                 gateway nor the federation may store the task's payload.
         """
-        packed = pack(await self._resolve(spec), base or Path(), files)
+        resolved = await self._resolve(spec)
+        (resolved,) = await self.save_workspace_inputs([resolved], base=base, request_id=request_id)
+        packed = pack(resolved, base or Path(), files)
         log_launcher_warnings(spec, base)
         request = pb.CreateTaskRequest(
             parent=self._parent,
@@ -693,7 +699,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             on_task: Called with the task after each change.
 
         Raises:
-            IntertieError: DEADLINE_EXCEEDED after `timeout_s`. The task keeps running.
+            IntertieError: WAIT_TIMED_OUT after `timeout_s`. The task keeps running.
         """
         return (await self.wait_all([name], timeout_s=timeout_s, on_task=on_task))[name]
 
@@ -707,14 +713,14 @@ class Client(WorkspaceCalls, ServiceCalls):
         """Wait for several tasks, as `wait` does, and return them by full name.
 
         Raises:
-            IntertieError: DEADLINE_EXCEEDED after `timeout_s`. The tasks keep running.
+            IntertieError: WAIT_TIMED_OUT after `timeout_s`. The tasks keep running.
         """
         try:
             async with asyncio.timeout(timeout_s):
                 return await wait_all(self.connection, self._parent, names, on_task)
         except TimeoutError:
             raise error(
-                Reason.DEADLINE_EXCEEDED,
+                Reason.WAIT_TIMED_OUT,
                 f"Timed out after {timeout_s} s waiting for the tasks to finish.",
                 remedy=(
                     "The tasks are still active. Wait again, or check them with `intertie task "
@@ -928,7 +934,7 @@ class Client(WorkspaceCalls, ServiceCalls):
 
         Raises:
             IntertieError: WRONG_STATE if the task is not running or its files cannot be saved;
-                NOT_FOUND if it has nothing to save; DEADLINE_EXCEEDED after `timeout_s`.
+                NOT_FOUND if it has nothing to save; WAIT_TIMED_OUT after `timeout_s`.
         """
         task = await self.get_task(name)
         save = CheckpointSave(self.connection, task, lambda: self.get_task(name), on_status)

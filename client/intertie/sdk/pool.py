@@ -163,7 +163,7 @@ class PoolClient(ServiceClient):
             on_run: Called with the run after each poll.
 
         Raises:
-            IntertieError: NOT_FOUND if the task has no run; DEADLINE_EXCEEDED after `timeout_s`.
+            IntertieError: NOT_FOUND if the task has no run; WAIT_TIMED_OUT after `timeout_s`.
         """
         try:
             async with asyncio.timeout(timeout_s):
@@ -176,7 +176,7 @@ class PoolClient(ServiceClient):
                     await asyncio.sleep(POLL_INTERVAL_S)
         except TimeoutError:
             raise error(
-                Reason.DEADLINE_EXCEEDED,
+                Reason.WAIT_TIMED_OUT,
                 f"The run of {task} has not ended after {timeout_s:g} s.",
                 remedy="The run is still active. Check it with `intertie pool run list --live`.",
             ) from None

@@ -77,6 +77,7 @@ class SyncMethods:
         fail_if_unmatched: bool = False,
         on_progress: OnProgress | None = None,
         on_task: OnTask | None = None,
+        from_step: str = "",
     ) -> list[Task]:
         """Validate all tasks of a pipeline, then submit them and return them, upstream first."""
         return self._loop.run(
@@ -87,6 +88,7 @@ class SyncMethods:
                 fail_if_unmatched=fail_if_unmatched,
                 on_progress=on_progress,
                 on_task=on_task,
+                from_step=from_step,
             )
         )
 
@@ -494,6 +496,14 @@ class SyncMethods:
     def create_workspace(self, spec: TaskSpec, *, base: Path | None = None) -> Workspace:
         """Create and start a workspace. Its spec needs a name, but no command."""
         return self._loop.run(self._client.create_workspace(spec, base=base))
+
+    def save_workspace_inputs(
+        self, specs: Sequence[TaskSpec], *, base: Path | None = None, request_id: str = ""
+    ) -> list[TaskSpec]:
+        """Save the workspaces that the specs of `link_pipeline` read or resume from."""
+        return self._loop.run(
+            self._client.save_workspace_inputs(specs, base=base, request_id=request_id)
+        )
 
     def list_workspaces(self) -> list[Workspace]:
         """Return the project's workspaces, ordered by name."""

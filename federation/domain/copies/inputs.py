@@ -17,8 +17,7 @@ from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.model.arrays import array_id_of
 from intertie.model.copies import ReleaseCopy
-from intertie.model.dependencies import split_task_uri
-from intertie.model.inputs import items_of
+from intertie.model.dependencies import input_tasks
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
@@ -67,11 +66,11 @@ class TaskInputs:
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Index a reader that begins or ends, and a producer that has just succeeded."""
         if after.is_final:
-            for name in _upstream_ids(after):
+            for name in input_tasks(spec_of(after)):
                 self._remove_reader(name, after.id)
             self.keep(after)
         elif before is None:
-            for name in _upstream_ids(after):
+            for name in input_tasks(spec_of(after)):
                 if name not in self._upstreams:
                     read = ReadProducers(
                         id=next(self._read_ids), project=after.project, upstream=name
@@ -136,7 +135,7 @@ class TaskInputs:
 
     def wait_of(self, task: Task) -> Wait | None:
         """Return why a task gets no run until one of its inputs can be read, or None."""
-        for name in _upstream_ids(task):
+        for name in input_tasks(spec_of(task)):
             upstream = self._upstreams[name]
             for task_id, region in upstream.unreachable.items():
                 return _wait(task, self.producers[task_id].display_name or task_id, region)
@@ -197,11 +196,3 @@ def _wait(task: Task, producer: str, region: str) -> Wait:
         since_ms=task.updated_ms,
         next=f"continues when {region} returns; if it is lost, submit both tasks again",
     )
-
-
-def _upstream_ids(task: Task) -> list[str]:
-    """Return the tasks and arrays whose outputs a task reads. `depends_on` alone reads nothing."""
-    spec = spec_of(task)
-    if not (spec.data or spec.model_weights):
-        return []
-    return sorted({split_task_uri(item.uri)[0] for _, item in items_of(spec)} - {""})

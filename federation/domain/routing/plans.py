@@ -181,7 +181,12 @@ class Planner:
             members = pending.what_if.members(self._fleet.members)
             timed_out = pending.regions - pending.offers.keys()
             remedy = remedy_for(
-                pending.scheduling_class, verdicts, members, self._tasks.at_region, timed_out
+                pending.scheduling_class,
+                verdicts,
+                members,
+                self._tasks.at_region,
+                timed_out,
+                has_offers=True,
             )
         plan = Plan(verdicts=verdicts, chosen=chosen, remedy=remedy, warnings=warnings, sizes=sizes)
         self._effects.reply(pending.correlation_id, plan)

@@ -28,7 +28,7 @@ def consent_error(
     options = " ".join(f"--accept-writer {region}" for region in refused)
     if not task_id:
         accepted = ", ".join((*spec.accept_writers, *refused))
-        remedy = f"set `accept_writers: [{accepted}]`. Otherwise, remove `resume_from`"
+        remedy = f"set `accept_writers: [{accepted}]`. Otherwise, remove `resume_from` or the input"
     elif spec.workspace is not None:
         remedy = f"run `intertie workspace start {spec.name} {options}`"
     else:

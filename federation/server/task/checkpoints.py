@@ -106,7 +106,10 @@ class CheckpointReader:
         await self._ownership.check_checkpoint(source)
         if has_selector:
             source = with_selected(source, selector)
+        newest = source
         source = self._tasks.core.copies.fallback.readable(source)
+        if source.is_workspace and not has_selector:
+            source = _without_older_saves(source, newest)
         if source.checkpoint is not None and source.checkpoint.step > MAX_CHECKPOINT_STEP:
             raise invalid("resume_from", "its region has reported an invalid snapshot number")
         check_residency(source, spec)
@@ -116,6 +119,20 @@ class CheckpointReader:
             raise invalid("checkpoint.uri", message)
         await self.retain(source)
         return source
+
+
+def _without_older_saves(readable: Task, newest: Task) -> Task:
+    """An older checkpoint only repeats work, but an older home has other code."""
+    ref = readable.checkpoint
+    if ref is None or newest.checkpoint is None:
+        return readable
+    if ref.manifest != newest.checkpoint.manifest:
+        raise error(
+            Reason.WRONG_STATE,
+            f"Only an older save of {newest.display_name} is reachable.",
+            remedy="Wait for its region, or start the workspace and check its files.",
+        )
+    return changed(readable, checkpoint=changed(ref, previous=None))
 
 
 def _is_in_s3(spec: TaskSpec | None) -> bool:

@@ -15,6 +15,7 @@ from federation.domain.events import CancelTask, CreateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import blobs_of, digests_of
+from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.server.ownership import (
     Ownership,
@@ -28,7 +29,7 @@ from intertie.base.sparse import without_defaults
 from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
-from intertie.model.dependencies import references, upstreams_of
+from intertie.model.dependencies import check_can_succeed, references, satisfies, upstreams_of
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
 from intertie.model.secrets import secret_names
 from intertie.model.spec import TaskSpec
@@ -150,7 +151,7 @@ class Submissions:
             raise spec
         spec = await self._with_secrets(project, request.request_id, spec)
         source = await self._resume_source(project, request.request_id, spec)
-        upstream = await self._upstream(project, request.request_id, spec)
+        upstream = await self._upstream(project, request.request_id, spec, request.validate_only)
         if request.validate_only:
             return self._dry_run_task(request, project, spec, principal)
         digest = _digest(request, spec)
@@ -330,19 +331,30 @@ class Submissions:
         if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
             return None
         source = await self._checkpoints.source(project, spec)
+        await self._check_consent(source, spec)
+        return source
+
+    async def _check_consent(self, source: Task, spec: TaskSpec) -> None:
         resumed = changed(source, id="", spec=spec, user=call.caller().name)
         if problem := untrusted_writer_error(resumed, self._tasks.core.router):
             raise problem
         await self._check_writers(resumed)
-        return source
 
-    async def _upstream(self, project: str, request_id: str, spec: TaskSpec) -> tuple[Task, ...]:
+    async def _upstream(
+        self, project: str, request_id: str, spec: TaskSpec, is_dry_run: bool = False
+    ) -> tuple[Task, ...]:
         """Return the tasks that a spec depends on, or none for a repeated request."""
         if not upstreams_of(spec):
             return ()
         check_request_id(request_id)
         if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
             return ()
+        return await self.checked_upstream(project, spec, is_dry_run=is_dry_run)
+
+    async def checked_upstream(
+        self, project: str, spec: TaskSpec, *, is_dry_run: bool = False
+    ) -> tuple[Task, ...]:
+        """Return the tasks that a spec depends on. Raise if it may not, or could never start."""
         upstream = {}
         for field, id_ in references(spec):
             if not TASK_ID.fullmatch(id_):
@@ -350,6 +362,12 @@ class Submissions:
                 raise invalid(field, f"{id_!r} is not the ID of a task", remedy=remedy)
             upstream[id_] = await self._tasks.get(TaskName(project, id_))
             await self._ownership.check(AccessKind.READ, upstream[id_])
+            if is_dry_run and upstream[id_].is_workspace and id_ not in spec.depends_on:
+                # The client is about to copy this input out of the home.
+                await self._ownership.check_checkpoint(upstream[id_])
+                await self._check_consent(upstream[id_], spec)
+            else:
+                _check_ready(field, upstream[id_], spec)
         specs = {id_: task.spec for id_, task in upstream.items() if task.spec is not None}
         if (needed := inherit_residency(spec, specs, self._ingress.policy())) != spec:
             residency = without_defaults(needed.residency)
@@ -442,6 +460,18 @@ class Submissions:
             return await self._tasks.get(TaskName.parse(reply.result))
         assert isinstance(reply, Task), f"expected a Task, got {type(reply).__name__}"
         return reply
+
+
+def _check_ready(field: str, upstream: Task, spec: TaskSpec) -> None:
+    check_can_succeed(field, spec_of(upstream))
+    # The failure of an upstream task ends those that wait for it, and would so discard a home.
+    if spec.workspace is not None and not (upstream.is_final and satisfies(upstream, spec)):
+        name = upstream.display_name or upstream.id
+        raise error(
+            Reason.WRONG_STATE,
+            f"{field}: a workspace needs a finished result, but {name} is {upstream.state}.",
+            remedy=f"First run: intertie task wait {name}",
+        )
 
 
 async def _parse_spec(

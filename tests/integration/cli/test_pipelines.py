@@ -96,3 +96,62 @@ def test_waiting_for_a_pipeline_ends_when_its_upstream_task_is_held(harness: Cli
     fail(harness, up, FailureClass.ENVIRONMENT)
     assert harness.cli("task", "wait", "-l", "case=held").exit_code == Exit.TASK_HELD
     assert harness.cli("task", "wait", "-l", "case=held,case!=held").exit_code == Exit.NOT_FOUND
+
+
+def reading(uri: str) -> dict[str, object]:
+    return {"data": [{"name": "d", "uri": uri}]}
+
+
+def test_repeating_a_step_uses_new_code_and_earlier_results(harness: CliHarness) -> None:
+    file = write(
+        harness,
+        {"name": "grid", "array": 2},
+        {"name": "judge"},
+        {"name": "score", "connect": [{"task": "judge", "port": 8000}]} | reading("task:grid/m"),
+        {"name": "report", "depends_on": ["score", "grid[1]"]},
+        {"name": "aside"},
+    )
+    grid = harness.ok("submit", file, "-q").split()[0]
+    for index in range(2):
+        harness.end(member_id(grid, index), outputs={"m": b"weights"})
+    harness.wait_until_final(grid)
+    for code in ("second", "third"):
+        options = ("--from", "score", "--set", f"score:run.command=[{code}]")
+        _, score, report = harness.json("submit", file, *options)["tasks"]
+        assert score["spec"]["run"]["command"] == [code]
+        assert score["spec"]["data"][0]["uri"] == f"task:{grid.rpartition('/')[2]}/m"
+    (last,) = harness.json("submit", file, "--from", "report")["tasks"]
+    assert last["spec"]["depends_on"] == report["spec"]["depends_on"]
+    assert "pipeline" in last["spec"]["labels"]
+    assert "score" in harness.cli("submit", file, "--from", "scor").stderr
+    unused = harness.cli("submit", file, "--from", "report", "--set", "grid:array=3")
+    assert "grid is not repeated" in unused.stderr
+
+    del harness.attached_region.logs[member_id(grid, 1), "m"]
+    expired = harness.cli("submit", file, "--from", "score")
+    assert expired.exit_code == Exit.NOT_FOUND
+    assert "have expired" in expired.stderr
+    assert "--from grid" in expired.stderr
+
+
+def test_an_input_that_can_never_become_ready_is_refused(harness: CliHarness) -> None:
+    harness.end(done := harness.submit("done"), outputs={"model": b"weights"})
+    harness.wait_until_final(done)
+    harness.ok("workspace", "create", "desk", "--no-wait", "--cpu", "999")
+    service: dict[str, object] = {"name": "api", "kind": "service", "resources": {"cpu": 999}}
+    deploy = ("service", "deploy", "--no-wait")
+    harness.ok(*deploy, write(harness, service | reading("task:done/model")))
+    before = harness.ok("task", "list", "-o", "name")
+    problems: list[tuple[dict[str, object], str]] = [
+        (reading("task:api/x"), "api is a service"),
+        ({"depends_on": ["api"]}, "api is a service"),
+        ({"depends_on": ["desk"]}, "desk is a workspace"),
+        (reading("task:desk/src"), "has no saved home"),
+        (reading("task:done/modle"), "has no output 'modle'; it has: model"),
+    ]
+    for fields, problem in problems:
+        assert problem in harness.cli("submit", write(harness, fields)).stderr
+        assert problem in harness.cli(*deploy, write(harness, service | fields)).stderr
+    of_ann = write(harness, reading("task:desk/src"))
+    assert harness.cli("submit", of_ann, identity="project/demo/bob").exit_code == Exit.DENIED
+    assert harness.ok("task", "list", "-o", "name") == before

@@ -83,12 +83,12 @@ def test_wait_exits_11_on_cancellation(harness: CliHarness) -> None:
     assert harness.json("task", "show", name)["cancel_reason"] == "no longer needed"
 
 
-def test_wait_timeout_exits_5_and_leaves_task_running(harness: CliHarness) -> None:
+def test_wait_timeout_exits_13_and_leaves_task_running(harness: CliHarness) -> None:
     name = harness.submit("patient")
     harness.wait_for_run(name)
     assert "--timeout" in harness.cli("task", "wait", name, "--timeout", "soon").stderr
     result = harness.cli("task", "wait", name, "--timeout", "200ms")
-    assert result.exit_code == 5
+    assert result.exit_code == 13
     assert "The tasks are still active" in result.stderr
     assert harness.json("task", "show", name)["state"] == "TASK_STATE_RUNNING"
 
@@ -141,6 +141,15 @@ def test_tail_works_on_running_task(harness: CliHarness) -> None:
     assert harness.cli(*tail).stdout_bytes == b"line 29998\nline 29999\n"
     harness.end(name)
     assert harness.cli(*tail, "--follow").stdout_bytes == b"line 29998\nline 29999\n"
+
+
+def test_tail_shows_the_last_state_of_a_progress_bar(harness: CliHarness) -> None:
+    name = harness.submit("bar")
+    harness.wait_for_run(name)
+    bar = b"".join(b"\rstep %d" % n for n in range(30_000))
+    harness.write(name, "stdout", b"old\nepoch\r\n" + bar + b"\r\n" + bar + b"\r")
+    tail = harness.cli("task", "logs", name, "--tail", "3").stdout_bytes
+    assert tail == b"epoch\r\nstep 29999\r\nstep 29999\r"
 
 
 def test_logs_of_unstarted_task_exit_3(harness: CliHarness) -> None:

@@ -371,7 +371,7 @@ async def test_wait_timeout_leaves_task_running(pool: Pool, node: Agent, tmp_pat
     file.write_text(f"run: {{command: sleep 100, shell: true}}\n{NATIVE_RESOURCES}")
     waiting = ("pool", "submit-native", str(file), "--wait", "--timeout", "1")
     done = await pool.cli(*waiting)
-    assert done.exit_code == Exit.UNAVAILABLE, done.output
+    assert done.exit_code == Exit.TASK_TIMED_OUT, done.output
     assert "has not ended after 1 s" in done.output
     (live,) = (await pool.ok("pool", "run", "list", "--live"))["runs"]
     await pool.state(live["task"], "RUNNING")

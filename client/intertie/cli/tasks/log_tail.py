@@ -21,7 +21,7 @@ _EXCERPT_TIMEOUT_S = 15
 
 
 async def last_lines(chunks_of: Chunks, count: int) -> tuple[bytes, int]:
-    """Return the last `count` lines, however long they are, and the offset of the log's end."""
+    """Return the last `count` lines, as a terminal shows them, and the offset of the log's end."""
     size = min(count * 200, 1 << 40)
     while True:
         async with aclosing(chunks_of(tail_bytes=size)) as opened:
@@ -29,10 +29,15 @@ async def last_lines(chunks_of: Chunks, count: int) -> tuple[bytes, int]:
         data, end = b"".join(chunk.data for chunk in chunks), chunks[-1].end if chunks else 0
         before, *lines = data.removesuffix(b"\n").rsplit(b"\n", count)
         if len(lines) == count:
-            return data[len(before) + 1 :], end
+            return _without_redraws(data[len(before) + 1 :]), end
         if size >= end:
-            return data, end
+            return _without_redraws(data), end
         size *= 8
+
+
+def _without_redraws(data: bytes) -> bytes:
+    """Keep only the last state of each line that a progress bar redraws with carriage returns."""
+    return b"\n".join(line[line.rstrip().rfind(b"\r") + 1 :] for line in data.split(b"\n"))
 
 
 def failed_rank(run: Run) -> int:
@@ -61,7 +66,7 @@ async def show_stderr_tail(client: Client, task: Task) -> None:
         print_notice(f"stderr is empty; for stdout run: {command}")
         return
     print_notice(f"last lines of stderr ({command}):")
-    for line in data.decode(errors="replace").splitlines()[-_EXCERPT_LINES:]:
+    for line in _without_redraws(data).decode(errors="replace").splitlines()[-_EXCERPT_LINES:]:
         extra = len(line) - _EXCERPT_WIDTH
         print_notice(
             f"  {line[:_EXCERPT_WIDTH]}" + (f" [{extra} more characters]" if extra > 0 else "")

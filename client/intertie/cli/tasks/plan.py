@@ -10,7 +10,7 @@ from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project
 from intertie.cli.printing import print_lines, print_structured
 from intertie.cli.tasks.plan_view import show_plan, suggest_interruptible
-from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
+from intertie.cli.tasks.specs import Changes, FromStep, TaskFile, read_tasks, select_steps
 from intertie.formats.policy_file import load_policy
 from intertie.model.arrays import indexes_of
 from intertie.model.dependencies import upstreams_of
@@ -78,6 +78,7 @@ def plan(
     ctx: typer.Context,
     file: TaskFile,
     changes: Changes = None,
+    from_step: FromStep = "",
     project: Project = "",
     what_if: WhatIf = None,
     output: Output = Format.TABLE,
@@ -90,6 +91,7 @@ def plan(
     Example: intertie plan task.yaml --what-if region-down=eu
     """
     specs, base = read_tasks(file, changes)
+    specs = select_steps(specs, from_step, changes)
     what_if_changes = parse_what_if(what_if or [])
 
     async def call() -> list[tuple[TaskSpec, Plan]]:

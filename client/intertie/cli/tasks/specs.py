@@ -8,10 +8,12 @@ from typing import Annotated
 
 import typer
 
+from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 from intertie.formats.specfile import load_pipeline, parse_pipeline
 from intertie.formats.strictyaml import MAX_BYTES
 from intertie.model.spec import TaskSpec
+from intertie.sdk.calls.pipelines import steps_from
 
 TaskFile = Annotated[
     str, typer.Argument(metavar="TASK.yaml", help="The task file; - reads it from stdin.")
@@ -23,6 +25,14 @@ Changes = Annotated[
         metavar="KEY=VALUE",
         help="Override a field, such as resources.cpu=2, or NAME:resources.cpu=2 for one task of a "
         "pipeline. Repeatable.",
+    ),
+]
+FromStep = Annotated[
+    str,
+    typer.Option(
+        "--from",
+        metavar="STEP",
+        help="Repeat a pipeline from this step, with the newest results of the steps before it.",
     ),
 ]
 
@@ -55,6 +65,20 @@ def read_task(file: str, changes: Sequence[str] | None) -> LoadedTask:
     if len(specs) > 1:
         raise invalid("TASK.yaml", f"has {len(specs)} tasks, but this command takes only one")
     return LoadedTask(specs[0], base)
+
+
+def select_steps(specs: list[TaskSpec], step: str, changes: Sequence[str] | None) -> list[TaskSpec]:
+    """Apply --from, and name the steps that it leaves out."""
+    if not step:
+        return specs
+    chosen = steps_from(specs, step)
+    skipped = [spec.name for spec in specs if spec not in chosen]
+    for name in skipped:
+        if any(key.startswith(f"{name}:") for key in parse_changes(changes)):
+            raise invalid("--set", f"{name} is not repeated", remedy=f"Use --from {name}.")
+    if skipped:
+        print_notice(f"not repeating {', '.join(skipped)}")
+    return chosen
 
 
 def parse_changes(changes: Sequence[str] | None) -> dict[str, str]:

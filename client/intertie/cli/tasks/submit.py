@@ -34,7 +34,7 @@ from intertie.cli.tasks.cost import print_cost
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.plan_view import print_price, suggest_interruptible, warn_about
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
-from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
+from intertie.cli.tasks.specs import Changes, FromStep, TaskFile, read_tasks, select_steps
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import TASK, TASKS
 from intertie.cli.tasks.waiting import (
@@ -100,6 +100,7 @@ class Submission:
     quiet: bool
     fail_if_unmatched: bool
     request_id: UUID
+    is_pipeline: bool
     secrets: Mapping[str, str] = field(repr=False)
     names: list[str] = field(default_factory=list)
     plans: list[Plan] = field(default_factory=list)
@@ -120,6 +121,7 @@ def submit(
     workdir: inline.Workdir = None,
     name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
     resume_from: ResumeFrom = "",
+    from_step: FromStep = "",
     project: Project = "",
     count: Count = 1,
     wait: Wait = False,
@@ -147,17 +149,15 @@ def submit(
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
     options = inline.inline_changes(ctx, file, fields, env or (), workdir)
     specs, base = read_tasks(file, [*options, *(changes or ())])
-    if len(specs) > 1:
+    is_pipeline = len(specs) > 1
+    specs = select_steps(specs, from_step, changes)
+    if is_pipeline:
         reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
-    if follow and count > 1:
-        raise invalid("--follow", "works only with a single task", remedy=_USE_ARRAY)
     specs = [changed(spec, resume_from=resume_from or spec.resume_from) for spec in specs]
     if validate_only:
-        specs = [_without_secrets(spec, secrets) for spec in specs]
-        _validate(ctx, specs, base, project, output, must_match=fail_if_unmatched)
+        _validate(ctx, specs, secrets, base, project, output, must_match=fail_if_unmatched)
         return
     _check_kinds(specs, file)
-    request_id = request_id or new_request_id()
     submission = Submission(
         specs,
         base,
@@ -167,7 +167,8 @@ def submit(
         timeout,
         quiet,
         fail_if_unmatched,
-        request_id,
+        request_id or new_request_id(),
+        is_pipeline,
         secrets,
     )
     call = _submit_with(open_client(ctx, project), submission, output)
@@ -188,6 +189,8 @@ def _check_options(
     ctx: typer.Context, output: Format, *, validate_only: bool, wait: bool, quiet: bool
 ) -> None:
     """Reject options that would have no effect."""
+    if ctx.params["follow"] and ctx.params["count"] > 1:
+        raise invalid("--follow", "works only with a single task", remedy=_USE_ARRAY)
     if quiet and output is not Format.NAME:
         reject_options(ctx, "--output", why="with --quiet")
     if validate_only:
@@ -209,6 +212,7 @@ def _without_secrets(spec: TaskSpec, supplied: Mapping[str, str]) -> TaskSpec:
 def _validate(
     ctx: typer.Context,
     specs: Sequence[TaskSpec],
+    secrets: Mapping[str, str],
     base: Path,
     project: str,
     output: Format,
@@ -217,7 +221,7 @@ def _validate(
 ) -> None:
     async def check(client: Client) -> list[TaskSpec]:
         accepted = []
-        for spec in await client.link_pipeline(specs):
+        for spec in await client.link_pipeline([_without_secrets(s, secrets) for s in specs]):
             spec = standalone(spec) if len(specs) > 1 else spec
             accepted.append(
                 await client.validate_task(spec, base=base, fail_if_unmatched=must_match)
@@ -247,7 +251,7 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             )
             for spec in await client.link_pipeline(submission.specs)
         ]
-        if len(submission.specs) > 1:
+        if submission.is_pipeline:
             created = await _create_pipeline(client, submission, on_progress)
         elif submission.count == 1:
             created = await _create_one(client, submission, on_progress)
@@ -382,7 +386,10 @@ async def _create_pipeline(
 async def _create_many(
     client: Client, submission: Submission, on_progress: OnProgress | None
 ) -> None:
-    packed = pack(await client.measure_latency(submission.specs[0]), submission.base)
+    (spec,) = await client.save_workspace_inputs(
+        submission.specs, base=submission.base, request_id=str(submission.request_id)
+    )
+    packed = pack(await client.measure_latency(spec), submission.base)
     await client.upload(packed, on_progress)
     # The first task is created alone, because a batch does not support fail_if_unmatched.
     first = await client.create_task(
@@ -404,7 +411,7 @@ async def _create_many(
 
 def _print_submitted(created: Sequence[Task], submission: Submission, output: Format) -> None:
     structure = output.is_structured and not submission.quiet
-    if structure and len(created) == 1:
+    if structure and len(created) == 1 and not submission.is_pipeline:
         TASK.print_one(created[0], output)
     elif structure and created:
         TASKS.print_list(created, output)
@@ -421,7 +428,7 @@ def _print_submitted(created: Sequence[Task], submission: Submission, output: Fo
 def _print_ended(ended: Sequence[Task], submission: Submission, output: Format) -> None:
     if submission.quiet:
         print_lines(str(task.name) for task in ended)
-    elif len(ended) == 1:
+    elif len(ended) == 1 and not submission.is_pipeline:
         TASK.print_one(ended[0], output)
     else:
         TASKS.print_list(ended, output)

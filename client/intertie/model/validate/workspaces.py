@@ -1,6 +1,5 @@
 """Validation of `kind: workspace` and the `workspace` section."""
 
-from intertie.model.dependencies import upstreams_of
 from intertie.model.names import SERVICE
 from intertie.model.spec import CheckpointSpec, IfUnavailable, Kind, TaskSpec, WorkspaceSpec
 from intertie.model.states import OnDisconnect
@@ -43,8 +42,6 @@ def check_workspace(spec: TaskSpec, violations: Violations) -> None:
     copy = "Copy the files into the workspace with `intertie task cp` or rsync."
     if spec.run.workdir or spec.run.files:
         violations.contradiction("run.workdir", "would be outside the saved home", remedy=copy)
-    if upstreams_of(spec) and not spec.depends_on:
-        violations.contradiction("data", "a workspace cannot depend on a task", remedy=copy)
     settings = spec.workspace or WorkspaceSpec()
     check_duration("workspace.idle_timeout", settings.idle_timeout, violations)
     check_duration("workspace.retention", settings.retention, violations)

@@ -154,6 +154,13 @@ async def read_output(
     yield chunk
 
 
+async def probe_output(connection: Connection, task: Task, output: TaskOutput) -> None:
+    """Read the last byte of a listed file. Raises NOT_FOUND if its region has deleted it."""
+    location = (output.run, output.stored_path, output.rank, output.stored_offset + output.size - 1)
+    async with aclosing(_stream(connection, task, *location)) as stream:
+        await anext(stream, b"")
+
+
 async def _patterns(connection: Connection, task: Task) -> list[str]:
     return [output.path for output in (await read_spec(connection, task)).outputs]
 

@@ -10,7 +10,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import indexes_of, member_id
 from intertie.model.dependencies import (
-    TASK,
+    check_can_succeed,
     references,
     satisfies,
     split_task_uri,
@@ -34,6 +34,7 @@ from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.residency.inheritance import inherit_residency
 from intertie.rules.residency.links import shared_residency
 from intertie.sdk.calls.names import TaskSource, find_task, split_member
+from intertie.sdk.calls.upstream_outputs import check_outputs
 
 PIPELINE_LABEL = "pipeline"
 """The label that the tasks of one submission of a pipeline share."""
@@ -56,7 +57,7 @@ async def link(
         client: Looks up tasks.
         specs: The tasks of a pipeline, or one task.
         get_policy: Returns the residency policy. It is called only if it is needed.
-        must_be_viable: Whether to reject an upstream task that has failed or was cancelled.
+        must_be_viable: Whether to reject an upstream task that has failed or lacks an input.
         check_paths: Whether to match `task:` inputs against the `outputs` of their producers.
     """
     linked: dict[str, TaskSpec] = {}
@@ -71,12 +72,13 @@ async def link(
             if name in linked:
                 if index is not None and index not in indexes_of(linked[name]):
                     raise invalid(field, f"{name} has no member {index}")
+                check_can_succeed(field, linked[name])
                 upstream[text] = linked[name]
             elif text not in ids:
                 task = await _find_upstream(client, field, text, [s.name for s in specs])
-                if must_be_viable:
-                    _check_viable(field, task, spec)
                 assert task.spec is not None, "GetTask returns the spec"
+                if must_be_viable:
+                    await _check_viable(client, field, text, task, spec)
                 upstream[text], ids[text] = task.spec, task.id
         if check_paths:
             _check_paths(spec, upstream)
@@ -191,8 +193,37 @@ def with_ids(spec: TaskSpec, created: Mapping[str, Task]) -> TaskSpec:
     return _renamed(spec, ids)
 
 
-def standalone(spec: TaskSpec) -> TaskSpec:
-    """Remove the dependencies of a linked spec, to validate or plan it before they exist."""
+def steps_from(specs: Sequence[TaskSpec], step: str) -> list[TaskSpec]:
+    """Return a step of a pipeline, the steps that need it, and the targets of their links.
+
+    When these are submitted, the names of the other steps mean existing tasks.
+
+    Raises:
+        IntertieError: INVALID_FIELD if there is no such step, or the pipeline has a cycle.
+    """
+    ordered = _in_order(specs)
+    if step not in (names := [spec.name for spec in ordered]):
+        remedy = f"Its steps are {abbreviated(names)}."
+        raise invalid("--from", f"the pipeline has no step {step[:80]!r}", remedy=remedy)
+    chosen = {step}
+    for spec in ordered:
+        if any(split_member(text)[0] in chosen for text in _named_tasks(spec)):
+            chosen.add(spec.name)
+    for spec in reversed(ordered):
+        if spec.name in chosen:
+            chosen.update(split_member(text)[0] for text in targets_of(spec))
+    return [spec for spec in ordered if spec.name in chosen]
+
+
+def standalone(spec: TaskSpec, *, keep: str = "") -> TaskSpec:
+    """Remove the dependencies of a linked spec, to validate or plan it before they exist.
+
+    The inputs from the task with the ID `keep` stay.
+    """
+
+    def kept(items: Sequence[DataItem]) -> tuple[DataItem, ...]:
+        return tuple(item for item in items if split_task_uri(item.uri)[0] in ("", keep))
+
     if spec.connect:
         of_links = (
             {LINKS, OWN_LOOPBACK} if spec.run.variants else {LINKS, OWN_LOOPBACK, PRIVATE_GANG}
@@ -204,8 +235,8 @@ def standalone(spec: TaskSpec) -> TaskSpec:
         depends_on=(),
         connect=tuple(each for each in spec.connect if TASK_ID.fullmatch(each.task)),
         allow_failed_members=False,
-        data=tuple(item for item in spec.data if not item.uri.startswith(TASK)),
-        model_weights=tuple(item for item in spec.model_weights if not item.uri.startswith(TASK)),
+        data=kept(spec.data),
+        model_weights=kept(spec.model_weights),
     )
 
 
@@ -256,7 +287,13 @@ async def _find_upstream(
         raise error(exc.reason, f"{field}: {problem}", remedy=exc.remedy) from None
 
 
-def _check_viable(field: str, task: Task, spec: TaskSpec) -> None:
+async def _check_viable(
+    client: TaskSource, field: str, text: str, task: Task, spec: TaskSpec
+) -> None:
+    if task.is_workspace and text not in spec.depends_on:
+        return  # See `Client.save_workspace_inputs`.
+    assert task.spec is not None, "GetTask returns the spec"
+    check_can_succeed(field, task.spec)
     if task.is_final and not satisfies(task, spec):
         remedy = "Submit it again first."
         if task.state is TaskState.FAILED:
@@ -268,6 +305,8 @@ def _check_viable(field: str, task: Task, spec: TaskSpec) -> None:
             f"{field}: the upstream task {task.display_name or task.id} is {task.state}.",
             remedy=remedy,
         )
+    if not client.connection.is_in_server:
+        await check_outputs(client, spec, text, task)
 
 
 def _check_paths(spec: TaskSpec, upstream: Mapping[str, TaskSpec]) -> None:
@@ -289,14 +328,22 @@ def _check_paths(spec: TaskSpec, upstream: Mapping[str, TaskSpec]) -> None:
 
 
 def _renamed(spec: TaskSpec, ids: Mapping[str, str]) -> TaskSpec:
+    return changed(
+        with_inputs_from(spec, ids),
+        depends_on=tuple(ids.get(name, name) for name in spec.depends_on),
+        connect=tuple(changed(each, task=ids.get(each.task, each.task)) for each in spec.connect),
+    )
+
+
+def with_inputs_from(spec: TaskSpec, ids: Mapping[str, str]) -> TaskSpec:
+    """Replace the tasks of `task:` inputs. `ids` has the new ID for each old name or ID."""
+
     def renamed(item: DataItem) -> DataItem:
         name, path = split_task_uri(item.uri)
         return changed(item, uri=task_uri(ids[name], path)) if name in ids else item
 
     return changed(
         spec,
-        depends_on=tuple(ids.get(name, name) for name in spec.depends_on),
-        connect=tuple(changed(each, task=ids.get(each.task, each.task)) for each in spec.connect),
         data=tuple(map(renamed, spec.data)),
         model_weights=tuple(map(renamed, spec.model_weights)),
     )

@@ -53,7 +53,7 @@ class CheckpointSave:
                         return task
         except TimeoutError:
             raise error(
-                Reason.DEADLINE_EXCEEDED,
+                Reason.WAIT_TIMED_OUT,
                 f"No snapshot of {self._name} was committed within {timeout_s:g} s.",
                 remedy="The task keeps running. See `intertie task show`, or raise --timeout.",
             ) from None

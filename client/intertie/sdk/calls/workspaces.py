@@ -1,10 +1,12 @@
 """The methods of `Client` that manage workspaces (docs/tasks/workspaces.md)."""
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Protocol, cast
+from uuid import UUID, uuid5
 
 import msgspec
 
@@ -13,14 +15,21 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.run_status import format_condition
+from intertie.model.dependencies import input_tasks
+from intertie.model.names import TASK_ID
 from intertie.model.spec import Kind, TaskSpec
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.workspaces import Workspace, WorkspaceState
+from intertie.sdk.calls import homes
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.debug import ExecOutput, read_stats
-from intertie.sdk.calls.names import TaskSource, other_user_error
+from intertie.sdk.calls.names import TaskSource, find_task, other_user_error
+from intertie.sdk.calls.packing import pack
+from intertie.sdk.calls.pipelines import standalone, with_inputs_from
+from intertie.sdk.calls.submit import submit
 from intertie.wire.tasks import WORKSPACE_CHANGES, task_from_pb
 
+_log = logging.getLogger("intertie.files")
 _POLL_S = 0.5
 _NODE_TIMEOUT_S = 5
 _MAX_SERVER_FILE_BYTES = 8192
@@ -59,6 +68,14 @@ class _TaskCalls(TaskSource, Protocol):
 
     async def create_task(self, spec: TaskSpec, *, base: Path | None) -> Task: ...
 
+    async def link_pipeline(self, specs: Sequence[TaskSpec]) -> list[TaskSpec]: ...
+
+    async def validate_task(self, spec: TaskSpec, *, base: Path | None) -> TaskSpec: ...
+
+    async def save_checkpoint(self, name: str, *, on_status: Callable[[str], None]) -> Task: ...
+
+    async def wait(self, name: str) -> Task: ...
+
     async def with_details(self, task: Task, *, payload: bool) -> Task: ...
 
     async def cancel_task(self, name: str, reason: str) -> Task: ...
@@ -93,7 +110,79 @@ class WorkspaceCalls(ServiceClient):
             script = _JUPYTER if has_jupyter else _SLEEP
             run = changed(run, command=(script,), shell=True)  # noqa: S604 - a field of the spec
         spec = changed(spec, kind=Kind.WORKSPACE, run=run)
+        (spec,) = await self._tasks.link_pipeline([spec])
         return Workspace(await self._tasks.create_task(spec, base=base))
+
+    async def save_workspace_inputs(
+        self, specs: Sequence[TaskSpec], *, base: Path | None = None, request_id: str = ""
+    ) -> list[TaskSpec]:
+        """Save the workspaces that the specs of `link_pipeline` read or resume from.
+
+        `create_task` and `create_pipeline` call this, and describe the arguments.
+
+        Returns:
+            The specs. Each `task:WORKSPACE/PATH` now names a new task that copies the path.
+
+        Raises:
+            IntertieError: WRONG_STATE if the newest files cannot be saved; NOT_FOUND for a path
+                that the home lacks; PERMISSION_DENIED for a colleague's home.
+        """
+        # With a selector, the user has chosen an earlier save.
+        ids = {s.resume_from.rpartition("/")[2] for s in specs if "@" not in s.resume_from}
+        for id_ in sorted(filter(TASK_ID.fullmatch, ids.union(*map(input_tasks, specs)))):
+            task = await find_task(self._tasks, id_)
+            if not task.is_workspace:
+                continue
+            readers = [spec for spec in specs if id_ in input_tasks(spec)]
+            if not readers:
+                await self._save(Workspace(task))
+                continue
+            for spec in specs:  # The copy is billed, so find mistakes first.
+                alone = changed(standalone(spec, keep=id_), resume_from="")
+                await self._tasks.validate_task(alone, base=base)
+            copy_id = str(uuid5(UUID(request_id or self._ids.uuid7()), id_))
+            copy = await self._copy_from(Workspace(task), readers, copy_id)
+            if any(spec.kind is Kind.WORKSPACE for spec in readers):
+                await self._tasks.wait(str(copy.name))
+            specs = [with_inputs_from(spec, {id_: copy.id}) for spec in specs]
+        return list(specs)
+
+    async def _save(self, workspace: Workspace) -> Workspace:
+        if workspace.state is WorkspaceState.RUNNING:
+            _log.warning("saving the home of %s", workspace.name)
+            name = str(workspace.task.name)
+            workspace = Workspace(await self._tasks.save_checkpoint(name, on_status=_log.warning))
+        while workspace.state is WorkspaceState.STOPPING:
+            _check_reachable(workspace)
+            await asyncio.sleep(_POLL_S)
+            workspace = Workspace(await self._tasks.get_task(str(workspace.task.name)))
+        homes.check_saved(workspace)
+        return workspace
+
+    async def _copy_from(
+        self, workspace: Workspace, readers: Sequence[TaskSpec], request_id: str
+    ) -> Task:
+        """Submit the task that copies inputs, unless an interrupted submission already has."""
+        fields = homes.paths_in(workspace, readers)
+        query = f'display_name = "{homes.copy_name(workspace)}" AND labels.request = {request_id}'
+        earlier = [t async for t in self._tasks.list_tasks(query) if t.user == self.connection.user]
+        if earlier:
+            return earlier[0]
+        workspace = await self._save(workspace)
+        if not self.connection.is_in_server:
+            await homes.check_paths_exist(self.connection, workspace.task, fields)
+        spec = homes.copy_spec(workspace, list(fields), readers[0])
+        labels = {**readers[0].labels, "request": request_id}
+        request = pb.CreateTaskRequest(
+            parent=f"projects/{workspace.task.project}",
+            request_id=request_id,
+            fail_if_unmatched=True,
+        )
+        (spec,) = await self._tasks.link_pipeline([changed(spec, labels=labels)])
+        copy = await submit(self.connection, request, pack(spec, Path()), None, None)
+        notice = "the task %s copies %s to its outputs, which your project can read"
+        _log.warning(notice, copy.display_name, ", ".join(fields))
+        return copy
 
     async def list_workspaces(self) -> list[Workspace]:
         """Return the project's workspaces, ordered by name."""

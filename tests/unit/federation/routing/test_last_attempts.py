@@ -115,6 +115,7 @@ def test_plan_avoids_unreliable_region_for_single_attempt(two: CoreHarness) -> N
             units = {} if has_capacity else {"units": 0, "units_now": 0, "refusal": "full"}
             effects = two.offer(request, region, **units)
         result: str = reply(effects, Plan).chosen
+        assert result or "poor could start it now" in reply(effects, Plan).remedy
         return result
 
     assert (chosen(3), chosen(1)) == ("poor", "")
