@@ -82,7 +82,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
         failed: The task, if it is FAILED.
         array: The array that the task is a member of.
         members: FAILED members of the task, if it is an array.
-        upstream: The tasks in `waits_for` of a FAILED task.
+        upstream: The tasks in `waits_for` of a FAILED task, or those of a workspace's new inputs.
     """
 
     failed: Task | None = None

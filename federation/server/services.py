@@ -254,23 +254,24 @@ def _task_servicer(deps: ServiceDeps, blobs: BlobServicer, trail: AuditTrail) ->
     tasks = deps.tasks
     ownership = Ownership(tasks, trail)
     checkpoints = CheckpointReader(tasks, ownership, deps.relay, deps.egress)
+    submissions = Submissions(
+        deps.commit_loop,
+        tasks,
+        ownership,
+        deps.blob_access,
+        checkpoints,
+        deps.clock,
+        deps.ids,
+        deps.ingress,
+        deps.secrets.admit,
+        deps.secrets.check_writers,
+    )
     return TaskServicer(
         deps.commit_loop,
         deps.clock,
         tasks=tasks,
         ownership=ownership,
-        submissions=Submissions(
-            deps.commit_loop,
-            tasks,
-            ownership,
-            deps.blob_access,
-            checkpoints,
-            deps.clock,
-            deps.ids,
-            deps.ingress,
-            deps.secrets.admit,
-            deps.secrets.check_writers,
-        ),
+        submissions=submissions,
         ingress=deps.ingress,
         egress=deps.egress,
         recovery=ManualRecovery(
@@ -280,6 +281,7 @@ def _task_servicer(deps: ServiceDeps, blobs: BlobServicer, trail: AuditTrail) ->
             deps.blob_access,
             checkpoints,
             deps.secrets.check_writers,
+            submissions.check_start_inputs,
         ),
         deletion=TaskDeletion(deps.commit_loop, tasks, deps.blob_access, deps.secrets, deps.scrub),
         checkpoints=checkpoints,

@@ -131,6 +131,9 @@ async def test_a_checkpoint_from_a_less_trusted_region_needs_consent() -> None:
         await client.set_secret("KEY", "only for Germany", within=("DE",))
         start = ("workspace", "start", "--region=east")
         assert "abroad may not receive the secret KEY" in await refused(cluster, *start)
+        data = "--set=data=[{name: d, uri: 'task:lab/evil.pth'}]"
+        reader = ("submit", data, "--set=run.secrets=[KEY]", "--", "true")
+        assert "abroad may not receive the secret KEY" in await refused(cluster, *reader)
         await cli(cluster, *start, "--accept-writer", "abroad")
         await cli(cluster, "task", "exec", "lab", "--", "test", "-e", "evil.pth")
         await cli(cluster, "workspace", "delete", "lab", "--yes")

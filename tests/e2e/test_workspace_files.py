@@ -1,6 +1,7 @@
 """Files flow from a workspace to tasks, and from tasks to a workspace."""
 
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
@@ -76,3 +77,52 @@ async def test_a_pipeline_reads_a_stopped_and_restricted_home(
         assert ended.state == "SUCCEEDED", ended.message
         assert ended.spec is not None
         assert ended.spec.residency == inside
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("is_restricted", [False, True])
+async def test_a_workspace_reads_outputs_and_gets_others_at_a_start(
+    cluster: RealCluster, user: User, lab: Lab, is_restricted: bool
+) -> None:
+    area = cluster.description.regions["region"].jurisdiction
+    fit = "echo {} > $INTERTIE_OUTPUT_DIR/model"
+    first = await user.wait(await user.client.create_task(user.spec(fit.format("one"), name="fit")))
+    data = reader("task:fit/model").data
+    await lab.create(data=data, residency=Residency(within=(area,) * is_restricted))
+    assert await lab.run('cp "$INTERTIE_DATA_D" kept; cat kept') == b"one\n"
+
+    await user.wait(await user.submit(fit.format("two"), name="fit"))
+    if is_restricted:
+        await lab.stop()
+    inputs = "data=[{name: d, uri: 'task:fit/model'}, {name: e, uri: 'task:lab/kept'}]"
+    started = cluster.cli("workspace", "start", "lab", "--set", inputs)
+    assert started.returncode == 0, started.stderr
+    if not is_restricted:
+        await lab.stop()
+        await lab.start()
+    assert await lab.run('cat "$INTERTIE_DATA_D" "$INTERTIE_DATA_E"') == b"two\none\n"
+    await user.client.delete_tasks([str(first.name)])
+
+
+@pytest.mark.heavy
+async def test_a_service_reads_a_step_by_name_but_is_no_input_itself(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    for text in ("worse", "better"):
+        script = f"echo {text} > $INTERTIE_OUTPUT_DIR/best"
+        await user.wait(await user.submit(script, name="evaluate"))
+    file = tmp_path / "service.yaml"
+    file.write_text("""
+name: best
+kind: service
+run: {shell: true, command: "grep better data/d && exec python3 -m http.server 8000"}
+resources: {cpu: 0.5, memory: 128MiB, disk: 64MiB}
+service: {port: 8000}
+data: [{name: d, uri: "task:evaluate/best"}]
+""")
+    deployed = cluster.cli("service", "deploy", file)
+    assert deployed.returncode == 0, deployed.stderr
+    for uri in ("task:best", "task:best/model"):
+        with pytest.raises(IntertieError, match="best is a service"):
+            await user.create(reader(uri))
+    await user.client.delete_service("best")

@@ -221,7 +221,7 @@ CONSOLE = [
         {
             "action": "submit",
             "request_id": "$uuid",
-            "text": "{run: {command: [a]}, resume_from: $workspace}",
+            "text": "{run: {command: [a]}, resume_from: $workspace@1}",
         },
         refusal="NOT_SUBMITTED",
     ),

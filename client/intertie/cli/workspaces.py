@@ -55,7 +55,7 @@ Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until it is d
 DEFAULT_SIZES = ("resources.memory=2GiB", "resources.disk=4GiB")
 """These fit a node of `intertie dev up`."""
 _DEFAULT_GPU_SIZES = ("resources.memory=4GiB", "resources.disk=10GiB")
-_CHANGEABLE = ("resources", "placement", "workspace.idle_timeout", "workspace.retention")
+_CHANGEABLE = ("resources", "placement", "data", "workspace.idle_timeout", "workspace.retention")
 _WATCH_S = 2.0
 
 
@@ -181,10 +181,13 @@ def start(
         target = await _name_or_default(client, name)
         workspace = await client.get_workspace(target)
         new = _changes_of(workspace.next_spec, parse_changes(fields)) if fields else None
+        data = None
+        if inputs := [field for field in fields if field.startswith("data")]:
+            data = read_task("", ["kind=workspace", f"name={workspace.name}", *inputs]).spec.data
         try:
             async with asyncio.timeout(timeout):
                 workspace = await client.start_workspace(
-                    target, new, accept_writers=accept_writers or ()
+                    target, new, data=data, accept_writers=accept_writers or ()
                 )
         except TimeoutError:
             print_notice(f"{target} may still be stopping. Start it again later.")

@@ -9,7 +9,15 @@ from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
 from intertie.model.names import TaskName
 from intertie.model.run_conditions import RunCondition, StagingProgress
-from intertie.model.spec import Kind, Placement, Resources, TaskSpec, WorkspaceSpec
+from intertie.model.spec import (
+    DataItem,
+    Kind,
+    PayloadRef,
+    Placement,
+    Resources,
+    TaskSpec,
+    WorkspaceSpec,
+)
 from intertie.model.states import (
     TASK_FINAL,
     FailureClass,
@@ -311,15 +319,25 @@ class Producer(Value, frozen=True, kw_only=True):
     ended_ms: int = 0
 
 
+class WorkspaceInputs(Value, frozen=True, kw_only=True):
+    """New `data` of a workspace. If regions store its payload, that is replaced too."""
+
+    data: tuple[DataItem, ...] = ()
+    payload: PayloadRef | None = None
+
+
 class WorkspaceChanges(Value, frozen=True, kw_only=True):
     """The sections of a spec that the start of a workspace can replace. None keeps a section."""
 
+    inputs: WorkspaceInputs | None = None
     resources: Resources | None = None
     placement: Placement | None = None
     workspace: WorkspaceSpec | None = None
 
     def applied_to(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec with these sections."""
+        if self.inputs is not None:
+            spec = changed(spec, data=self.inputs.data, payload=self.inputs.payload)
         return changed(
             spec,
             resources=self.resources or spec.resources,

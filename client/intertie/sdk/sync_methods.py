@@ -20,7 +20,7 @@ from intertie.model.outputs import TaskOutput
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.services import Service
-from intertie.model.spec import Replicas, TaskSpec
+from intertie.model.spec import DataItem, Replicas, TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent, WorkspaceChanges
 from intertie.model.workspaces import Workspace
 from intertie.rules.latency import Stats
@@ -533,10 +533,11 @@ class SyncMethods:
         changes: WorkspaceChanges | None = None,
         *,
         accept_writers: Sequence[str] = (),
+        data: Sequence[DataItem] | None = None,
     ) -> Workspace:
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way."""
         return self._loop.run(
-            self._client.start_workspace(name, changes, accept_writers=accept_writers)
+            self._client.start_workspace(name, changes, accept_writers=accept_writers, data=data)
         )
 
     def delete_workspace(self, name: str) -> list[str]:

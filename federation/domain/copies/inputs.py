@@ -69,8 +69,12 @@ class TaskInputs:
             for name in input_tasks(spec_of(after)):
                 self._remove_reader(name, after.id)
             self.keep(after)
-        elif before is None:
-            for name in input_tasks(spec_of(after)):
+        elif before is None or after.is_workspace:  # A start can change its inputs.
+            names = input_tasks(spec_of(after))
+            for name in input_tasks(spec_of(before)) if before else ():
+                if name not in names:
+                    self._remove_reader(name, after.id)
+            for name in names:
                 if name not in self._upstreams:
                     read = ReadProducers(
                         id=next(self._read_ids), project=after.project, upstream=name

@@ -110,12 +110,12 @@ class BlobUsage:
                 del self._ended_payloads[next(iter(self._ended_payloads))]
         if before is None or after is None:
             self._track_classified(task, is_live=after is not None)
-        elif before.regions == after.regions:
+        elif before.regions == after.regions and not after.is_workspace:  # Its payload varies.
             return
         for region in _regions_of(after):
             self._count_task(task, region, 1)
         for region in _regions_of(before):
-            self._count_task(task, region, -1)
+            self._count_task(before or task, region, -1)
 
     def _count_task(self, task: Task, region: str, delta: int) -> None:
         if task.group or task.members is not None:

@@ -15,7 +15,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import array_id_of, format_summary, uncreated_member
-from intertie.model.dependencies import satisfies
+from intertie.model.dependencies import satisfies, upstreams_of
 from intertie.model.states import FailureClass, TaskState, WaitReason
 from intertie.model.task import Producer, Task, Wait
 from intertie.model.texts import abbreviated
@@ -54,6 +54,15 @@ class Dependencies:
                 problem, remedy = _failure(other)
                 raise error(Reason.WRONG_STATE, f"{task.name}: {problem}.", remedy=remedy)
         return task
+
+    def relink(self, workspace: Task, upstream: Sequence[Task]) -> Task:
+        """Record the producers of a workspace, whose start may have changed its inputs."""
+        for other in upstream:
+            others = tuple(each for each in workspace.producers if each.task != other.id)
+            workspace = _with_producer(changed(workspace, producers=others), other)
+        needed = upstreams_of(lifecycle.spec_of(workspace))
+        producers = tuple(each for each in workspace.producers if each.task in needed)
+        return changed(workspace, producers=producers)
 
     def check(self, task: Task, upstream: Sequence[Task]) -> Task:
         """Fail a new task at once if an upstream task has already failed. Return the task."""

@@ -176,6 +176,7 @@ class TaskRequests:
             if task.state is TaskState.HELD:
                 after = with_disk_for_home(after)
             self._admission.check_start(after)
+            after = self._dependencies.relink(after, event.upstream)
         if task.is_final:
             self._admission.check_reopen(after)
             after = self._dependencies.link(after, event.upstream, must_not_fail=True)

@@ -27,7 +27,7 @@ from intertie.model.arrays import array_id_of
 from intertie.model.links import targets_of
 from intertie.model.names import TaskName, order_at_ms
 from intertie.model.states import FailureClass, TaskState
-from intertie.model.task import Task
+from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.workspaces import Workspace
 from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.tasks import RETRY_LIMITS, WORKSPACE_CHANGES
@@ -50,6 +50,7 @@ class ManualRecovery:
         uploads: Checks that the files of a failed task are still stored.
         checkpoints: Checks that its checkpoint is still stored.
         check_writers: Checks that the writers of its checkpoint may have its secrets.
+        check_inputs: Checks new inputs of a workspace, and returns their tasks.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class ManualRecovery:
         uploads: Uploads,
         checkpoints: CheckpointReader,
         check_writers: Callable[[Task], Awaitable[None]],
+        check_inputs: Callable[[Task, WorkspaceChanges], Awaitable[tuple[Task, ...]]],
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
@@ -67,6 +69,7 @@ class ManualRecovery:
         self._uploads = uploads
         self._checkpoints = checkpoints
         self._check_writers = check_writers
+        self._check_inputs = check_inputs
         self._retrying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def retry(self, request: pb.RetryTaskRequest, caller: Identity) -> Task:
@@ -103,6 +106,7 @@ class ManualRecovery:
             await self._ownership.check(AccessKind.HOME, task)  # It chooses who gets the home.
         if event.accept_writers:  # It lets their code into the run, with the owner's secrets.
             await self._ownership.check(AccessKind.ENTER, task)
+        event = changed(event, upstream=await self._check_inputs(task, event.workspace))
         task = await self._retry(event)
         await self._retry_dependents(task, event)
         return task

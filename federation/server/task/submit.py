@@ -34,8 +34,10 @@ from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_i
 from intertie.model.secrets import secret_names
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.validate import validation_steps, with_defaults
+from intertie.model.validate.workspaces import check_new_inputs
+from intertie.model.workspaces import Workspace
 from intertie.rules.residency.inheritance import inherit_residency
 from intertie.rules.residency.spec_checks import check_against
 from intertie.rules.residency.trust import with_project_residency
@@ -349,9 +351,26 @@ class Submissions:
         check_request_id(request_id)
         if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
             return ()
-        return await self.checked_upstream(project, spec, is_dry_run=is_dry_run)
+        return await self._checked_upstream(project, spec, is_dry_run=is_dry_run)
 
-    async def checked_upstream(
+    async def check_start_inputs(self, task: Task, changes: WorkspaceChanges) -> tuple[Task, ...]:
+        """Return the upstream tasks of a workspace whose start changes its inputs, or else none."""
+        old = spec_of(task)
+        new = changes.applied_to(Workspace(task).next_spec)
+        if not task.is_workspace or (new.data, new.payload) == (old.data, old.payload):
+            return ()
+        if changes.inputs is not None:  # An input or a payload can hold code.
+            await self._ownership.check(AccessKind.ENTER, task)
+        if new.payload != old.payload and task.state is not TaskState.HELD:
+            # Regions would delete the new payload, because no task uses it yet.
+            message = "data: the inputs of a restricted workspace cannot change while it runs."
+            raise error(Reason.WRONG_STATE, message, remedy="Stop it first.")
+        await Slices().run(validation_steps(new))
+        check_new_inputs(old, new)
+        await self._ingress.check(task.project, new)
+        return await self._checked_upstream(task.project, new)
+
+    async def _checked_upstream(
         self, project: str, spec: TaskSpec, *, is_dry_run: bool = False
     ) -> tuple[Task, ...]:
         """Return the tasks that a spec depends on. Raise if it may not, or could never start."""

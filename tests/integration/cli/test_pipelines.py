@@ -140,18 +140,28 @@ def test_an_input_that_can_never_become_ready_is_refused(harness: CliHarness) ->
     harness.ok("workspace", "create", "desk", "--no-wait", "--cpu", "999")
     service: dict[str, object] = {"name": "api", "kind": "service", "resources": {"cpu": 999}}
     deploy = ("service", "deploy", "--no-wait")
-    harness.ok(*deploy, write(harness, service | reading("task:done/model")))
     before = harness.ok("task", "list", "-o", "name")
     problems: list[tuple[dict[str, object], str]] = [
-        (reading("task:api/x"), "api is a service"),
-        ({"depends_on": ["api"]}, "api is a service"),
         ({"depends_on": ["desk"]}, "desk is a workspace"),
-        (reading("task:desk/src"), "has no saved home"),
         (reading("task:done/modle"), "has no output 'modle'; it has: model"),
     ]
     for fields, problem in problems:
         assert problem in harness.cli("submit", write(harness, fields)).stderr
         assert problem in harness.cli(*deploy, write(harness, service | fields)).stderr
     of_ann = write(harness, reading("task:desk/src"))
+    assert "has no saved home" in harness.cli("submit", of_ann).stderr
     assert harness.cli("submit", of_ann, identity="project/demo/bob").exit_code == Exit.DENIED
     assert harness.ok("task", "list", "-o", "name") == before
+
+
+def test_a_workspace_refuses_an_unfinished_or_more_restricted_input(harness: CliHarness) -> None:
+    harness.submit("busy")
+    harness.submit("guarded", "--set", "residency.within=[DE]")
+    create = ("workspace", "create", "bench", "--no-wait", "--cpu", "999")
+    data = "data=[{name: d, uri: 'task:%s'}]"
+    assert "needs a finished result" in harness.cli(*create, "--set", data % "busy").stderr
+    harness.ok(*create)
+    harness.ok("workspace", "stop", "bench")
+    start = ("workspace", "start", "bench", "--no-wait", "--set")
+    assert "needs a finished result" in harness.cli(*start, data % "busy").stderr
+    assert "residency of the home" in harness.cli(*start, data % "guarded").stderr

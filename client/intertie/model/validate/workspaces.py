@@ -1,7 +1,16 @@
 """Validation of `kind: workspace` and the `workspace` section."""
 
+from intertie.errors import invalid
+from intertie.model.dependencies import TASK
 from intertie.model.names import SERVICE
-from intertie.model.spec import CheckpointSpec, IfUnavailable, Kind, TaskSpec, WorkspaceSpec
+from intertie.model.spec import (
+    CheckpointSpec,
+    DataItem,
+    IfUnavailable,
+    Kind,
+    TaskSpec,
+    WorkspaceSpec,
+)
 from intertie.model.states import OnDisconnect
 from intertie.model.validate.requests import resource_requests
 from intertie.model.validate.task import check_duration
@@ -47,3 +56,21 @@ def check_workspace(spec: TaskSpec, violations: Violations) -> None:
     check_duration("workspace.retention", settings.retention, violations)
     if not settings.retention:
         violations.add("workspace.retention", "must be greater than 0, and at most 366d")
+
+
+def check_new_inputs(old: TaskSpec, new: TaskSpec) -> None:
+    """Raise INVALID_FIELD unless an existing workspace can take the `data` of `new`."""
+
+    def others(spec: TaskSpec) -> list[DataItem]:
+        return [item for item in spec.data if not item.uri.startswith(TASK)]
+
+    def classes(spec: TaskSpec) -> set[str]:
+        return {spec.residency.data_class, *(item.data_class for item in spec.data)} - {""}
+
+    remedy = f"Create a workspace with this data and --set resume_from={old.name}."
+    if others(old) != others(new):
+        raise invalid("data", "a start can change only task: inputs", remedy=remedy)
+    if (old.residency, classes(old)) != (new.residency, classes(new)):
+        raise invalid("data", "would change the residency of the home", remedy=remedy)
+    if (old.payload is None) != (new.payload is None):
+        raise invalid("payload", "cannot move between regions and the federation", remedy=remedy)

@@ -15,16 +15,18 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.run_status import format_condition
-from intertie.model.dependencies import input_tasks
+from intertie.model.dependencies import TASK, input_tasks
 from intertie.model.names import TASK_ID
-from intertie.model.spec import Kind, TaskSpec
-from intertie.model.task import Task, WorkspaceChanges
+from intertie.model.spec import DataItem, Kind, TaskSpec
+from intertie.model.task import Task, WorkspaceChanges, WorkspaceInputs
+from intertie.model.validate.workspaces import check_new_inputs
 from intertie.model.workspaces import Workspace, WorkspaceState
 from intertie.sdk.calls import homes
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.debug import ExecOutput, read_stats
 from intertie.sdk.calls.names import TaskSource, find_task, other_user_error
-from intertie.sdk.calls.packing import pack
+from intertie.sdk.calls.packing import Packed, pack
+from intertie.sdk.calls.payloads import PayloadSender, read_spec
 from intertie.sdk.calls.pipelines import standalone, with_inputs_from
 from intertie.sdk.calls.submit import submit
 from intertie.wire.tasks import WORKSPACE_CHANGES, task_from_pb
@@ -250,17 +252,21 @@ class WorkspaceCalls(ServiceClient):
         changes: WorkspaceChanges | None = None,
         *,
         accept_writers: Sequence[str] = (),
+        data: Sequence[DataItem] | None = None,
     ) -> Workspace:
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way.
 
         In a started workspace, a change of the `workspace` section applies at once. Other changes
         wait for the next start, and `Workspace.pending_sections` lists them.
+        `data` replaces its `task:` inputs, and is checked as by `link_pipeline`.
 
         Raises:
             IntertieError: WRONG_STATE if its run is unreachable; CONSENT_REQUIRED if a less trusted
                 region has written its home, and is not in `accept_writers`.
         """
         changes = changes or WorkspaceChanges()
+        if data is not None:
+            changes = changed(changes, inputs=await self._new_inputs(name, data))
         while True:
             workspace = await self._workspace_to_use(name)
             _check_reachable(workspace)
@@ -284,6 +290,21 @@ class WorkspaceCalls(ServiceClient):
                     raise
             else:
                 return Workspace(task_from_pb(response))
+
+    async def _new_inputs(self, name: str, data: Sequence[DataItem]) -> WorkspaceInputs:
+        task = await self._tasks.get_task(str((await self._workspace_to_use(name)).task.name))
+        old = await read_spec(self.connection, task)
+        others = (item for item in old.data if not item.uri.startswith(TASK))
+        reader = changed(old, data=(*data, *others), resume_from="", connect=())
+        (reader,) = await self._tasks.link_pipeline([reader])
+        check_new_inputs(old, reader)
+        # Under its own name, the validation of the workspace would report that it exists.
+        (reader,) = await self.save_workspace_inputs([changed(reader, name=f"w{task.id}")])
+        spec = changed(old, data=reader.data)
+        if old.payload is not None:
+            sender = PayloadSender(self.connection, f"projects/{task.project}")
+            spec = await sender.send(Packed(spec, {}))
+        return WorkspaceInputs(data=spec.data, payload=spec.payload)
 
     async def delete_workspace(self, name: str) -> list[str]:
         """Stop a workspace, and permanently delete it and its home. Returns as `delete_tasks`."""
