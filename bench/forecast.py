@@ -1,7 +1,7 @@
-"""Measure the production forecaster against persistence, and what it gains for services.
+"""Measure the production forecaster against persistence.
 
     python -m bench.forecast --series load.csv --column arrivals -o json
-    python -m bench.forecast [--only accuracy|scaling]     # the traces in INTERTIE_DATA
+    python -m bench.forecast     # the traces in INTERTIE_DATA
 
 The baseline is the same forecaster with persistence as its only model, so both use the same
 interval method. Every step that has a forecast is scored, from the seventh on.
@@ -21,7 +21,6 @@ from pathlib import Path
 
 import numpy as np
 
-from bench import scaling_ahead
 from bench.datasets import DATA, describe_missing
 from bench.harness import Figure, Report
 from serverlib.scheduling.forecast.forecaster import (
@@ -133,25 +132,15 @@ def traces() -> dict[str, dict[str, list[float]]]:
     return {name: series_of(each) for name, each in jobs.items()}
 
 
-def default_figures(only: str | None) -> Iterator[Figure]:
+def default_figures() -> Iterator[Figure]:
     """Yield the figures of the traces, on the parts that were not used in development."""
     derived = traces()
-    for trace, kinds in derived.items() if only != "scaling" else ():
+    for trace, kinds in derived.items():
         for kind, values in kinds.items():
             start = 0 if "-" in trace else len(values) // 2
             for figure in accuracy(values, f"{trace} {kind}", start):
                 name = f"{figure.metric}.{trace}.{kind}"
                 yield Figure(name, figure.value, figure.unit, figure.compared_with)
-    if only == "accuracy":
-        return
-    azure = scaling_ahead.azure_requests(read_rows(TRACES / "azure_llm2023_conv.csv.gz"))
-    yield from scaling_ahead.compare("azure", [*scaling_ahead.rotations(azure)])
-    for trace, kind in (("openb", "occupancy"), ("philly", "occupancy"), ("philly", "arrivals")):
-        values = derived[trace][kind]
-        profile = values[len(values) * 3 // 4 :][:144]
-        yield from scaling_ahead.compare(
-            f"{trace}.{kind}", [scaling_ahead.following(profile, azure)]
-        )
 
 
 def main() -> None:
@@ -161,14 +150,13 @@ def main() -> None:
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--series", type=Path, help="a CSV file with one row per five minutes")
     parser.add_argument("--column", help="the column to forecast")
-    parser.add_argument("--only", choices=["accuracy", "scaling"])
     options = parser.parse_args()
     if (options.series is None) != (options.column is None):
         parser.error("give both --series and --column")
     if options.series is not None:
         figures = accuracy(read_series(options.series, options.column), options.column)
     elif TRACES.is_dir():
-        figures = default_figures(options.only)
+        figures = default_figures()
     else:
         sys.exit(f"{describe_missing(TRACES)}; or give --series and --column")
     report = Report("forecast", options.output == "json")

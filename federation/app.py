@@ -27,6 +27,7 @@ from federation.adapters.replica_session import ReplicaSession, remember_incarna
 from federation.adapters.restore.etcd_monitor import EtcdMonitor
 from federation.adapters.restore.new_generation import finish_restore
 from federation.adapters.retention import RESEND_DELETIONS_S, make_sweepers, resend_deletions
+from federation.adapters.scaler_training import TRAINING_PAUSE_S, train_next
 from federation.config import Config
 from federation.domain.bulkhead import origin_of, replacement_for
 from federation.domain.core import FederationCore
@@ -334,11 +335,13 @@ class Application(BaseApplication):
     def _start_sweepers(self, deps: ServiceDeps, auditing: Auditing) -> None:
         commit_loop, release_blob = deps.commit_loop, deps.blob_access.try_release
         resend = partial(resend_deletions, commit_loop, self._sessions.send)
+        train = partial(train_next, lambda: deps.tasks.core.scalers, commit_loop.post)
         self._sweepers = (
             *make_sweepers(self.config, commit_loop, deps.blobs, release_blob, self._clock),
             Sweeper("secrets of tasks", deps.secrets.sweep),
             Sweeper("deletions at regions", resend, RESEND_DELETIONS_S),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
+            Sweeper("scaler training", train, TRAINING_PAUSE_S),
             Sweeper("rating", deps.billing.sweep, RATING_INTERVAL_S),
             Sweeper("spending", deps.spending.sweep, SPENDING_INTERVAL_S),
             Sweeper("credential metrics", self._exporter.read_credentials, CREDENTIALS_INTERVAL_S),

@@ -16,7 +16,6 @@ from federation.domain.timing import MAX_GRANT_MS, Timing
 from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.reports.settlement import SettlementTerms
 from intertie.formats.tariff_file import METER_NAMES
-from intertie.model.forecast import STEP_MS
 from intertie.model.jurisdiction import path_error
 from intertie.model.names import REGION
 from intertie.model.project import DEFAULT_QUOTAS, Quotas
@@ -99,9 +98,6 @@ class TimingSection(Section):
     )
     summary_max_age: Millis = Field(
         default=millis("30s"), description="Age after which a region's summary is ignored."
-    )
-    forecast_step: Millis = Field(
-        default=STEP_MS, ge=100, description="How far ahead the traffic of services is forecast."
     )
     savings_delay: Millis = Field(
         default=millis("10m"),
@@ -189,7 +185,6 @@ class TimingSection(Section):
             hold_ms=self.offer_hold,
             summary_max_age_ms=self.summary_max_age,
             inventory_interval_ms=self.inventory_interval,
-            forecast_step_ms=self.forecast_step,
             savings_delay_ms=self.savings_delay,
         )
 

@@ -58,6 +58,7 @@ from federation.domain.rows import LIVE, SPEC
 from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
 from federation.domain.services.routes import Routes
+from federation.domain.services.scaling.store import LoadDay, ScalerRecord, ScalerStore
 from federation.domain.tasks.activity import ActivityTracker
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
@@ -198,7 +199,7 @@ class FederationCore:
         self._workspaces = WorkspaceTracker(effects, tasks, self._resync.blocks, is_clock_confirmed)
         self._init_placement(timing, rng, breaker, spec_digest, price_version, shard_epochs)
         self._init_regions(timing, breaker, replica, shard_epochs.get(GLOBAL_SHARD, 0))
-        self._init_services(timing.forecast_step_ms)
+        self._init_services()
         self._init_moves(timing.savings_delay_ms)
         self._init_requests(timing, ceiling)
         self._init_watches()
@@ -371,7 +372,7 @@ class FederationCore:
             effects, registry, tasks, departures, self.region_states.transition
         )
 
-    def _init_services(self, step_ms: int) -> None:
+    def _init_services(self) -> None:
         """Create the components that keep the replicas of services running."""
         effects = self.effects
         tasks = self.tasks
@@ -382,6 +383,7 @@ class FederationCore:
 
         self.routes = routes = Routes(effects, self.registry, router, tasks)
         self.catalog = Catalog(effects, routes, cancel)
+        self.scalers = ScalerStore(effects)
 
         def wait_of(task: Task, now: Now) -> Wait | None:
             return self.explainer.wait_of(task, now)  # The explainer is created later.
@@ -396,7 +398,7 @@ class FederationCore:
             router,
             wait_of,
             cancel,
-            step_ms,
+            self.scalers,
         )
 
     def _init_moves(self, delay_ms: int) -> None:
@@ -548,6 +550,9 @@ class FederationCore:
                     self.quotas.load(stored_bytes)
                 case Service() as service:
                     self.catalog.load(service)
+                case ScalerRecord() | LoadDay() as scaler_row:
+                    self.scalers.load(scaler_row)
+                    self.catalog.modified[scaler_row.path] = None  # Its service may be deleted.
                 case Subscription() | ReportedProblems() as notification_row:
                     self._notifications.load(notification_row)
         self.region_states.schedule_cordon_expiry()
@@ -640,6 +645,8 @@ class FederationCore:
                 self._notifications.notify_project(event)
             case events.ChangeService():
                 self.catalog.change(event)
+            case events.ScalerTrained():
+                self.scalers.on_trained(event)
             case events.RetainBlob():
                 self._blob_owners.retain(event)
             case events.PurgeBlob():

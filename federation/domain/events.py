@@ -7,6 +7,7 @@ They come from clients, administrators, region sessions and background jobs. An 
 from collections.abc import Mapping
 
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
+from federation.domain.services.scaling.policy import ScalingPolicy
 from intertie.base.values import Value
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.model.account import AccountSettings, Package, Spending
@@ -332,6 +333,14 @@ class PolicyChanged(Value, frozen=True, kw_only=True):
     policy: Policy
 
 
+class ScalerTrained(Value, frozen=True):
+    """A training for the service `path` in a region has ended."""
+
+    path: str
+    region: str
+    policy: ScalingPolicy
+
+
 class WeightsChanged(Value, frozen=True):
     """The router is to use other weights. The core does not store them."""
 
@@ -470,6 +479,7 @@ Event = (
     | AcknowledgeCircuitBreaker
     | PolicyChanged
     | WeightsChanged
+    | ScalerTrained
     | EtcdObserved
     | PlannedStop
     | PublishTariff

@@ -1,7 +1,6 @@
 """The intervals and timeouts of the federation."""
 
 from intertie.base.values import Value
-from intertie.model.forecast import STEP_MS
 
 MAX_GRANT_MS = 24 * 3_600_000
 """The maximum run time that a grant may cover in advance."""
@@ -20,7 +19,6 @@ class Timing(Value, frozen=True, kw_only=True):
         summary_max_age_ms: A region with an older summary gets no new tasks.
         inventory_interval_ms: How often a region is asked for its run inventory.
         grant_ahead_ms: How much run time is granted in advance.
-        forecast_step_ms: How far ahead the traffic of services is forecast.
         savings_delay_ms: How long a saving must last before a task moves for it. 0 means never.
     """
 
@@ -33,7 +31,6 @@ class Timing(Value, frozen=True, kw_only=True):
     summary_max_age_ms: int = 30_000
     inventory_interval_ms: int = 60_000
     grant_ahead_ms: int = MAX_GRANT_MS
-    forecast_step_ms: int = STEP_MS
     savings_delay_ms: int = 600_000
 
     @property

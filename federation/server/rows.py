@@ -17,6 +17,7 @@ from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.rows import DONE, GRANT, INDEX, LIVE, PROJECT, REGION, SERVICE, SPEC
+from federation.domain.services.scaling.store import LOAD_DAY, SCALER, LoadDay, ScalerRecord
 from federation.domain.tasks.billing.accounts import ACCOUNT, SPENDING
 from federation.domain.tasks.billing.funds import HOLD, Hold
 from federation.domain.tasks.billing.ledger import (
@@ -58,6 +59,8 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     HOLD: decoder(Hold),
     STORED: decoder(StoredBytes),
     SERVICE: decoder(Service),
+    SCALER: decoder(ScalerRecord),
+    LOAD_DAY: decoder(LoadDay),
     HISTORY: decoder(HistoryRecord),
     GENERATION: decoder(Generation),
     RESERVATION: decoder(RunTimeReservation),

@@ -22,6 +22,7 @@ from intertie.formats.run_status import (
     format_step,
     format_workspace,
 )
+from intertie.formats.scaling import format_scaling
 from intertie.formats.text import (
     format_accelerators,
     format_coarse_duration,
@@ -107,6 +108,7 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         "run_condition": partial(format_condition, _=catalogue.gettext),
         "run_step": partial(format_step, _=catalogue.gettext),
         "size": format_size,
+        "scaling": partial(format_scaling, _=catalogue.gettext),
         "trim_zeros": trim_zeros,
         "utc": lambda ms: f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
         "workspace_details": partial(format_workspace, _=catalogue.gettext),

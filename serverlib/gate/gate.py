@@ -1,15 +1,10 @@
 """Rehearse a change, record the decision, and then apply or refuse the change."""
 
 import asyncio
-import contextlib
-import os
-import resource
 import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from pathlib import Path
-from subprocess import PIPE, Popen
 from typing import Any, TypeVar
 
 import msgspec
@@ -28,12 +23,10 @@ from serverlib.config import GateSection
 from serverlib.gate.store import GateStore, RehearsalRecord, caller_scope
 from serverlib.rpc.call import caller
 from serverlib.runtime.runtime import request_id_reused
-from serverlib.runtime.subprocesses import communicate
+from serverlib.runtime.subprocesses import run_limited
 
 COMMAND = (sys.executable, "-P", "-m", "twin", "rehearse")
 """`-P` keeps Python from importing modules from the server's working directory."""
-_INHERITED = ("PATH", "LD_LIBRARY_PATH", "PYTHON", "HOME")
-"""The prefixes of the variables that a rehearsal gets. Others may hold the server's secrets."""
 FORCED_TIMEOUT_MS = 10_000
 """A forced change waits no longer for its report, so that a slow rehearsal cannot delay it."""
 PERIOD_MS = 24 * 3_600_000
@@ -154,25 +147,8 @@ class ChangeGate:
 async def _simulate(request: RehearsalRequest, limits: GateSection) -> RehearsalReport:
     """Rehearse in another process, which cannot delay or crash the server. Raises OSError."""
     data = msgspec.json.encode(request)
-    env = {name: value for name, value in os.environ.items() if name.startswith(_INHERITED)}
-    env["OPENBLAS_NUM_THREADS"] = "1"  # The buffers of each thread count against the memory limit.
-    process = Popen(COMMAND, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=env)  # noqa: ASYNC220 - uvloop leaks descriptors to children
-    try:
-        # The process has no input yet. The CPU limit ends it if the server has died.
-        cpu_s = limits.timeout // 1000 + 10
-        for kind, limit in (resource.RLIMIT_DATA, limits.max_memory), (resource.RLIMIT_CPU, cpu_s):
-            with contextlib.suppress(OSError, ValueError):  # It has inherited a lower limit.
-                resource.prlimit(process.pid, kind, (limit, limit))
-        with contextlib.suppress(OSError):  # The server goes first, for both the CPU and memory.
-            os.setpriority(os.PRIO_PROCESS, process.pid, 10)
-            Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000")
-        output, errors = await communicate(process, data)
-    finally:
-        process.kill()  # The caller has gone away, or the time is up.
-    if process.returncode:
-        raise OSError(
-            f"exit status {process.returncode}: {errors[-2000:].decode(errors='replace')}"
-        )
+    cpu_s = limits.timeout // 1000 + 10
+    output = await run_limited(COMMAND, data, cpu_s=cpu_s, memory=limits.max_memory)
     return msgspec.json.decode(output, type=RehearsalReport)
 
 

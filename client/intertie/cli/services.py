@@ -12,7 +12,7 @@ from intertie.cli import printing
 from intertie.cli.clients import call_api, open_client, trust_domain_of_context
 from intertie.cli.errors import print_error
 from intertie.cli.options import Format, Output, Project, WaitTimeout
-from intertie.cli.pools.forecast import forecast_text
+from intertie.formats.scaling import format_scaling
 from intertie.cli.printing import Column, View, print_lines, print_notice, print_result
 from intertie.cli.service_open import open_service
 from intertie.cli.tasks import inline
@@ -203,7 +203,7 @@ def _print_service(ctx: typer.Context, service: Service, key: str = "") -> None:
             f"{service.count_ready(site.region)}/{site.desired}",
             f"{site.in_flight} + {site.queued} queued"
             + (f", {site.websockets} WebSockets" if site.websockets else ""),
-            forecast_text(site.forecast),
+            format_scaling(site.scaling),
             ",".join(site.peers) or "-",
             site.url,
         ]
@@ -212,7 +212,7 @@ def _print_service(ctx: typer.Context, service: Service, key: str = "") -> None:
     for titles, rows in (
         ("REVISION,STATE,REPLICAS,LAST FAILURE", revisions),
         ("REPLICA,REVISION,REGION,STATE,WAITING FOR", list(map(_replica_row, service.replicas))),
-        ("REGION,READY,REQUESTS,FORECAST,SPILLS TO,URL", regions),
+        ("REGION,READY,REQUESTS,SCALING,SPILLS TO,URL", regions),
     ):
         if rows:
             printing.print_table(titles.split(","), rows)

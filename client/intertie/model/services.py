@@ -7,7 +7,6 @@ proto/intertie/api/federation/v1/serving_service.proto documents every field.
 from enum import StrEnum
 
 from intertie.base.values import Value
-from intertie.model.forecast import Forecast
 from intertie.model.run_conditions import StagingProgress
 from intertie.model.service_routes import KeyUsage, ServiceTraffic
 from intertie.model.spec import Replicas, ServiceProtocol
@@ -33,6 +32,34 @@ class ReplicaState(StrEnum):
     STOPPING = "STOPPING"
     EVICTED = "EVICTED"
     LOST = "LOST"
+
+
+class ScalingRule(StrEnum):
+    """What decides the number of replicas in a region."""
+
+    REACTIVE = "REACTIVE"
+    LEARNED = "LEARNED"
+
+
+class ScalingReason(StrEnum):
+    """Why the reactive rule acts."""
+
+    FIXED = "FIXED"
+    DISABLED = "DISABLED"
+    NOT_TRAINED = "NOT_TRAINED"
+    TRAINING_FAILED = "TRAINING_FAILED"
+    NO_SAVING = "NO_SAVING"
+    LOAD_UNKNOWN = "LOAD_UNKNOWN"
+    UNUSUAL_LOAD = "UNUSUAL_LOAD"
+    REPLICAS_LIMITED = "REPLICAS_LIMITED"
+
+
+class ScalingStatus(Value, frozen=True, kw_only=True):
+    """The rule that acts, and the share of the cost that the learned rule is estimated to save."""
+
+    rule: ScalingRule = ScalingRule.REACTIVE
+    reason: ScalingReason | None = None
+    saving: float = 0.0
 
 
 class Revision(Value, frozen=True, kw_only=True):
@@ -69,7 +96,7 @@ class ServiceRegion(Value, frozen=True, kw_only=True):
     desired: int = 0
     in_flight: int = 0
     queued: int = 0
-    forecast: Forecast | None = None
+    scaling: ScalingStatus | None = None
     traffic: ServiceTraffic | None = None
     usage: tuple[KeyUsage, ...] = ()
     public_certificate: bool = False

@@ -434,7 +434,7 @@ class ServiceSpec(Value, frozen=True, kw_only=True):
     queue_timeout: Millis = 300_000
     request_timeout: Millis = 600_000
     scale_down_after: Millis = 300_000
-    scale_ahead: bool = False
+    wait_cost: int = 20
     models: tuple[str, ...] = ()
     affinity: ServiceAffinity = ServiceAffinity.NONE
     public: bool = False

@@ -143,6 +143,8 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
     match match.kind:
         case FieldKind.SCALAR if match.optional:
             return f"{value} if {has} else None", False
+        case FieldKind.SCALAR if zero_is_unset and match.descriptor.has_presence:
+            return f"{value} if {has} else {unset}", False
         case FieldKind.SCALAR if (
             zero_is_unset and match.fallback is not NODEFAULT and match.fallback
         ):
@@ -212,6 +214,8 @@ def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:
     name, target = match.name, f"pb.{match.pb}"
     given = "if v is not None: " if match.optional else ""
     match match.kind:
+        case FieldKind.SCALAR if zero_is_unset and match.descriptor.has_presence and not given:
+            return (f"if v != d_{name}: {target} = v",)
         case FieldKind.SCALAR:
             return (f"{given or 'if v: '}{target} = v",)
         case FieldKind.ENUM:

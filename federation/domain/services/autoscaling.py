@@ -1,23 +1,20 @@
 """Decide how many replicas each region should have.
 
     demand_by_region   turns load reports into concurrent requests per region
-    Recommender        turns recent demand into a number of replicas
-    for_forecast       does the same for forecast demand
-    RegionScaler       delays scaling down, like the stabilization window of a Kubernetes HPA
+    ReactiveScaler     turns recent demand into replicas; `scaling` learns to do that better
     allocate           applies the service's bounds
 
 Load reports are untrusted. `allocate` runs last, so no report can exceed the bounds.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from math import ceil, sqrt
+from math import ceil
 
-from intertie.base.interfaces import NS_PER_MS, Now
+from federation.domain.services.scaling.policy import ScalingGoal
 from intertie.base.values import Value, changed
 from intertie.model.service_routes import ServiceLoad
 from intertie.model.spec import ServiceSpec
 from intertie.model.validate.services import MAX_REPLICAS
-from serverlib.scheduling.forecast.series import Series
 
 WINDOW_MS = 3_000
 """Demand is averaged over this time, so that a short spike starts no replicas."""
@@ -38,29 +35,15 @@ class RegionLimits(Value, frozen=True):
     previous: int
 
 
-Recommender = Callable[[Sequence[tuple[int, int]], ServiceSpec], int]
-"""A scaling policy: a pure function from one region's (time in ms, requests) to its replicas."""
+class ReactiveScaler:
+    """Follows the demand, and delays scaling down like the stabilization window of an HPA.
 
-
-def by_concurrency(demand: Sequence[tuple[int, int]], spec: ServiceSpec) -> int:
-    """Recommend enough replicas for the mean demand. Any request needs at least one."""
-    return ceil(sum(requests for _, requests in demand) / len(demand) / spec.concurrency)
-
-
-def for_forecast(requests: float, spec: ServiceSpec) -> int:
-    """Recommend replicas for a mean demand and its random peaks.
-
-    This is the square-root staffing rule (Halfin and Whitt, Operations Research 1981).
+    Attributes:
+        replicas: The result of the last update.
     """
-    return ceil(round(requests + 2.5 * sqrt(requests)) / spec.concurrency)
 
-
-class RegionScaler:
-    """The recent demand and recommendations of one service in one region."""
-
-    def __init__(self, recommend: Recommender, step_ms: int) -> None:
-        self.traffic = Series(step_ms, history=12)
-        self._recommend = recommend
+    def __init__(self) -> None:
+        self.replicas = 0
         self._demand: list[tuple[int, int]] = []
         self._recommended_ms: dict[int, int] = {}
 
@@ -68,20 +51,15 @@ class RegionScaler:
         """Keep at least this many replicas for `scale_down_after`."""
         self._recommended_ms[min(replicas, MAX_REPLICAS)] = now_ms
 
-    def update(self, requests: int, spec: ServiceSpec, now: Now) -> int:
-        """Record the demand, and return the highest recommendation within `scale_down_after`.
-
-        With `scale_ahead`, return at least the replicas for the forecast.
-        """
-        now_ms = now.boot_ns // NS_PER_MS
-        self.traffic.add(requests, now.utc_ms)
+    def update(self, requests: int, goal: ScalingGoal, now_ms: int) -> int:
+        """Record the demand, and return the highest recommendation within `scale_down_after`."""
         recent = [sample for sample in self._demand if now_ms - sample[0] < WINDOW_MS]
         self._demand = [*recent, (now_ms, requests)]
-        self.hold(self._recommend(self._demand, spec), now_ms)
-        since_ms = now_ms - spec.scale_down_after
-        replicas = max(count for count, at_ms in self._recommended_ms.items() if at_ms > since_ms)
-        forecast = self.traffic.quantiles(now.utc_ms) if spec.scale_ahead else None
-        return max(replicas, for_forecast(forecast.median, spec)) if forecast else replicas
+        mean = sum(count for _, count in self._demand) / len(self._demand)
+        self.hold(ceil(mean / goal.concurrency), now_ms)
+        since_ms = now_ms - goal.scale_down_after_ms
+        self.replicas = max(n for n, at_ms in self._recommended_ms.items() if at_ms > since_ms)
+        return self.replicas
 
 
 def with_websockets(load: ServiceLoad, settings: ServiceSpec) -> ServiceLoad:

@@ -18,6 +18,10 @@ from federation.domain.services import autoscaling, in_place, rollout
 from federation.domain.services.autoscaling import RegionLimits
 from federation.domain.services.catalog import Catalog, with_revision
 from federation.domain.services.routes import Routes, settings_of
+from federation.domain.services.scaling.history import RegionDemand
+from federation.domain.services.scaling.policy import ScalingGoal
+from federation.domain.services.scaling.scaler import RegionScaler
+from federation.domain.services.scaling.store import ScalerStore
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
@@ -47,6 +51,7 @@ class _Observed:
     Attributes:
         due_ms: When the next reconciliation is due.
         since_ms: When each replica entered its state, by task ID and state.
+        placed_ms: When each replica that has not been ready yet got a node, by task ID.
         ended: The replicas that have ended unexpectedly since the last reconciliation.
         failures: The number of recent failures and the time of the last one, by revision number.
         full_until_ms: Until when a region counts as having no capacity, by region.
@@ -56,10 +61,11 @@ class _Observed:
 
     due_ms: int = 0
     since_ms: dict[tuple[str, ReplicaState], int] = field(default_factory=dict)
+    placed_ms: dict[str, int] = field(default_factory=dict)
     ended: list[Task] = field(default_factory=list)
     failures: dict[int, tuple[int, int]] = field(default_factory=dict)
     full_until_ms: dict[str, int] = field(default_factory=dict)
-    scalers: dict[str, autoscaling.RegionScaler] = field(default_factory=dict)
+    scalers: dict[str, RegionScaler] = field(default_factory=dict)
     desired: dict[int, dict[str, int]] = field(default_factory=dict)
     update: in_place.InPlaceUpdate | None = None
 
@@ -77,8 +83,7 @@ class ServiceController:
     _router: Router
     _wait_of: Callable[[Task, Now], Wait | None]
     _cancel: Callable[[str, str], None]
-    _forecast_step_ms: int
-    _recommend: autoscaling.Recommender = autoscaling.by_concurrency
+    _scalers: ScalerStore
     _observed: dict[str, _Observed] = field(default_factory=dict)
     _loads: dict[str, dict[str, ServiceLoad]] = field(default_factory=dict)
     """The last report in each region's current session, by region and `Service.path`."""
@@ -130,12 +135,13 @@ class ServiceController:
                 self._reconcile(service, self._observed.setdefault(path, _Observed()))
             else:
                 self._observed.pop(path, None)
+                self._scalers.delete(path)
         self._catalog.modified.clear()
         if self._routes.is_outdated:
             self._routes.send(self._catalog.services.values())
 
     def _reconcile(self, service: Service, observed: _Observed) -> None:
-        observed.due_ms = self._now_ms + min(_IDLE_MS, self._forecast_step_ms // 2)
+        observed.due_ms = self._now_ms + _IDLE_MS
         service = self._catalog.store(self._advance_revisions(service, observed))
         service = self._catalog.store(self._free_capacity(service, observed))
         replicas = self._observe(service, observed)
@@ -151,6 +157,7 @@ class ServiceController:
             replicas = [r for r in replicas if r.revision != update.number]
         regions = self._scale(service, observed, current, replicas)
         replicas = self._observe(service, observed)
+        self._measure_starts(service, observed, replicas)
         regions = sorted({*regions, *(r.region for r in replicas if rollout.is_active(r))})
         self._store_regions(service, current, regions)
         if not (self._is_settled(service, replicas) and all(map(rollout.is_available, replicas))):
@@ -221,7 +228,7 @@ class ServiceController:
                 service = with_revision(service, serving, state=RevisionState.RETIRED)
                 service = with_revision(service, update, state=RevisionState.SERVING)
                 if serving is None:  # Keep a new service's replica for its first requests.
-                    self._scaler(observed, replica.region, 0).hold(1, self._now_ms)
+                    self._scaler(service, observed, replica.region).reactive.hold(1, self._now_ms)
         for revision in service.revisions:
             revision_task = self._tasks.live.get(revision.task)
             if revision_task is not None and revision_task.state is not TaskState.CANCELLING:
@@ -302,17 +309,7 @@ class ServiceController:
         if revision is not service.current:
             low = high = 1
         else:
-            settings, peers = settings_of(task), {s.region: s.peers for s in service.regions}
-            loads = {
-                region: autoscaling.with_websockets(load, settings)
-                for region, load in self._load_by_region(service).items()
-            }
-            demand = autoscaling.demand_by_region(sites, loads, peers, settings.concurrency)
-            for site in sites:
-                scaler = self._scaler(observed, site.region, site.previous)
-                wanted[site.region] = scaler.update(
-                    demand[site.region], settings, self._effects.now
-                )
+            wanted = self._wanted_replicas(service, observed, revision, sites)
         desired = observed.desired[revision.number] = autoscaling.allocate(sites, wanted, low, high)
         if any(wanted.values()):
             observed.due_ms = min(observed.due_ms, now_ms + _BUSY_MS)
@@ -361,14 +358,71 @@ class ServiceController:
             sites.append(RegionLimits(region, low, high, capacity, previous.get(region, 0)))
         return sites
 
-    def _scaler(self, observed: _Observed, region: str, replicas: int) -> autoscaling.RegionScaler:
-        """Return a region's scaler. A new one starts at `replicas`, so a failover stops none."""
-        if region not in observed.scalers:
-            observed.scalers[region] = autoscaling.RegionScaler(
-                self._recommend, self._forecast_step_ms
+    def _wanted_replicas(
+        self,
+        service: Service,
+        observed: _Observed,
+        revision: Revision,
+        sites: Sequence[RegionLimits],
+    ) -> dict[str, int]:
+        """Give each region's demand to its scaler, and return the replicas that it asks for."""
+        settings = settings_of(self._tasks.live[revision.task])
+        peers = {site.region: site.peers for site in service.regions}
+        loads = {
+            region: autoscaling.with_websockets(load, settings)
+            for region, load in self._load_by_region(service).items()
+        }
+        requests = autoscaling.demand_by_region(sites, loads, peers, settings.concurrency)
+        low, high = revision.replicas.bounds
+        minimum = autoscaling.allocate(sites, {}, low, high)
+        wanted = {}
+        for site in sites:
+            region = site.region
+            goal = ScalingGoal(
+                concurrency=settings.concurrency,
+                wait_cost=settings.wait_cost,
+                scale_down_after_ms=settings.scale_down_after,
+                min_replicas=minimum[region],
+                max_replicas=min(site.max, high),
             )
-            observed.scalers[region].hold(replicas, self._now_ms)
+            scaler = self._scaler(service, observed, region, site.previous)
+            demand = _region_demand(requests[region], loads.get(region))
+            wanted[region] = min(scaler.update(demand, goal, self._now_ms), goal.max_replicas)
+            self._scalers.save_if_due(service.path, region)
+        # Spare replicas must not use up the maximum or the budget that another region needs.
+        # Nor is it worth paying for spare replicas that keep failing.
+        is_full = any(wanted[site.region] > site.capacity for site in sites)
+        is_shared = sum(map(bool, wanted.values())) > 1
+        failures, failed_ms = observed.failures.get(revision.number, (0, 0))
+        is_failing = failures > 0 and self._now_ms - failed_ms < 2 * _MAX_BACKOFF_MS
+        if is_failing or (is_shared and (is_full or sum(wanted.values()) > high)):
+            return {region: observed.scalers[region].limit(self._now_ms) for region in wanted}
+        return wanted
+
+    def _scaler(
+        self, service: Service, observed: _Observed, region: str, replicas: int = 0
+    ) -> RegionScaler:
+        """Return a region's scaler. It starts at `replicas`, so a failover stops none."""
+        if region not in observed.scalers:
+            observed.scalers[region] = self._scalers.get(service.path, region)
+            observed.scalers[region].reactive.hold(replicas, self._now_ms)
         return observed.scalers[region]
+
+    def _measure_starts(
+        self, service: Service, observed: _Observed, replicas: Sequence[Replica]
+    ) -> None:
+        placed_ms = {}
+        for replica in replicas:
+            since_ms = observed.placed_ms.get(replica.task)
+            if replica.state is ReplicaState.PENDING:  # A wait for capacity is not part of a start.
+                placed_ms[replica.task] = self._now_ms
+            elif since_ms is None:
+                continue
+            elif replica.state is ReplicaState.READY:
+                self._scalers.record_start(service.path, replica.region, self._now_ms - since_ms)
+            else:
+                placed_ms[replica.task] = since_ms
+        observed.placed_ms = placed_ms
 
     def _is_draining(self, region: str) -> bool:
         member = self._fleet.members.get(region)
@@ -393,8 +447,7 @@ class ServiceController:
                     websockets=load.websockets,
                 )
             if scaler := observed.scalers.get(site.region):
-                traffic = scaler.traffic.describe("traffic", "requests", self._effects.now.utc_ms)
-                site = changed(site, forecast=traffic)
+                site = changed(site, scaling=scaler.describe())
             regions.append(changed(site, desired=desired.get(site.region, 0)))
         settled = self._is_settled(service, replicas)
         return changed(service, replicas=tuple(replicas), regions=tuple(regions), settled=settled)
@@ -407,3 +460,12 @@ class ServiceController:
         ready = sum(replica.state is ReplicaState.READY for replica in active)
         is_updated = all(replica.revision == current.number for replica in active)
         return is_updated and ready >= current.replicas.bounds[0]
+
+
+def _region_demand(requests: int, load: ServiceLoad | None) -> RegionDemand | None:
+    """Return a region's demand, which may include the queues of others, or None if unknown."""
+    if load is None:
+        return RegionDemand(requests, requests) if requests else None
+    queued = requests - load.in_flight - load.spilled
+    per_minute = load.traffic.requests if load.traffic else 0
+    return RegionDemand(max(0, requests), max(0, queued), max(0, per_minute))

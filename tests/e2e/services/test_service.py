@@ -40,6 +40,8 @@ async def test_deploy_update_and_delete(cluster: RealCluster, user: User, tmp_pa
     (curl,) = re.findall(r"curl .*", deployed.stdout)
     assert call(curl, key) == "one 200"
 
+    assert " fixed " in deployed.stdout
+
     page.write_text("two")
     updated = cluster.cli("service", "deploy", file, "-o", "json")
     assert "key" not in json.loads(updated.stdout), updated.stderr

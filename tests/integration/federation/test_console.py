@@ -22,6 +22,7 @@ from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.run_status import CONDITION_TEXTS, STEP_TEXTS
+from intertie.formats.scaling import SCALING_TEXTS
 from intertie.identity.spiffe import federation_dns_name
 from intertie.model.spec import OutputSpec, Residency, RunSpec
 from intertie.model.states import Outcome, RunState
@@ -242,5 +243,6 @@ def test_every_message_is_translated(language: str) -> None:
     with (DIRECTORY / "locales" / f"{language.replace('-', '_')}.po").open("rb") as source:
         catalogue = read_po(source)
     used = {*(each[2] for each in found), *CONDITION_TEXTS.values(), *STEP_TEXTS.values()}
+    used.update(SCALING_TEXTS.values())
     assert used == {each.id for each in catalogue if each.id and each.string}
     assert not list(catalogue.check()), "placeholders differ"

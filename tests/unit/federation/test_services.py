@@ -10,7 +10,10 @@ import pytest
 from federation.domain.events import ChangeService, CreateDrain, PolicyChanged
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.services.in_place import replicas_to_stop
-from federation.domain.timing import Timing
+from federation.domain.services.scaling.store import LOAD_DAY, SCALER
+from intertie.model.services import ScalingReason, ScalingRule
+from tests.support.scaling import GOAL, ScaledService
+from intertie.wire.tasks import SERVICE, SPEC
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason
@@ -342,19 +345,59 @@ def test_a_deployment_that_cannot_work_is_refused(world: World, spec: TaskSpec, 
     assert present(world.service.current).number == 1
 
 
-@pytest.mark.parametrize(("scale_ahead", "replicas"), [(False, 2), (True, 4)])
-def test_replicas_start_for_the_forecast_within_bounds(scale_ahead: bool, replicas: int) -> None:
-    world = World(CoreHarness(serves=True, timing=Timing(forecast_step_ms=2_000)))
-    regions = (RegionReplicas(name="core", min=1, max=4),)
-    world.load["core"] = {"in_flight": 4}
-    world.deploy(service_spec(replicas=Replicas(regions=regions), scale_ahead=scale_ahead), 8)
-    assert world.ready == {"core": 2}, "there is too little history"
-    world.run(12)
-    assert world.ready == {"core": replicas}
-    assert present(present(world.service.regions[0].forecast).quantiles).median == pytest.approx(
-        4, 0.1
-    )
-    assert not any(site.forecast for site in world.harness.core.catalog.get(PATH).regions)
+@pytest.mark.parametrize("wait_cost", [0, 20, 500])
+def test_the_wait_cost_crosses_the_protocol(wait_cost: int) -> None:
+    spec = service_spec(wait_cost=wait_cost)
+    assert SPEC.from_pb(SPEC.to_pb(spec)) == spec
+
+
+def test_the_start_time_is_measured_and_stored(world: World) -> None:
+    revision = world.deploy(service_spec(replicas=Replicas(regions=EDGE_AND_CORE)))
+    world.unready.add(revision.id)
+    world.run(20)
+    assert world.harness.core.scalers.get(PATH, "edge").starts_ms == ()
+    world.unready.clear()
+    world.run(1)
+    world.harness.restart()
+    assert world.harness.core.scalers.get(PATH, "edge").starts_ms == pytest.approx([20_000], 0.1)
+
+
+def deploy_learned(world: World) -> Task:
+    """Deploy at most one replica, and restart with a policy that keeps it warm in `core`."""
+    regions = (RegionReplicas(name="core", max=1), RegionReplicas(name="edge", max=1))
+    replicas = Replicas(min=0, max=1, regions=regions)
+    revision = world.deploy(service_spec(replicas=replicas, scale_down_after=5_000), 5)
+    earlier = ScaledService(changed(GOAL, max_replicas=1, scale_down_after_ms=5_000))
+    earlier.scaler.starts_ms *= 5
+    earlier.run_sparse()
+    earlier.train()
+    world.harness.rows |= earlier.rows
+    world.harness.restart()
+    world.connect()
+    world.run(20)
+    assert set(world.live_counts) == {1}
+    assert present(world.service.regions[0].scaling).rule is ScalingRule.LEARNED
+    assert SERVICE.from_pb(SERVICE.to_pb(world.service)).regions == world.service.regions
+    return revision
+
+
+def test_a_warm_replica_yields_to_a_region_with_requests(world: World) -> None:
+    deploy_learned(world)
+    world.load["edge"] = {"queued": 1}
+    world.run(6)
+    assert world.ready == {"edge": 1}
+    assert max(world.live_counts) == 1
+    world.change(delete=True)
+    world.harness.restart()
+    world.harness.advance(1)
+    assert not {kind for kind, _ in world.harness.rows} & {SCALER, LOAD_DAY}
+
+
+def test_a_warm_replica_that_fails_is_not_replaced(world: World) -> None:
+    world.crashing.add(deploy_learned(world).id)
+    world.run(10)
+    assert set(world.live_counts[4:]) == {0}
+    assert present(world.service.regions[0].scaling).reason is ScalingReason.REPLICAS_LIMITED
 
 
 def model_spec(name: str, region: str, *models: str, within: str = "") -> TaskSpec:

@@ -1,4 +1,4 @@
-"""`intertie pool forecast`, and the text of a forecast for other commands."""
+"""`intertie pool forecast`."""
 
 from typing import Annotated
 
@@ -16,9 +16,9 @@ def _number(value: float | None, digits: int = 1) -> str:
     return "" if value is None else f"{round(value, digits):g}"
 
 
-def forecast_text(forecast: Forecast | None) -> str:
+def _forecast_text(forecast: Forecast) -> str:
     """Format the median and the range from the 10% to the 90% quantile."""
-    if forecast is None or (q := forecast.quantiles) is None:
+    if (q := forecast.quantiles) is None:
         return "not enough history"
     return f"{_number(q.median)} ({_number(q.low)} to {_number(q.high)})"
 
@@ -29,7 +29,7 @@ FORECASTS: View[Forecast] = View(
         Column("SERIES", lambda f: f.name),
         Column("NOW", lambda f: f"{_number(f.current)} {f.unit}"),
         Column("CAPACITY", lambda f: _number(f.capacity or None)),
-        Column("FORECAST (10% TO 90%)", forecast_text),
+        Column("FORECAST (10% TO 90%)", _forecast_text),
         Column("MODEL", lambda f: f.model),
         Column("COVERAGE", lambda f: "" if f.coverage is None else format_percent(f.coverage)),
         Column("LOSS", lambda f: _number(f.loss_vs_persistence, 2)),

@@ -72,6 +72,8 @@ def _check_section(service: ServiceSpec, violations: Violations) -> None:
     for name, number in numbers.items():
         if not 1 <= number <= 65_535:
             violations.add(f"service.{name}", f"{number} is not between 1 and 65535")
+    if not 0 <= service.wait_cost <= 10_000:
+        violations.add("service.wait_cost", f"{service.wait_cost} is not between 0 and 10000")
     durations = {
         "readiness.timeout": service.readiness.timeout,
         "queue_timeout": service.queue_timeout,

@@ -23,43 +23,48 @@ _sym_db = _symbol_database.Default()
 
 
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
-from intertie.api.federation.v1 import forecast_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_forecast__pb2
 from intertie.api.federation.v1 import run_conditions_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_run__conditions__pb2
 from intertie.api.federation.v1 import service_routes_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_service__routes__pb2
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/serving_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a)intertie/api/federation/v1/forecast.proto\x1a/intertie/api/federation/v1/run_conditions.proto\x1a/intertie/api/federation/v1/service_routes.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xe8\x02\n\x07Service\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12=\n\x08protocol\x18\x03 \x01(\x0e\x32+.intertie.api.federation.v1.ServiceProtocol\x12\x37\n\trevisions\x18\x04 \x03(\x0b\x32$.intertie.api.federation.v1.Revision\x12\x34\n\x04keys\x18\x05 \x03(\x0b\x32&.intertie.api.federation.v1.ServiceKey\x12:\n\x07regions\x18\x06 \x03(\x0b\x32).intertie.api.federation.v1.ServiceRegion\x12\x35\n\x08replicas\x18\x07 \x03(\x0b\x32#.intertie.api.federation.v1.Replica\x12\x0f\n\x07settled\x18\x08 \x01(\x08\x12\x0c\n\x04user\x18\t \x01(\t\"\x81\x02\n\x08Revision\x12\x0e\n\x06number\x18\x01 \x01(\x05\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x38\n\x05state\x18\x03 \x01(\x0e\x32).intertie.api.federation.v1.RevisionState\x12\x36\n\x08replicas\x18\x04 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07message\x18\x06 \x01(\t\x12\x13\n\x0b\x66\x61iled_task\x18\x07 \x01(\t\x12\x0e\n\x06models\x18\x08 \x03(\t\"\x84\x01\n\nServiceKey\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12/\n\x0b\x63reate_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1b\n\x13requests_per_minute\x18\x04 \x01(\x05\x12\x0c\n\x04user\x18\x05 \x01(\t\"\xff\x02\n\rServiceRegion\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\r\n\x05peers\x18\x02 \x03(\t\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\x11\n\ttrust_pem\x18\x04 \x01(\t\x12\x11\n\treachable\x18\x05 \x01(\x08\x12\x0f\n\x07\x64\x65sired\x18\x06 \x01(\x05\x12\x11\n\tin_flight\x18\x07 \x01(\x05\x12\x0e\n\x06queued\x18\x08 \x01(\x05\x12\x36\n\x08\x66orecast\x18\t \x01(\x0b\x32$.intertie.api.federation.v1.Forecast\x12;\n\x07traffic\x18\n \x01(\x0b\x32*.intertie.api.federation.v1.ServiceTraffic\x12\x33\n\x05usage\x18\x0b \x03(\x0b\x32$.intertie.api.federation.v1.KeyUsage\x12\x1a\n\x12public_certificate\x18\x14 \x01(\x08\x12\x0e\n\x06public\x18\x15 \x01(\x08\x12\x12\n\nwebsockets\x18\x16 \x01(\x05\"\xd2\x01\n\x07Replica\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x05\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x37\n\x05state\x18\x04 \x01(\x0e\x32(.intertie.api.federation.v1.ReplicaState\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\x03\x12\x0f\n\x07message\x18\x06 \x01(\t\x12=\n\x08progress\x18\x07 \x01(\x0b\x32+.intertie.api.federation.v1.StagingProgress\"!\n\x11GetServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"%\n\x13ListServicesRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\"M\n\x14ListServicesResponse\x12\x35\n\x08services\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Service\"\xdf\x01\n\x14UpdateServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x36\n\x08replicas\x18\x02 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12\x13\n\x0brollback_to\x18\x03 \x01(\x05\x12\x0f\n\x07\x61\x64\x64_key\x18\x04 \x01(\t\x12\x12\n\nkey_sha256\x18\x05 \x01(\t\x12\x17\n\nrevoke_key\x18\x06 \x01(\tH\x00\x88\x01\x01\x12\x1f\n\x17key_requests_per_minute\x18\x07 \x01(\x05\x42\r\n\x0b_revoke_key\"$\n\x14\x44\x65leteServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t*\xa0\x01\n\rRevisionState\x12\x1e\n\x1aREVISION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18REVISION_STATE_DEPLOYING\x10\x01\x12\x1a\n\x16REVISION_STATE_SERVING\x10\x02\x12\x1a\n\x16REVISION_STATE_RETIRED\x10\x03\x12\x19\n\x15REVISION_STATE_FAILED\x10\x04*\x84\x02\n\x0cReplicaState\x12\x1d\n\x19REPLICA_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15REPLICA_STATE_PENDING\x10\x01\x12\x1a\n\x16REPLICA_STATE_STARTING\x10\x02\x12\x1b\n\x17REPLICA_STATE_NOT_READY\x10\x03\x12\x17\n\x13REPLICA_STATE_READY\x10\x04\x12\x19\n\x15REPLICA_STATE_UNKNOWN\x10\x05\x12\x1a\n\x16REPLICA_STATE_STOPPING\x10\x06\x12\x19\n\x15REPLICA_STATE_EVICTED\x10\x07\x12\x16\n\x12REPLICA_STATE_LOST\x10\x08\x32\xb5\x03\n\x0eServingService\x12`\n\nGetService\x12-.intertie.api.federation.v1.GetServiceRequest\x1a#.intertie.api.federation.v1.Service\x12q\n\x0cListServices\x12/.intertie.api.federation.v1.ListServicesRequest\x1a\x30.intertie.api.federation.v1.ListServicesResponse\x12\x66\n\rUpdateService\x12\x30.intertie.api.federation.v1.UpdateServiceRequest\x1a#.intertie.api.federation.v1.Service\x12\x66\n\rDeleteService\x12\x30.intertie.api.federation.v1.DeleteServiceRequest\x1a#.intertie.api.federation.v1.Serviceb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/serving_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a/intertie/api/federation/v1/run_conditions.proto\x1a/intertie/api/federation/v1/service_routes.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xe8\x02\n\x07Service\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12=\n\x08protocol\x18\x03 \x01(\x0e\x32+.intertie.api.federation.v1.ServiceProtocol\x12\x37\n\trevisions\x18\x04 \x03(\x0b\x32$.intertie.api.federation.v1.Revision\x12\x34\n\x04keys\x18\x05 \x03(\x0b\x32&.intertie.api.federation.v1.ServiceKey\x12:\n\x07regions\x18\x06 \x03(\x0b\x32).intertie.api.federation.v1.ServiceRegion\x12\x35\n\x08replicas\x18\x07 \x03(\x0b\x32#.intertie.api.federation.v1.Replica\x12\x0f\n\x07settled\x18\x08 \x01(\x08\x12\x0c\n\x04user\x18\t \x01(\t\"\x81\x02\n\x08Revision\x12\x0e\n\x06number\x18\x01 \x01(\x05\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x38\n\x05state\x18\x03 \x01(\x0e\x32).intertie.api.federation.v1.RevisionState\x12\x36\n\x08replicas\x18\x04 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07message\x18\x06 \x01(\t\x12\x13\n\x0b\x66\x61iled_task\x18\x07 \x01(\t\x12\x0e\n\x06models\x18\x08 \x03(\t\"\x84\x01\n\nServiceKey\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12/\n\x0b\x63reate_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1b\n\x13requests_per_minute\x18\x04 \x01(\x05\x12\x0c\n\x04user\x18\x05 \x01(\t\"\x83\x03\n\rServiceRegion\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\r\n\x05peers\x18\x02 \x03(\t\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\x11\n\ttrust_pem\x18\x04 \x01(\t\x12\x11\n\treachable\x18\x05 \x01(\x08\x12\x0f\n\x07\x64\x65sired\x18\x06 \x01(\x05\x12\x11\n\tin_flight\x18\x07 \x01(\x05\x12\x0e\n\x06queued\x18\x08 \x01(\x05\x12:\n\x07scaling\x18\t \x01(\x0b\x32).intertie.api.federation.v1.ScalingStatus\x12;\n\x07traffic\x18\n \x01(\x0b\x32*.intertie.api.federation.v1.ServiceTraffic\x12\x33\n\x05usage\x18\x0b \x03(\x0b\x32$.intertie.api.federation.v1.KeyUsage\x12\x1a\n\x12public_certificate\x18\x14 \x01(\x08\x12\x0e\n\x06public\x18\x15 \x01(\x08\x12\x12\n\nwebsockets\x18\x16 \x01(\x05\"\x91\x01\n\rScalingStatus\x12\x35\n\x04rule\x18\x01 \x01(\x0e\x32\'.intertie.api.federation.v1.ScalingRule\x12\x39\n\x06reason\x18\x02 \x01(\x0e\x32).intertie.api.federation.v1.ScalingReason\x12\x0e\n\x06saving\x18\x03 \x01(\x01\"\xd2\x01\n\x07Replica\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x05\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x37\n\x05state\x18\x04 \x01(\x0e\x32(.intertie.api.federation.v1.ReplicaState\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\x03\x12\x0f\n\x07message\x18\x06 \x01(\t\x12=\n\x08progress\x18\x07 \x01(\x0b\x32+.intertie.api.federation.v1.StagingProgress\"!\n\x11GetServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"%\n\x13ListServicesRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\"M\n\x14ListServicesResponse\x12\x35\n\x08services\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Service\"\xdf\x01\n\x14UpdateServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x36\n\x08replicas\x18\x02 \x01(\x0b\x32$.intertie.api.federation.v1.Replicas\x12\x13\n\x0brollback_to\x18\x03 \x01(\x05\x12\x0f\n\x07\x61\x64\x64_key\x18\x04 \x01(\t\x12\x12\n\nkey_sha256\x18\x05 \x01(\t\x12\x17\n\nrevoke_key\x18\x06 \x01(\tH\x00\x88\x01\x01\x12\x1f\n\x17key_requests_per_minute\x18\x07 \x01(\x05\x42\r\n\x0b_revoke_key\"$\n\x14\x44\x65leteServiceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t*\xa0\x01\n\rRevisionState\x12\x1e\n\x1aREVISION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18REVISION_STATE_DEPLOYING\x10\x01\x12\x1a\n\x16REVISION_STATE_SERVING\x10\x02\x12\x1a\n\x16REVISION_STATE_RETIRED\x10\x03\x12\x19\n\x15REVISION_STATE_FAILED\x10\x04*\x84\x02\n\x0cReplicaState\x12\x1d\n\x19REPLICA_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15REPLICA_STATE_PENDING\x10\x01\x12\x1a\n\x16REPLICA_STATE_STARTING\x10\x02\x12\x1b\n\x17REPLICA_STATE_NOT_READY\x10\x03\x12\x17\n\x13REPLICA_STATE_READY\x10\x04\x12\x19\n\x15REPLICA_STATE_UNKNOWN\x10\x05\x12\x1a\n\x16REPLICA_STATE_STOPPING\x10\x06\x12\x19\n\x15REPLICA_STATE_EVICTED\x10\x07\x12\x16\n\x12REPLICA_STATE_LOST\x10\x08*`\n\x0bScalingRule\x12\x1c\n\x18SCALING_RULE_UNSPECIFIED\x10\x00\x12\x19\n\x15SCALING_RULE_REACTIVE\x10\x01\x12\x18\n\x14SCALING_RULE_LEARNED\x10\x02*\xaf\x02\n\rScalingReason\x12\x1e\n\x1aSCALING_REASON_UNSPECIFIED\x10\x00\x12\x1b\n\x17SCALING_REASON_DISABLED\x10\x01\x12\x1e\n\x1aSCALING_REASON_NOT_TRAINED\x10\x02\x12\"\n\x1eSCALING_REASON_TRAINING_FAILED\x10\x03\x12\x1c\n\x18SCALING_REASON_NO_SAVING\x10\x04\x12\x1f\n\x1bSCALING_REASON_LOAD_UNKNOWN\x10\x05\x12\x1f\n\x1bSCALING_REASON_UNUSUAL_LOAD\x10\x06\x12#\n\x1fSCALING_REASON_REPLICAS_LIMITED\x10\x07\x12\x18\n\x14SCALING_REASON_FIXED\x10\x08\x32\xb5\x03\n\x0eServingService\x12`\n\nGetService\x12-.intertie.api.federation.v1.GetServiceRequest\x1a#.intertie.api.federation.v1.Service\x12q\n\x0cListServices\x12/.intertie.api.federation.v1.ListServicesRequest\x1a\x30.intertie.api.federation.v1.ListServicesResponse\x12\x66\n\rUpdateService\x12\x30.intertie.api.federation.v1.UpdateServiceRequest\x1a#.intertie.api.federation.v1.Service\x12\x66\n\rDeleteService\x12\x30.intertie.api.federation.v1.DeleteServiceRequest\x1a#.intertie.api.federation.v1.Serviceb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.serving_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REVISIONSTATE']._serialized_start=2073
-  _globals['_REVISIONSTATE']._serialized_end=2233
-  _globals['_REPLICASTATE']._serialized_start=2236
-  _globals['_REPLICASTATE']._serialized_end=2496
-  _globals['_SERVICE']._serialized_start=299
-  _globals['_SERVICE']._serialized_end=659
-  _globals['_REVISION']._serialized_start=662
-  _globals['_REVISION']._serialized_end=919
-  _globals['_SERVICEKEY']._serialized_start=922
-  _globals['_SERVICEKEY']._serialized_end=1054
-  _globals['_SERVICEREGION']._serialized_start=1057
-  _globals['_SERVICEREGION']._serialized_end=1440
-  _globals['_REPLICA']._serialized_start=1443
-  _globals['_REPLICA']._serialized_end=1653
-  _globals['_GETSERVICEREQUEST']._serialized_start=1655
-  _globals['_GETSERVICEREQUEST']._serialized_end=1688
-  _globals['_LISTSERVICESREQUEST']._serialized_start=1690
-  _globals['_LISTSERVICESREQUEST']._serialized_end=1727
-  _globals['_LISTSERVICESRESPONSE']._serialized_start=1729
-  _globals['_LISTSERVICESRESPONSE']._serialized_end=1806
-  _globals['_UPDATESERVICEREQUEST']._serialized_start=1809
-  _globals['_UPDATESERVICEREQUEST']._serialized_end=2032
-  _globals['_DELETESERVICEREQUEST']._serialized_start=2034
-  _globals['_DELETESERVICEREQUEST']._serialized_end=2070
-  _globals['_SERVINGSERVICE']._serialized_start=2499
-  _globals['_SERVINGSERVICE']._serialized_end=2936
+  _globals['_REVISIONSTATE']._serialized_start=2182
+  _globals['_REVISIONSTATE']._serialized_end=2342
+  _globals['_REPLICASTATE']._serialized_start=2345
+  _globals['_REPLICASTATE']._serialized_end=2605
+  _globals['_SCALINGRULE']._serialized_start=2607
+  _globals['_SCALINGRULE']._serialized_end=2703
+  _globals['_SCALINGREASON']._serialized_start=2706
+  _globals['_SCALINGREASON']._serialized_end=3009
+  _globals['_SERVICE']._serialized_start=256
+  _globals['_SERVICE']._serialized_end=616
+  _globals['_REVISION']._serialized_start=619
+  _globals['_REVISION']._serialized_end=876
+  _globals['_SERVICEKEY']._serialized_start=879
+  _globals['_SERVICEKEY']._serialized_end=1011
+  _globals['_SERVICEREGION']._serialized_start=1014
+  _globals['_SERVICEREGION']._serialized_end=1401
+  _globals['_SCALINGSTATUS']._serialized_start=1404
+  _globals['_SCALINGSTATUS']._serialized_end=1549
+  _globals['_REPLICA']._serialized_start=1552
+  _globals['_REPLICA']._serialized_end=1762
+  _globals['_GETSERVICEREQUEST']._serialized_start=1764
+  _globals['_GETSERVICEREQUEST']._serialized_end=1797
+  _globals['_LISTSERVICESREQUEST']._serialized_start=1799
+  _globals['_LISTSERVICESREQUEST']._serialized_end=1836
+  _globals['_LISTSERVICESRESPONSE']._serialized_start=1838
+  _globals['_LISTSERVICESRESPONSE']._serialized_end=1915
+  _globals['_UPDATESERVICEREQUEST']._serialized_start=1918
+  _globals['_UPDATESERVICEREQUEST']._serialized_end=2141
+  _globals['_DELETESERVICEREQUEST']._serialized_start=2143
+  _globals['_DELETESERVICEREQUEST']._serialized_end=2179
+  _globals['_SERVINGSERVICE']._serialized_start=3012
+  _globals['_SERVINGSERVICE']._serialized_end=3449
 # @@protoc_insertion_point(module_scope)

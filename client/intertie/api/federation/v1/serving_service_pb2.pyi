@@ -1,7 +1,6 @@
 import datetime
 
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
-from intertie.api.federation.v1 import forecast_pb2 as _forecast_pb2
 from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
 from intertie.api.federation.v1 import service_routes_pb2 as _service_routes_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
@@ -33,6 +32,24 @@ class ReplicaState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     REPLICA_STATE_STOPPING: _ClassVar[ReplicaState]
     REPLICA_STATE_EVICTED: _ClassVar[ReplicaState]
     REPLICA_STATE_LOST: _ClassVar[ReplicaState]
+
+class ScalingRule(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SCALING_RULE_UNSPECIFIED: _ClassVar[ScalingRule]
+    SCALING_RULE_REACTIVE: _ClassVar[ScalingRule]
+    SCALING_RULE_LEARNED: _ClassVar[ScalingRule]
+
+class ScalingReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SCALING_REASON_UNSPECIFIED: _ClassVar[ScalingReason]
+    SCALING_REASON_DISABLED: _ClassVar[ScalingReason]
+    SCALING_REASON_NOT_TRAINED: _ClassVar[ScalingReason]
+    SCALING_REASON_TRAINING_FAILED: _ClassVar[ScalingReason]
+    SCALING_REASON_NO_SAVING: _ClassVar[ScalingReason]
+    SCALING_REASON_LOAD_UNKNOWN: _ClassVar[ScalingReason]
+    SCALING_REASON_UNUSUAL_LOAD: _ClassVar[ScalingReason]
+    SCALING_REASON_REPLICAS_LIMITED: _ClassVar[ScalingReason]
+    SCALING_REASON_FIXED: _ClassVar[ScalingReason]
 REVISION_STATE_UNSPECIFIED: RevisionState
 REVISION_STATE_DEPLOYING: RevisionState
 REVISION_STATE_SERVING: RevisionState
@@ -47,6 +64,18 @@ REPLICA_STATE_UNKNOWN: ReplicaState
 REPLICA_STATE_STOPPING: ReplicaState
 REPLICA_STATE_EVICTED: ReplicaState
 REPLICA_STATE_LOST: ReplicaState
+SCALING_RULE_UNSPECIFIED: ScalingRule
+SCALING_RULE_REACTIVE: ScalingRule
+SCALING_RULE_LEARNED: ScalingRule
+SCALING_REASON_UNSPECIFIED: ScalingReason
+SCALING_REASON_DISABLED: ScalingReason
+SCALING_REASON_NOT_TRAINED: ScalingReason
+SCALING_REASON_TRAINING_FAILED: ScalingReason
+SCALING_REASON_NO_SAVING: ScalingReason
+SCALING_REASON_LOAD_UNKNOWN: ScalingReason
+SCALING_REASON_UNUSUAL_LOAD: ScalingReason
+SCALING_REASON_REPLICAS_LIMITED: ScalingReason
+SCALING_REASON_FIXED: ScalingReason
 
 class Service(_message.Message):
     __slots__ = ("project", "name", "protocol", "revisions", "keys", "regions", "replicas", "settled", "user")
@@ -105,7 +134,7 @@ class ServiceKey(_message.Message):
     def __init__(self, id: _Optional[str] = ..., sha256: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., requests_per_minute: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
 
 class ServiceRegion(_message.Message):
-    __slots__ = ("region", "peers", "url", "trust_pem", "reachable", "desired", "in_flight", "queued", "forecast", "traffic", "usage", "public_certificate", "public", "websockets")
+    __slots__ = ("region", "peers", "url", "trust_pem", "reachable", "desired", "in_flight", "queued", "scaling", "traffic", "usage", "public_certificate", "public", "websockets")
     REGION_FIELD_NUMBER: _ClassVar[int]
     PEERS_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
@@ -114,7 +143,7 @@ class ServiceRegion(_message.Message):
     DESIRED_FIELD_NUMBER: _ClassVar[int]
     IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
-    FORECAST_FIELD_NUMBER: _ClassVar[int]
+    SCALING_FIELD_NUMBER: _ClassVar[int]
     TRAFFIC_FIELD_NUMBER: _ClassVar[int]
     USAGE_FIELD_NUMBER: _ClassVar[int]
     PUBLIC_CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
@@ -128,13 +157,23 @@ class ServiceRegion(_message.Message):
     desired: int
     in_flight: int
     queued: int
-    forecast: _forecast_pb2.Forecast
+    scaling: ScalingStatus
     traffic: _service_routes_pb2.ServiceTraffic
     usage: _containers.RepeatedCompositeFieldContainer[_service_routes_pb2.KeyUsage]
     public_certificate: bool
     public: bool
     websockets: int
-    def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: bool = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., forecast: _Optional[_Union[_forecast_pb2.Forecast, _Mapping]] = ..., traffic: _Optional[_Union[_service_routes_pb2.ServiceTraffic, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[_service_routes_pb2.KeyUsage, _Mapping]]] = ..., public_certificate: bool = ..., public: bool = ..., websockets: _Optional[int] = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: bool = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., scaling: _Optional[_Union[ScalingStatus, _Mapping]] = ..., traffic: _Optional[_Union[_service_routes_pb2.ServiceTraffic, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[_service_routes_pb2.KeyUsage, _Mapping]]] = ..., public_certificate: bool = ..., public: bool = ..., websockets: _Optional[int] = ...) -> None: ...
+
+class ScalingStatus(_message.Message):
+    __slots__ = ("rule", "reason", "saving")
+    RULE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    SAVING_FIELD_NUMBER: _ClassVar[int]
+    rule: ScalingRule
+    reason: ScalingReason
+    saving: float
+    def __init__(self, rule: _Optional[_Union[ScalingRule, str]] = ..., reason: _Optional[_Union[ScalingReason, str]] = ..., saving: _Optional[float] = ...) -> None: ...
 
 class Replica(_message.Message):
     __slots__ = ("task", "revision", "region", "state", "age_ms", "message", "progress")

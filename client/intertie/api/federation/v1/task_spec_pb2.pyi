@@ -550,7 +550,7 @@ class WorkspaceSpec(_message.Message):
     def __init__(self, idle_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., retention: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., jupyter: bool = ...) -> None: ...
 
 class ServiceSpec(_message.Message):
-    __slots__ = ("port", "protocol", "readiness", "replicas", "concurrency", "idempotent", "max_rtt", "queue_timeout", "request_timeout", "scale_down_after", "scale_ahead", "models", "affinity", "public", "cors", "websockets")
+    __slots__ = ("port", "protocol", "readiness", "replicas", "concurrency", "idempotent", "max_rtt", "queue_timeout", "request_timeout", "scale_down_after", "wait_cost", "models", "affinity", "public", "cors", "websockets")
     PORT_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     READINESS_FIELD_NUMBER: _ClassVar[int]
@@ -561,7 +561,7 @@ class ServiceSpec(_message.Message):
     QUEUE_TIMEOUT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_TIMEOUT_FIELD_NUMBER: _ClassVar[int]
     SCALE_DOWN_AFTER_FIELD_NUMBER: _ClassVar[int]
-    SCALE_AHEAD_FIELD_NUMBER: _ClassVar[int]
+    WAIT_COST_FIELD_NUMBER: _ClassVar[int]
     MODELS_FIELD_NUMBER: _ClassVar[int]
     AFFINITY_FIELD_NUMBER: _ClassVar[int]
     PUBLIC_FIELD_NUMBER: _ClassVar[int]
@@ -577,13 +577,13 @@ class ServiceSpec(_message.Message):
     queue_timeout: _duration_pb2.Duration
     request_timeout: _duration_pb2.Duration
     scale_down_after: _duration_pb2.Duration
-    scale_ahead: bool
+    wait_cost: int
     models: _containers.RepeatedScalarFieldContainer[str]
     affinity: ServiceAffinity
     public: bool
     cors: _containers.RepeatedScalarFieldContainer[str]
     websockets: int
-    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[_Union[ServiceProtocol, str]] = ..., readiness: _Optional[_Union[Readiness, _Mapping]] = ..., replicas: _Optional[_Union[Replicas, _Mapping]] = ..., concurrency: _Optional[int] = ..., idempotent: bool = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., queue_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., scale_down_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., scale_ahead: bool = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[ServiceAffinity, str]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ..., websockets: _Optional[int] = ...) -> None: ...
+    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[_Union[ServiceProtocol, str]] = ..., readiness: _Optional[_Union[Readiness, _Mapping]] = ..., replicas: _Optional[_Union[Replicas, _Mapping]] = ..., concurrency: _Optional[int] = ..., idempotent: bool = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., queue_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., scale_down_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., wait_cost: _Optional[int] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[ServiceAffinity, str]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ..., websockets: _Optional[int] = ...) -> None: ...
 
 class Readiness(_message.Message):
     __slots__ = ("path", "timeout")
