@@ -133,7 +133,6 @@ nav:
           - Read audit logs: operate/audit-logs.md
           - Rehearse a change: operate/change-gate.md
           - Use load forecasts: operate/forecast.md
-          - Learn a scheduling policy: operate/learned-policies.md
       - Concepts:
           - Security: operate/security.md
           - Report a vulnerability: source/SECURITY.md

@@ -68,7 +68,7 @@ class NoStarvation:
 
 def _goes_before(job: Job, oldest: Job) -> bool:
     if (job.priority, job.project) == (oldest.priority, oldest.project):
-        return job.info.preemptions > 0 and job.waiting_since_ms < oldest.waiting_since_ms
+        return job.info.preemptions > 0 and _waiting_since_ms(job) < _waiting_since_ms(oldest)
     return job.priority < oldest.priority
 
 
@@ -129,3 +129,8 @@ def _is_behind(state: ClusterState, job: Job, holder: Job) -> bool:
     has_preempted = job.key in {each.job.key for each in state.previous.reservations}
     is_later = state.queue.entry_of(job) > state.queue.entry_of(holder)
     return job.project == holder.project and is_later and not has_preempted
+
+
+def _waiting_since_ms(job: Job) -> int:
+    """Return when a job's task was submitted, plus the time for which the task has run."""
+    return (job.info.as_of_ms or job.queued_ms) - job.info.waited_ms

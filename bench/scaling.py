@@ -3,8 +3,8 @@
     python -m bench.scaling --requests FILE -o json    # columns: t_s, exec_s and model
     python -m bench.scaling                            # four traffic shapes from INTERTIE_DATA
 
-Each model is a service with default settings and 0 to 64 replicas. The production scaler starts
-without history, and trains when it would in a federation: only on what it has observed so far.
+Each model is a service with default settings and 0 to 64 replicas (a shape: 1 to 64). The
+production scaler starts without history, and trains as in a federation: on what it has seen so far.
 Cost is replica time plus 20 times the demand that found no replica.
 
 `default` is the reactive rule alone, as in version 0.3. `tuned` is the setting of that rule or of
@@ -111,7 +111,9 @@ def ratios(costs: dict[str, float], suffix: str = "") -> Iterator[Figure]:
     for rule in ("default", "tuned"):
         if costs[rule]:
             about = f"{costs['learned'] / 3_600:.1f} h against {costs[rule] / 3_600:.1f} h"
-            yield Figure(f"learned_vs_{rule}{suffix}", costs["learned"] / costs[rule], "ratio", about)
+            yield Figure(
+                f"learned_vs_{rule}{suffix}", costs["learned"] / costs[rule], "ratio", about
+            )
 
 
 def main() -> None:

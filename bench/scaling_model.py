@@ -83,7 +83,7 @@ class ProductionScalers:
 
 
 class ReactiveSetting(NamedTuple):
-    """A setting of Knative's autoscaler. `retention_s` keeps the last replica; inf is min-scale 1."""
+    """Knative's settings. `retention_s` keeps the last replica; inf is min-scale 1."""
 
     utilization: float
     window_s: int

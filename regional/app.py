@@ -67,7 +67,6 @@ from regional.domain.effects import (
 from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
 from regional.domain.rows import SHARD
 from regional.domain.runs.store import staged_ranks
-from regional.domain.scheduler.learned_order import count_run
 from regional.metering.publisher import Publisher
 from regional.metering.replay import LogReplayer
 from regional.metering.sequencer import Sequencer
@@ -94,7 +93,6 @@ from serverlib.enrollment.ca_directory import CaDirectory
 from serverlib.enrollment.ledger import StoreLedger
 from serverlib.enrollment.registry import Registry
 from serverlib.gate.gate import ChangeGate
-from serverlib.gate.learning import LearningController
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.gate.store import GateStore
@@ -332,7 +330,6 @@ class Application(BaseApplication):
             ),
             *data.sweepers,
             Sweeper("cached inputs", partial(self._site_cache.expire, config.blob.retention)),
-            Sweeper("learned policy", self._learning.sweep, 1.0),
             auditing,
         )
         if self.publisher is not None:
@@ -348,9 +345,6 @@ class Application(BaseApplication):
             GateStore(store), self.config, ("placement", "queue"), self._on_settings_change
         )
         await self._settings.load()
-        self._learning = LearningController(
-            self._settings, self._clock, self._alarm, self._shadow_counts
-        )
         return CommitLoop(
             Runtime(
                 self._make_core,
@@ -370,15 +364,11 @@ class Application(BaseApplication):
 
     def _on_settings_change(self, config: Config) -> None:
         if self._commit_loop is not None:
-            self._commit_loop.post(SchedulerChanged(config.as_scheduler(), *self._learning.scores))
+            self._commit_loop.post(SchedulerChanged(config.as_scheduler()))
 
     def _on_grid_change(self, data: GridData) -> None:
         if self._commit_loop is not None:
             self._commit_loop.post(GridChanged(data))
-
-    def _shadow_counts(self) -> tuple[int, int]:
-        core = self._commit_loop and self._commit_loop.runtime.core
-        return core.shadow_counts() if isinstance(core, RegionCore) else (0, 0)
 
     def _on_reload(self) -> None:
         """Make all peers reconnect, because a reloaded core has no sessions."""
@@ -391,10 +381,8 @@ class Application(BaseApplication):
         config = self._settings.config
         site = config.as_site(self.incarnation, software())
         core = RegionCore(loaded, now, site=site, timing=config.as_timing())
-        core.set_scores(*self._learning.scores)
         core.grid = self._grid.data
         self._exporter.watch(core)
-        core.runs.state_watchers.append(partial(count_run, self._learning.outcomes))
         return core
 
     def _make_log(
@@ -515,7 +503,7 @@ class Application(BaseApplication):
         def as_change(config: Config) -> Change:
             return Change(scheduler={config.region: config.as_scheduler()})
 
-        ChangeServicer(self._settings, as_change, gate, self._clock, self._learning).add_to(server)
+        ChangeServicer(self._settings, as_change, gate, self._clock).add_to(server)
         return gate
 
     async def _make_data_plane(

@@ -23,7 +23,9 @@ _MAX_MEMORY = 1 << 30
 _log = logger(__name__)
 
 
-async def train_next(store: Callable[[], ScalerStore], post: Callable[[ScalerTrained], None]) -> int:
+async def train_next(
+    store: Callable[[], ScalerStore], post: Callable[[ScalerTrained], None]
+) -> int:
     """Train the scaler that has waited longest, if there is one. This is a `Sweep`."""
     if (waiting := store().next_to_train()) is None:
         return 0

@@ -54,7 +54,6 @@ from intertie.model.pool import NodeClass, Summary
 from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
 from intertie.model.workspaces import SetIdleTimeout
-from intertie.rules.scheduling.learned import QueueScore
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.assignments import Assignments
 from regional.domain.admission.lending import Lender
@@ -394,14 +393,6 @@ class RegionCore:
         self.queue_reporter.update_timer()
         return self._effects.finish()
 
-    def shadow_counts(self) -> tuple[int, int]:
-        """Return in how many passes a score in shadow mode chose differently, and of how many."""
-        return self._scheduling.shadow.different, self._scheduling.shadow.passes
-
-    def set_scores(self, active: QueueScore | None, shadow: QueueScore | None) -> None:
-        """Use a learned score from the next scheduling pass, without storing it."""
-        self._scheduling.set_scores(active, shadow)
-
     def set_scheduler(self, settings: SchedulerSettings) -> None:
         """Apply scheduler settings without storing them. Call this only while handling an event."""
         self.scheduler_settings = settings
@@ -460,7 +451,6 @@ class RegionCore:
                 self.pilot_controller.reconcile(event)
             case SchedulerChanged():
                 self.set_scheduler(event.settings)
-                self.set_scores(event.active_score, event.shadow_score)
             case SiteCacheChanged():
                 self.pool.locality.update_site(event.cached)
             case GridChanged():

@@ -21,7 +21,6 @@ from intertie.model.lending import Lending, Quantity
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Snapshot
 from intertie.rules.residency import Policy
-from intertie.rules.scheduling.learned import QueueScore
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.provisioning.observation import ProviderObservation
 from regional.domain.restore.replay import LoggedRun
@@ -219,11 +218,9 @@ class GridChanged(Value, frozen=True):
 
 
 class SchedulerChanged(Value, frozen=True):
-    """The scheduler is to use other settings or learned scores. The core does not store them."""
+    """The scheduler is to use other settings. The core does not store them."""
 
     settings: SchedulerSettings
-    active_score: QueueScore | None = None
-    shadow_score: QueueScore | None = None
 
 
 class _Request(Value, frozen=True, kw_only=True):

@@ -43,9 +43,6 @@ class Rules:
 
     is_mandatory: bool
     review: Callable[[RehearsalReport], RehearsalReport] = lambda report: report
-    replay_ms: int = 0
-    """If set, rehearse this much of the past instead of the present state."""
-    remedy: str = "To apply it anyway, repeat it with --force REASON (gate.force_reason)."
 
 
 class ChangeGate:
@@ -54,7 +51,7 @@ class ChangeGate:
     def __init__(
         self,
         store: GateStore,
-        capture: Callable[[int, bool], Awaitable[TwinSnapshot]],
+        capture: Callable[[int], Awaitable[TwinSnapshot]],
         config: GateSection,
         clock: Clock,
     ) -> None:
@@ -111,16 +108,14 @@ class ChangeGate:
             raise request_id_reused(request.request_id)
         if record.rehearsal.decision == "REFUSED":
             message = f"The change was refused. {record.rehearsal.problem}"
-            raise error(
-                Reason.REHEARSAL_REFUSED, message, remedy=rules.remedy, metadata={"name": name}
-            )
+            remedy = "To apply it anyway, repeat it with --force REASON (gate.force_reason)."
+            raise error(Reason.REHEARSAL_REFUSED, message, remedy=remedy, metadata={"name": name})
         return None if options.dry_run else await apply(record.revision)
 
     async def _rehearse(
         self, change: Change, rules: Rules, *, is_forced: bool
     ) -> tuple[str, bytes]:
         """Return why to refuse a change, and the JSON of the report. Both may be empty."""
-        since_ms = rules.replay_ms or PERIOD_MS
         timeout_ms = self._config.timeout
         if is_forced:
             timeout_ms = min(timeout_ms, FORCED_TIMEOUT_MS)
@@ -131,7 +126,7 @@ class ChangeGate:
                 self._running,
                 asyncio.timeout(timeout_ms / 1000),  # The rehearsals of others do not use it up.
             ):
-                snapshot = await self._capture(since_ms, rules.replay_ms > 0)
+                snapshot = await self._capture(PERIOD_MS)
                 request = RehearsalRequest(
                     snapshot=snapshot, change=change, seeds=self._config.seeds
                 )

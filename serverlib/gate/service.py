@@ -9,13 +9,11 @@ from intertie.api.federation.v1 import change_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock, NameClaim
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
-from intertie.model.changes import LEARNING_MODE
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.changes import REHEARSAL, SETTING
 from serverlib.config import S
 from serverlib.gate.gate import ChangeGate
-from serverlib.gate.learning import LearningController
 from serverlib.gate.settings import Overrides, RuntimeSettings
 from serverlib.rpc.call import Context
 from serverlib.rpc.server import Server
@@ -29,7 +27,6 @@ class ChangeServicer(pb_grpc.ChangeServiceServicer, Generic[S]):
     as_change: Callable[[S], Change]
     gate: ChangeGate
     clock: Clock
-    learning: LearningController | None = None
 
     def add_to(self, server: Server) -> None:
         """Add the service to a server that has not started yet."""
@@ -47,12 +44,6 @@ class ChangeServicer(pb_grpc.ChangeServiceServicer, Generic[S]):
             raise invalid("values", "is empty; name at least one setting in values or in reset")
         now_ms = self.clock.now().utc_ms
         claim = NameClaim("request", request.request_id, request_digest(request), "", now_ms)
-        if request.policy or LEARNING_MODE in (*request.values, *request.reset):
-            if self.learning is None:
-                remedy = "Set it in a region, with `intertie pool scheduler set`."
-                raise invalid(LEARNING_MODE, "the router has no learned policy", remedy=remedy)
-            await self.learning.update(request, self.gate, claim)
-            return self._to_pb(self.settings.overrides)
         proposed = self.settings.propose(request.values, request.reset)
         change = self.as_change(self.settings.resolve(proposed))
 
@@ -78,7 +69,5 @@ class ChangeServicer(pb_grpc.ChangeServiceServicer, Generic[S]):
         return pb.ListRehearsalsResponse(rehearsals=map(REHEARSAL.to_pb, rehearsals))
 
     def _to_pb(self, overrides: Overrides) -> pb.Settings:
-        settings = list(self.settings.describe(overrides))
-        if self.learning is not None:
-            settings += self.learning.describe()
+        settings = self.settings.describe(overrides)
         return pb.Settings(settings=map(SETTING.to_pb, settings))

@@ -12,22 +12,11 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.changes import Setting
 from intertie.model.shards import GATE_SHARD
 from intertie.model.tags import suggestion
-from intertie.rules.scheduling.learned import LearnedPolicy
 from serverlib.config import S, with_overrides
 from serverlib.gate.store import GateStore
-from serverlib.scheduling.promotion import Baseline
 
 OVERRIDES = "overrides"
 MAX_VALUE_LENGTH = 500
-
-
-class Learned(Value, frozen=True):
-    """A learned policy and its mode. Only an active one has a `baseline`."""
-
-    mode: str = "off"
-    policy: LearnedPolicy | None = None
-    baseline: Baseline | None = None
-    fallback: str = ""
 
 
 class Overrides(Value, frozen=True, kw_only=True):
@@ -35,7 +24,6 @@ class Overrides(Value, frozen=True, kw_only=True):
 
     values: Mapping[str, str] = field(default_factory=dict)
     revision: int = 0
-    learned: Learned = Learned()
 
 
 _decode = decoder(Overrides)

@@ -19,7 +19,6 @@ RUNBOOKS: Mapping[str, str] = {
     "node_quarantined": "A node is quarantined",
     "node_session_taken": "Duplicate session",
     "node_suspected": "A node is quarantined",
-    "policy_fallback": "A learned policy fell back",
     "topology": "Nodes declare a contradictory topology",
     "stale_leader": "A region rejects a stale leader",
     "region_mark_forged": "A region reports forged state",

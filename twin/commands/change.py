@@ -16,7 +16,6 @@ from intertie.formats.snapshot_file import read_file
 from intertie.formats.tariff_file import parse_tariff
 from intertie.model import money
 from intertie.model.units import parse_milli, parse_millis
-from intertie.rules.scheduling.learned import parse_policy
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import TwinSnapshot
@@ -72,7 +71,6 @@ def parse_change(snapshot: TwinSnapshot, flags: Mapping[str, Any]) -> Change:
         if not (text.isdecimal() and 0 < int(text) <= _MAX_ADDED_NODES):
             raise invalid("--add-nodes", f"{text!r} is not a number from 1 to {_MAX_ADDED_NODES}")
     drains = (text.partition("=") for text in flags["drain"] or ())
-    learned = flags["learned"]
     return Change(
         policy=load_policy(Path(flags["policy"])).canonical.decode() if flags["policy"] else None,
         lending=lending,
@@ -83,7 +81,6 @@ def parse_change(snapshot: TwinSnapshot, flags: Mapping[str, Any]) -> Change:
         lost=tuple(flags["lose"] or ()),
         added_nodes={name: int(count) for name, count in each("add_nodes")},
         surge=flags["surge"],
-        learned=parse_policy(read_file(Path(learned)), str(learned)) if learned else None,
     )
 
 

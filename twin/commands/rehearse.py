@@ -53,7 +53,6 @@ def rehearse(
         _Many, Option(metavar="[REGION=]N", help="More of its most common node.")
     ] = None,
     surge: Annotated[float, Option(metavar="FACTOR", help="Multiply the guests' arrivals.")] = 1.0,
-    learned: Annotated[Path | None, Option(help="A policy file from `train`.")] = None,
     join: Annotated[bool, Option("--join", help="Add guests and estimate the earnings.")] = False,
     demand: Annotated[
         float, Option(min=0.01, max=5, metavar="SHARE", help="Guest load, as a pool share.")
@@ -77,8 +76,6 @@ def rehearse(
     snapshot = load_snapshot(file)
     notes = _notes(snapshot, allow_stale=stale)
     change = parse_change(snapshot, ctx.params)
-    if change.learned and change.learned.was_trained_on(snapshot):
-        notes.append("WARNING: the policy was trained on this period, so a gain proves nothing.")
     snapshot = changed(snapshot, notes=(*notes, *snapshot.notes))
     if not join:
         reject_options(ctx, "--demand", "--guests", why="without --join")

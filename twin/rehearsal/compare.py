@@ -192,7 +192,6 @@ def _describe(snapshot: TwinSnapshot, change: Change) -> tuple[str, ...]:
     general = {
         "new residency policy": change.policy is not None,
         "new router weights": change.router is not None,
-        "a learned policy": change.learned is not None,
         f"{change.surge:g} times as many guest tasks": change.surge != 1,
     }
     lines = [text for text, applies in general.items() if applies]

@@ -5,7 +5,6 @@ import itertools
 from collections.abc import Callable
 
 from intertie.base.values import changed
-from intertie.rules.scheduling.learned import QueueScore
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.scheduler.fragmentation import TaskMix
@@ -48,7 +47,6 @@ class SimulatedCluster:
     def __init__(self, settings: SchedulerSettings) -> None:
         self.settings = settings
         self.plan = SchedulingPlan()
-        self.score: QueueScore | None = None
         self._mix = TaskMix()
         self.nodes = Placer(settings.placement, self._mix)
         self.empty_nodes = Placer(settings.placement, self._mix)
@@ -72,7 +70,6 @@ class SimulatedCluster:
             running=self.running,
             previous=self.plan,
             quota=quota,
-            score=self.score,
         )
 
     def add_node(self, hardware: Hardware) -> None:

@@ -182,7 +182,6 @@ class FederationSimulation:
             if name in change.added_nodes and region.snapshot.nodes:
                 group = max(region.snapshot.nodes, key=lambda group: group.count)
                 region.pool.add_nodes(group, change.added_nodes[name])
-            region.pool.score = change.learned.score if change.learned else None
             region.set_scheduler(change.scheduler.get(name, region.snapshot.scheduler))
             lending = change.lending.get(name)
             region.lend(changed(lending, revision=1) if lending else region.snapshot.lending)

@@ -9,7 +9,7 @@ from typer.core import TyperCommand
 _FLAGS_BY_METAVAR = {
     "DIR": "--dir --state",
     "DURATION": "--deadline --episode --for --max-age --since --time --ttl",
-    "FILE": "--from-file --guests --html --learned --out --policy --regions --task",
+    "FILE": "--from-file --guests --html --out --policy --regions --task",
     "HOST:PORT": "--join-endpoint",
     "N": "--agents --count --cpu --devices --exit-code --jobs --limit --low-balance-percent --max "
     "--max-uses --min --port --rank --replicas --run --seed --seeds --tail --to --weight",

@@ -12,7 +12,6 @@ from intertie.cli import printing
 from intertie.cli.clients import call_api, open_client, trust_domain_of_context
 from intertie.cli.errors import print_error
 from intertie.cli.options import Format, Output, Project, WaitTimeout
-from intertie.formats.scaling import format_scaling
 from intertie.cli.printing import Column, View, print_lines, print_notice, print_result
 from intertie.cli.service_open import open_service
 from intertie.cli.tasks import inline
@@ -24,6 +23,7 @@ from intertie.cli.tasks.specs import Changes, TaskFile, read_task
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.errors import Exit, IntertieError, invalid
 from intertie.formats.run_status import format_status
+from intertie.formats.scaling import format_scaling
 from intertie.formats.text import format_time
 from intertie.model.service_routes import MODEL_ENDPOINT, KeyUsage
 from intertie.model.services import Replica, RevisionState, Service, ServiceKey, ServiceRegion

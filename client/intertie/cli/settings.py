@@ -1,19 +1,15 @@
 """`intertie pool scheduler` and `intertie admin router`: settings that change without a restart."""
 
-from pathlib import Path
 from typing import Annotated
 
 import typer
-from msgspec.json import encode
 
 from intertie.cli.clients import call_api, open_changes
 from intertie.cli.gate import GatedChange
 from intertie.cli.options import AuditReason, DryRun, Force, Format, Output, Rehearse
 from intertie.cli.printing import Column, View
 from intertie.errors import invalid
-from intertie.formats.snapshot_file import read_file
 from intertie.model.changes import Setting
-from intertie.rules.scheduling.learned import parse_policy
 from intertie.sdk.protojson import json_of
 
 _SETTINGS: View[Setting] = View(
@@ -40,10 +36,9 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
             client = open_changes(ctx, region=region)
             _SETTINGS.print_list(call_api(client, lambda client: client.get_settings()), output)
 
-    def update_with_policy(
+    def update(
         ctx: typer.Context,
         settings: _Items,
-        learned: Annotated[Path | None, typer.Option(help="A policy for learning.mode.")] = None,
         reason: AuditReason = "",
         rehearse: Rehearse = False,
         force: Force = None,
@@ -57,27 +52,15 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
             if not equals or name in values:
                 raise invalid(name, "must be given once, as NAME=VALUE", remedy=f"Try: {example}")
             values[name] = value
-        data = encode(parse_policy(read_file(learned), str(learned))) if learned else b""
         gated = GatedChange(ctx, output, rehearse, force, dry_run, region)
         result = call_api(
             open_changes(ctx, region=region),
-            lambda api: gated.run(api.update_settings(values, reset, reason, gated.gate, data)),
+            lambda api: gated.run(api.update_settings(values, reset, reason, gated.gate)),
         )
         gated.view(_SETTINGS).print_list([s for s in result if s.name in (*values, *reset)], output)
 
-    def update(
-        ctx: typer.Context,
-        settings: _Items,
-        reason: AuditReason = "",
-        rehearse: Rehearse = False,
-        force: Force = None,
-        dry_run: DryRun = False,
-        output: Output = Format.TABLE,
-    ) -> None:
-        update_with_policy(ctx, settings, None, reason, rehearse, force, dry_run, output)
-
     set_help = f"Override settings without a restart.\n\nExample: {example}"
-    app.command("set", help=set_help)(update_with_policy if region else update)
+    app.command("set", help=set_help)(update)
     app.command(
         "reset",
         help="Remove overrides, so that the configuration applies again.\n\n"

@@ -3,11 +3,10 @@
 from intertie.base.values import Value
 
 MAX_REHEARSAL_MS = 600_000
-LEARNING_MODE = "learning.mode"
 
 
 class Setting(Value, frozen=True, kw_only=True):
-    """One setting. `source` is `default`, `configuration`, `override` or `status`."""
+    """One setting. `source` is `default`, `configuration` or `override`."""
 
     name: str
     value: str

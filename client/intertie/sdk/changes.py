@@ -57,11 +57,10 @@ class ChangeClient(ServiceClient):
         reset: Sequence[str],
         reason: str,
         gate: Gate = Gate(),
-        policy: bytes = b"",
     ) -> list[Setting]:
         """Override `values`, remove the overrides in `reset`, and return all settings."""
         request = pb.UpdateSettingsRequest(
-            values=values, reset=reset, policy=policy, reason=reason, request_id=self._ids.uuid7()
+            values=values, reset=reset, reason=reason, request_id=self._ids.uuid7()
         )
         response = await gate.call(self, ChangeServiceStub, "UpdateSettings", request)
         return [SETTING.from_pb(setting) for setting in response.settings]

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from regional.domain.scheduler.fair_share import ProjectShares
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job
-from regional.domain.scheduler.learned_order import scored_entry
 from regional.domain.scheduler.queue import JobClass, QueueEntry
 
 _ClassHead = tuple[QueueEntry, int, JobClass, Sequence[QueueEntry]]
@@ -29,7 +28,7 @@ class QueueCursor:
         # so a comparison never gets past them.
         by_project: dict[tuple[int, str], list[_ClassHead]] = {}
         for group, entries in self._queue.classes.items():
-            head = (scored_entry(self._state, group, entries[0]), 0, group, entries)
+            head = (entries[0], 0, group, entries)
             by_project.setdefault((group.priority, group.project), []).append(head)
         projects, share = [], self.shares.order_key
         for (priority, project), heads in by_project.items():
@@ -42,8 +41,7 @@ class QueueCursor:
             if group not in self._skipped:
                 yield group, self._queue.jobs[key]
             if index + 1 < len(entries) and group not in self._skipped:
-                entry = scored_entry(self._state, group, entries[index + 1])
-                heapq.heappush(heads, (entry, index + 1, group, entries))
+                heapq.heappush(heads, (entries[index + 1], index + 1, group, entries))
             if heads:
                 place = share(priority, group.project)
                 heapq.heappush(projects, (priority, place, heads[0][0], heads))
@@ -60,7 +58,7 @@ class QueueCursor:
 def is_first_of_project(state: ClusterState, job: Job) -> bool:
     """Return whether no job of the same project and priority is due before this queued one."""
     _, first = min(
-        scored_entry(state, group, entries[0])
+        entries[0]
         for group, entries in state.queue.classes.items()
         if group.priority == job.priority and group.project == job.project
     )

@@ -13,7 +13,6 @@ from typing import Protocol
 from intertie.base.values import Value, field
 from intertie.model.pilots import PilotRecord
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.learned import QueueScore
 from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.scheduler.jobs import Job
@@ -121,8 +120,6 @@ class ClusterState:
     """The part of a job's data that each node has cached, and the nodes to use only if need be."""
     may_preempt: bool = True
     """False after a restart, until the nodes have had time to reconnect."""
-    score: QueueScore | None = None
-    """The learned score that adjusts due times, if one is active."""
     pilots: Mapping[str, PilotRecord] = dataclasses.field(default_factory=dict)
     """The nodes that are pilots. They take only some jobs (`regional.domain.scheduler.pilots`)."""
 

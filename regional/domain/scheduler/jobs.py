@@ -64,11 +64,6 @@ class Job(Value, frozen=True, kw_only=True):
     generation: int = 1
 
     @property
-    def waiting_since_ms(self) -> int:
-        """When its task was submitted, plus the time for which the task has run."""
-        return (self.info.as_of_ms or self.queued_ms) - self.info.waited_ms
-
-    @property
     def is_native(self) -> bool:
         """Whether it belongs to the pool's owner."""
         return self.priority == OWNER

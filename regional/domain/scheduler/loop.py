@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.rules.scheduling.learned import QueueScore
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.effects import EffectBuffer
@@ -16,7 +15,6 @@ from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.interface import ClusterState, Scheduler, SchedulingPlan
 from regional.domain.scheduler.jobs import Job
-from regional.domain.scheduler.learned_order import ShadowComparison
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.running import RunningJobs
 from regional.domain.session import FederationSession
@@ -47,8 +45,6 @@ class SchedulingLoop:
     def __post_init__(self) -> None:
         self.deadline: int | None = None
         """When a pass is due even if nothing else changes (boot_ns)."""
-        self.shadow = ShadowComparison()
-        self._score: QueueScore | None = None
         self._needs_pass = True
         self._previous = SchedulingPlan()
         self._warmup_end_ns = self.pool.started_ns + self.timing.agent_lease_over_ms * NS_PER_MS
@@ -77,12 +73,6 @@ class SchedulingLoop:
                 self.queue.weights[project] = weight
                 self.request_pass()
 
-    def set_scores(self, active: QueueScore | None, shadow: QueueScore | None) -> None:
-        """Set the learned score that orders the queue, and the one that is only compared."""
-        self._score = active
-        if shadow != self.shadow.score:
-            self.shadow = ShadowComparison(shadow)
-
     def on_queued(self, job: Job, *, index: int) -> None:
         """Request a pass unless the new job, at `index` of its class, is behind a blocked one."""
         reservations = self._previous.reservations
@@ -104,7 +94,6 @@ class SchedulingLoop:
             self._needs_pass, self.deadline = False, None
             state = self.cluster_state()
             plan = self.scheduler.schedule(state)
-            self.shadow.sample(self.scheduler, state, plan)
             self._previous = changed(plan, decisions=())
             if plan.next_pass_ms is not None:
                 self.request_pass(plan.next_pass_ms - state.now_ms)
@@ -136,7 +125,6 @@ class SchedulingLoop:
             preferences=lambda job: pool.locality.preferences(self.runs.get(job.key)),
             may_preempt=is_warm,
             pilots=pool.pilots,
-            score=self._score,
         )
 
     def _may_start(self, job: Job) -> bool:

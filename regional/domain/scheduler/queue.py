@@ -52,7 +52,6 @@ class RunQueue:
         """The fair-share weight of each project, from its latest job or the latest lease."""
         self.order = order
         self._classes: dict[JobClass, list[QueueEntry]] = {}
-        self._since_ms: dict[JobClass, list[int]] = {}
         self.run_times = RunTimes()
         self._kinds: Counter[JobKind] = Counter()
         self._predicted_ms: dict[JobKind, int] = {}
@@ -72,11 +71,9 @@ class RunQueue:
         if order != self.order:
             self.order = order
             self._classes.clear()
-            self._since_ms.clear()
             for job in self.jobs.values():
                 group = self.class_of(job)
                 self._classes.setdefault(group, []).append(self.entry_of(job))
-                bisect.insort(self._since_ms.setdefault(group, []), job.waiting_since_ms)
             for entries in self._classes.values():
                 entries.sort()
 
@@ -105,10 +102,6 @@ class RunQueue:
         """Return whether the predicted run time of a job affects its place."""
         is_exempt = job.is_preemptible or job.info.interactive or job.info.slack_ms is not None
         return self.order.mode is OrderMode.SHORT_FIRST and not is_exempt
-
-    def waiting_since_ms(self, group: JobClass) -> int:
-        """Return the earliest `Job.waiting_since_ms` of a class."""
-        return self._since_ms[group][0]
 
     def expected_ms(self, job: Job) -> int:
         """Return the predicted run time of a job, which is at most its timeout."""
@@ -155,7 +148,6 @@ class RunQueue:
         if kind not in self._predicted_ms:
             self._predicted_ms[kind] = self.run_times.predict_ms(kind)
         group = self.class_of(job)
-        bisect.insort(self._since_ms.setdefault(group, []), job.waiting_since_ms)
         entries, entry = self._classes.setdefault(group, []), self.entry_of(job)
         index = bisect.bisect_left(entries, entry)
         entries.insert(index, entry)
@@ -169,10 +161,8 @@ class RunQueue:
         index = bisect.bisect_left(entries, entry)
         removed = entries.pop(index)
         assert removed == entry, "the queue index is inconsistent"
-        since_ms = self._since_ms[group]
-        del since_ms[bisect.bisect_left(since_ms, job.waiting_since_ms)]
         if not entries:
-            del self._classes[group], self._since_ms[group]
+            del self._classes[group]
         kind = JobKind.of(job)
         self._kinds[kind] -= 1
         if not self._kinds[kind]:

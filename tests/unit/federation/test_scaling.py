@@ -75,7 +75,8 @@ def test_the_newest_history_does_not_affect_the_weights(service: ScaledService) 
     service.run(HOUR_STEPS, RegionDemand(1))
     other.run(HOUR_STEPS, RegionDemand(9))
     first, second = (
-        train(changed(each.scaler.training_request(), duration_steps=2)) for each in (service, other)
+        train(changed(each.scaler.training_request(), duration_steps=2))
+        for each in (service, other)
     )
     assert first.weights == second.weights
     assert first.saving != second.saving

@@ -11,16 +11,20 @@ from federation.domain.events import ChangeService, CreateDrain, PolicyChanged
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.services.in_place import replicas_to_stop
 from federation.domain.services.scaling.store import LOAD_DAY, SCALER
-from intertie.model.services import ScalingReason, ScalingRule
-from tests.support.scaling import GOAL, ScaledService
-from intertie.wire.tasks import SERVICE, SPEC
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason
 from intertie.formats.policy_file import parse_policy
 from intertie.model.money import Money
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoutes
-from intertie.model.services import ReplicaState, RevisionState, Service, ServiceKey
+from intertie.model.services import (
+    ReplicaState,
+    RevisionState,
+    ScalingReason,
+    ScalingRule,
+    Service,
+    ServiceKey,
+)
 from intertie.model.spec import (
     Accelerators,
     Budget,
@@ -36,8 +40,10 @@ from intertie.model.spec import (
 )
 from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
 from intertie.model.task import Task
+from intertie.wire.tasks import SERVICE, SPEC
 from serverlib.runtime.effects import Fail
 from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, one, present
+from tests.support.scaling import GOAL, ScaledService
 
 PLACES = {"edge": "CN/CN-JS/park", "core": "CN/CN-JS/hall", "far": "DE/DE-HE/fra1"}
 NODES = (make_node_class(tags={"services": "true", "task_network": "filtered"}),)

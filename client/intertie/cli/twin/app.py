@@ -9,7 +9,6 @@ COMMANDS: Mapping[str, CommandEntry] = {
         "intertie.cli.twin.snapshot", "snapshot_command", "Capture a live system."
     ),
     "rehearse": CommandEntry("twin.commands.rehearse", "rehearse", "Simulate a change."),
-    "train": CommandEntry("twin.commands.train", "train", "Train a policy."),
     "import": CommandEntry("twin.commands.importing", "import_command", "Import a job trace."),
     "reports": CommandEntry("intertie.cli.gate", "reports", "Show the rehearsals of changes."),
 }

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, field
 from intertie.model.lending import Lending
-from intertie.rules.scheduling.learned import LearnedPolicy
 from intertie.rules.scheduling.settings import RouterWeights, SchedulerSettings
 from intertie.rules.scheduling.snapshot import TwinSnapshot
 
@@ -19,7 +18,6 @@ class Change(Value, frozen=True, kw_only=True):
         lost: Regions that fail and do not return.
         added_nodes: How many nodes to add. They are like the region's most common node.
         surge: The factor by which the arrivals of guest tasks grow.
-        learned: A policy that orders the queue of every region.
     """
 
     policy: str | None = None
@@ -31,7 +29,6 @@ class Change(Value, frozen=True, kw_only=True):
     lost: tuple[str, ...] = ()
     added_nodes: Mapping[str, int] = field(default_factory=dict)
     surge: float = 1.0
-    learned: LearnedPolicy | None = None
 
 
 class RehearsalMetric(Value, frozen=True):

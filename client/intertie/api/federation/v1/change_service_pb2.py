@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/change_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"A\n\x08Settings\x12\x35\n\x08settings\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Setting\"6\n\x07Setting\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\"\x14\n\x12GetSettingsRequest\"\x8f\x02\n\x15UpdateSettingsRequest\x12M\n\x06values\x18\x01 \x03(\x0b\x32=.intertie.api.federation.v1.UpdateSettingsRequest.ValuesEntry\x12\r\n\x05reset\x18\x02 \x03(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x35\n\x04gate\x18\x05 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\x12\x0e\n\x06policy\x18\x06 \x01(\x0c\x1a-\n\x0bValuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"F\n\x0bGateOptions\x12\x10\n\x08rehearse\x18\x01 \x01(\x08\x12\x14\n\x0c\x66orce_reason\x18\x02 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\"\xd5\x01\n\tRehearsal\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x02 \x01(\t\x12\x0f\n\x07\x63reator\x18\x03 \x01(\t\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08\x64\x65\x63ision\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\x35\n\x04gate\x18\x07 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\x12\x0e\n\x06report\x18\x08 \x01(\x0c\"#\n\x13GetRehearsalRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x17\n\x15ListRehearsalsRequest\"S\n\x16ListRehearsalsResponse\x12\x39\n\nrehearsals\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.Rehearsal2\xc0\x03\n\rChangeService\x12\x63\n\x0bGetSettings\x12..intertie.api.federation.v1.GetSettingsRequest\x1a$.intertie.api.federation.v1.Settings\x12i\n\x0eUpdateSettings\x12\x31.intertie.api.federation.v1.UpdateSettingsRequest\x1a$.intertie.api.federation.v1.Settings\x12\x66\n\x0cGetRehearsal\x12/.intertie.api.federation.v1.GetRehearsalRequest\x1a%.intertie.api.federation.v1.Rehearsal\x12w\n\x0eListRehearsals\x12\x31.intertie.api.federation.v1.ListRehearsalsRequest\x1a\x32.intertie.api.federation.v1.ListRehearsalsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/change_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"A\n\x08Settings\x12\x35\n\x08settings\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Setting\"6\n\x07Setting\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\"\x14\n\x12GetSettingsRequest\"\xff\x01\n\x15UpdateSettingsRequest\x12M\n\x06values\x18\x01 \x03(\x0b\x32=.intertie.api.federation.v1.UpdateSettingsRequest.ValuesEntry\x12\r\n\x05reset\x18\x02 \x03(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x35\n\x04gate\x18\x05 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\x1a-\n\x0bValuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"F\n\x0bGateOptions\x12\x10\n\x08rehearse\x18\x01 \x01(\x08\x12\x14\n\x0c\x66orce_reason\x18\x02 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\"\xd5\x01\n\tRehearsal\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x02 \x01(\t\x12\x0f\n\x07\x63reator\x18\x03 \x01(\t\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08\x64\x65\x63ision\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\x35\n\x04gate\x18\x07 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\x12\x0e\n\x06report\x18\x08 \x01(\x0c\"#\n\x13GetRehearsalRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x17\n\x15ListRehearsalsRequest\"S\n\x16ListRehearsalsResponse\x12\x39\n\nrehearsals\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.Rehearsal2\xc0\x03\n\rChangeService\x12\x63\n\x0bGetSettings\x12..intertie.api.federation.v1.GetSettingsRequest\x1a$.intertie.api.federation.v1.Settings\x12i\n\x0eUpdateSettings\x12\x31.intertie.api.federation.v1.UpdateSettingsRequest\x1a$.intertie.api.federation.v1.Settings\x12\x66\n\x0cGetRehearsal\x12/.intertie.api.federation.v1.GetRehearsalRequest\x1a%.intertie.api.federation.v1.Rehearsal\x12w\n\x0eListRehearsals\x12\x31.intertie.api.federation.v1.ListRehearsalsRequest\x1a\x32.intertie.api.federation.v1.ListRehearsalsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,19 +41,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETSETTINGSREQUEST']._serialized_start=235
   _globals['_GETSETTINGSREQUEST']._serialized_end=255
   _globals['_UPDATESETTINGSREQUEST']._serialized_start=258
-  _globals['_UPDATESETTINGSREQUEST']._serialized_end=529
-  _globals['_UPDATESETTINGSREQUEST_VALUESENTRY']._serialized_start=484
-  _globals['_UPDATESETTINGSREQUEST_VALUESENTRY']._serialized_end=529
-  _globals['_GATEOPTIONS']._serialized_start=531
-  _globals['_GATEOPTIONS']._serialized_end=601
-  _globals['_REHEARSAL']._serialized_start=604
-  _globals['_REHEARSAL']._serialized_end=817
-  _globals['_GETREHEARSALREQUEST']._serialized_start=819
-  _globals['_GETREHEARSALREQUEST']._serialized_end=854
-  _globals['_LISTREHEARSALSREQUEST']._serialized_start=856
-  _globals['_LISTREHEARSALSREQUEST']._serialized_end=879
-  _globals['_LISTREHEARSALSRESPONSE']._serialized_start=881
-  _globals['_LISTREHEARSALSRESPONSE']._serialized_end=964
-  _globals['_CHANGESERVICE']._serialized_start=967
-  _globals['_CHANGESERVICE']._serialized_end=1415
+  _globals['_UPDATESETTINGSREQUEST']._serialized_end=513
+  _globals['_UPDATESETTINGSREQUEST_VALUESENTRY']._serialized_start=468
+  _globals['_UPDATESETTINGSREQUEST_VALUESENTRY']._serialized_end=513
+  _globals['_GATEOPTIONS']._serialized_start=515
+  _globals['_GATEOPTIONS']._serialized_end=585
+  _globals['_REHEARSAL']._serialized_start=588
+  _globals['_REHEARSAL']._serialized_end=801
+  _globals['_GETREHEARSALREQUEST']._serialized_start=803
+  _globals['_GETREHEARSALREQUEST']._serialized_end=838
+  _globals['_LISTREHEARSALSREQUEST']._serialized_start=840
+  _globals['_LISTREHEARSALSREQUEST']._serialized_end=863
+  _globals['_LISTREHEARSALSRESPONSE']._serialized_start=865
+  _globals['_LISTREHEARSALSRESPONSE']._serialized_end=948
+  _globals['_CHANGESERVICE']._serialized_start=951
+  _globals['_CHANGESERVICE']._serialized_end=1399
 # @@protoc_insertion_point(module_scope)

@@ -30,7 +30,7 @@ class GetSettingsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class UpdateSettingsRequest(_message.Message):
-    __slots__ = ("values", "reset", "reason", "request_id", "gate", "policy")
+    __slots__ = ("values", "reset", "reason", "request_id", "gate")
     class ValuesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -43,14 +43,12 @@ class UpdateSettingsRequest(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     GATE_FIELD_NUMBER: _ClassVar[int]
-    POLICY_FIELD_NUMBER: _ClassVar[int]
     values: _containers.ScalarMap[str, str]
     reset: _containers.RepeatedScalarFieldContainer[str]
     reason: str
     request_id: str
     gate: GateOptions
-    policy: bytes
-    def __init__(self, values: _Optional[_Mapping[str, str]] = ..., reset: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[GateOptions, _Mapping]] = ..., policy: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, values: _Optional[_Mapping[str, str]] = ..., reset: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[GateOptions, _Mapping]] = ...) -> None: ...
 
 class GateOptions(_message.Message):
     __slots__ = ("rehearse", "force_reason", "dry_run")
