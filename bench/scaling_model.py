@@ -32,7 +32,7 @@ class SimulatedScalers(Protocol):
     count: int
 
     def decide(
-        self, second: int, busy: np.ndarray, queued: np.ndarray, ready: np.ndarray
+        self, second: int, busy: np.ndarray, queued: np.ndarray, ready: np.ndarray, /
     ) -> np.ndarray:
         """Return the wanted replicas."""
 
@@ -54,7 +54,7 @@ class ProductionScalers:
         self._ended = deque([(0, 0)])
 
     def decide(
-        self, second: int, busy: np.ndarray, queued: np.ndarray, ready: np.ndarray
+        self, second: int, busy: np.ndarray, queued: np.ndarray, _ready: np.ndarray, /
     ) -> np.ndarray:
         """Report what a gateway would report, and train when the scaler asks for it."""
         if second // 60 not in self.is_learned:
@@ -127,7 +127,7 @@ class ReactiveScalers:
         self._second = -1
 
     def decide(
-        self, second: int, busy: np.ndarray, queued: np.ndarray, ready: np.ndarray
+        self, second: int, busy: np.ndarray, queued: np.ndarray, ready: np.ndarray, /
     ) -> np.ndarray:
         """Return the highest need within the scale-down delay."""
         stable, panic = np.ceil(self._means(second, busy + queued) / self._target)

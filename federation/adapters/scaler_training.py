@@ -35,7 +35,7 @@ async def train_next(
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             output = await run_limited(COMMAND, stdin, cpu_s=_MAX_CPU_S, memory=_MAX_MEMORY)
-        policy = msgspec.json.decode(output, type=ScalingPolicy)
+        policy: ScalingPolicy = msgspec.json.decode(output, type=ScalingPolicy)
     except (OSError, msgspec.DecodeError) as exc:
         _log.error("cannot train a scaler", path=path, region=region, error=repr(exc))
         policy = request.untrained  # Other services get their turn, and this one retries later.

@@ -14,6 +14,7 @@ from serverlib.runtime.effects import Erase, Write
 
 PATH = "demo/web"
 REGION = "core"
+IDLE = RegionDemand()
 GOAL = ScalingGoal(
     concurrency=2, wait_cost=20, scale_down_after_ms=30_000, min_replicas=0, max_replicas=20
 )
@@ -49,7 +50,7 @@ class ScaledService:
                 del rows[effect.kind, effect.key]
         return rows
 
-    def run(self, steps: int, demand: RegionDemand | None = RegionDemand()) -> int:
+    def run(self, steps: int, demand: RegionDemand | None = IDLE) -> int:
         """Report the same demand in each step, and return the last number of replicas."""
         for _ in range(steps):
             self.boot_ms += STEP_MS

@@ -131,6 +131,13 @@ def _read_source(
     yield "    except ValueError as error: raise FieldError(str(error), f) from None"
 
 
+def _has_explicit_zero(match: Match) -> bool:
+    """Return whether a scalar is `optional` in the message, to tell 0 from another default."""
+    return (
+        match.descriptor.has_presence and match.fallback is not NODEFAULT and bool(match.fallback)
+    )
+
+
 def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
     """Return the expression that reads one field, and whether it can raise."""
     name = match.name
@@ -141,10 +148,8 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
         unset = "None" if match.optional else "missing()"
     time = "0" if match.fallback is NODEFAULT else unset  # 0 means not set
     match match.kind:
-        case FieldKind.SCALAR if match.optional:
-            return f"{value} if {has} else None", False
-        case FieldKind.SCALAR if zero_is_unset and match.descriptor.has_presence:
-            return f"{value} if {has} else {unset}", False
+        case FieldKind.SCALAR if match.optional or _has_explicit_zero(match):
+            return f"{value} if {has} else {None if match.optional else unset}", False
         case FieldKind.SCALAR if (
             zero_is_unset and match.fallback is not NODEFAULT and match.fallback
         ):
@@ -214,7 +219,7 @@ def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:
     name, target = match.name, f"pb.{match.pb}"
     given = "if v is not None: " if match.optional else ""
     match match.kind:
-        case FieldKind.SCALAR if zero_is_unset and match.descriptor.has_presence and not given:
+        case FieldKind.SCALAR if not match.optional and _has_explicit_zero(match):
             return (f"if v != d_{name}: {target} = v",)
         case FieldKind.SCALAR:
             return (f"{given or 'if v: '}{target} = v",)
