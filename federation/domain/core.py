@@ -671,9 +671,7 @@ class FederationCore:
                 self.router.weights = event.weights
                 self.queue.wake(self.effects.now.boot_ns)
             case events.EtcdObserved():
-                self.circuit_breaker.on_etcd_observed(event)
-                if event.mark is not None:
-                    self.generations.check_mark(event.mark, "etcd")
+                self._on_etcd_observed(event)
             case events.SetProject() | events.SetAccount() | events.UsageRated():
                 self._change_limits(event)
             case events.SetMember():
@@ -713,6 +711,11 @@ class FederationCore:
             return None
         name = f"projects/{project}/services/{spec.name}"
         return access_error(self.members, user, AccessKind.CHANGE, name, service.user)
+
+    def _on_etcd_observed(self, event: events.EtcdObserved) -> None:
+        self.circuit_breaker.on_etcd_observed(event)
+        if event.mark is not None:
+            self.generations.check_mark(event.mark, "etcd")
 
     def _set_member(self, event: events.SetMember) -> None:
         self.members.set(event)
