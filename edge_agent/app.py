@@ -68,6 +68,7 @@ from edge_agent.selftest.result import Support, advertise, restrict
 from edge_agent.selftest.trials import TrialSettings
 from edge_agent.selftest.yielding import yield_problems
 from edge_agent.site_network.monitor import SiteMonitor
+from edge_agent.software.conda import cuda_version
 from edge_agent.software.driver_check import DriverCheckStep
 from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PythonStep
@@ -653,7 +654,9 @@ class Application:
             ],
             inputs=[inputs],
             environment=[
-                PythonStep(settings.python, sandbox, cache, host_path),
+                PythonStep(
+                    settings.python, sandbox, cache, host_path, cuda_version(self._capability)
+                ),
                 DriverCheckStep(
                     self._capability, with_python=True, checks_setup=not sandbox.unavailable
                 ),

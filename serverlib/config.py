@@ -262,7 +262,7 @@ class MirroredNetworkSection(NetworkSection):
 
     mirrors: Annotated[dict[str, str], AfterValidator(_mirrors)] = Field(
         default={},
-        description='URLs of mirrors for `packages`, `hub` and registries, such as `"docker.io"`.',
+        description='Mirror URLs for `packages`, `conda`, `hub` and registries like `"docker.io"`.',
     )
 
 

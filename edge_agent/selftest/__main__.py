@@ -109,6 +109,7 @@ async def _report(
         "image_users": support.image_users,
         "has_rdma": support.has_rdma,
         "disk_quotas": support.disk_quotas,
+        "conda_builds": support.conda_builds,
         "bucket_mounts": support.bucket_mounts,
         "yielding": yield_problems(support.cgroup, directory.parent, node),
         "compiler": missing_compiler(settings.task_path),

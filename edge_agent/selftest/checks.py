@@ -138,6 +138,8 @@ class _Checks:
             support = changed(support, devices=self._closed_devices(self._indexes, results[0]))
         if support.tasks:
             return support
+        lacks_conda = remedies.missing_programs("micromamba")
+        support = changed(support, conda_builds=lacks_conda and remedies.FOR_CONDA)
         support = await self._check_bucket_mounts(support)
         return await self._check_rdma(await self._check_disk_quotas(support))
 

@@ -28,6 +28,7 @@ FOR_MISSING_VERBS = (
     "the node has InfiniBand, but no /dev/infiniband; run `modprobe -a ib_uverbs rdma_ucm` as "
     "root, or pass that directory to the agent's container"
 )
+FOR_CONDA = "micromamba is not installed; put it into /usr/local/bin (https://mamba.readthedocs.io)"
 FOR_DISK_QUOTAS = (
     "for a limit from the kernel, run the agent as root on Linux 5.14 or later, with state_dir on "
     "ext4 or XFS that is mounted with prjquota. A loop file is enough "

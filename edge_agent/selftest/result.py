@@ -39,6 +39,7 @@ class Support(Value, frozen=True, kw_only=True):
             on most nodes, so it is not among the `problems`.
         bucket_mounts: Inputs cannot have `mode: mount`. It is optional, so it is not among the
             `problems`.
+        conda_builds: `run.python` cannot be a conda environment. It is optional, too.
         cgroup: The supervisor's `cgroup` argument.
     """
 
@@ -59,6 +60,7 @@ class Support(Value, frozen=True, kw_only=True):
     devices: Mapping[int, str] = field(default_factory=dict)
     disk_quotas: str = NEEDS_SANDBOX
     bucket_mounts: str = NEEDS_SANDBOX
+    conda_builds: str = "no task can run"
     cgroup: str = "none"
 
     @property
@@ -179,6 +181,8 @@ def advertise(
         tags["image_users"] = "true"
     if network != NO_NETWORK and not support.bucket_mounts:
         tags["bucket_mounts"] = "true"
+    if not support.conda_builds:
+        tags["conda_builds"] = "true"
     if not support.has_network_namespaces:
         tags["network_namespaces"] = "false"
     if support.device_images:

@@ -71,6 +71,8 @@ def describe_change(before: NodeState, after: NodeState) -> str:
         changes.append(f"veth {'fails' if after.support.veth else 'works'}")
     if bool(after.support.bucket_mounts) != bool(before.support.bucket_mounts):
         changes.append(f"bucket mounts {'fail' if after.support.bucket_mounts else 'work'}")
+    if bool(after.support.conda_builds) != bool(before.support.conda_builds):
+        changes.append(f"conda builds {'fail' if after.support.conda_builds else 'work'}")
     return ", ".join(changes)
 
 

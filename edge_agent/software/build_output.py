@@ -35,6 +35,10 @@ class BuildProgress:
         self._phase = "resolving packages"
         self._active: dict[str, str] = {}
 
+    def begin(self, phase: str) -> None:
+        """Name a step that reports no progress of its own."""
+        self._phase = phase
+
     def on_line(self, line: str) -> None:
         """Take a line of uv's output."""
         if not (match := _ACTIVITY.match(line)):

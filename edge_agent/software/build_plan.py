@@ -11,9 +11,11 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import PurePosixPath
 from typing import Any
 
+from edge_agent.run_files.directories import INSIDE
+from edge_agent.software.conda_file import read_conda_file
 from edge_agent.software.outage import origins_in
 from edge_agent.software.requirements import ARCHIVES, VARIABLE_REFERENCE, PipRequirements
-from intertie.base.values import Value, changed
+from intertie.base.values import Value, changed, field
 from intertie.errors import invalid
 from intertie.model.spec import PythonSpec
 
@@ -24,6 +26,7 @@ _ALL_INDEXES = "--index-strategy=unsafe-best-match"
 _OTHER_FORMAT = re.compile(r"pylock\.(.+\.)?toml|setup\.cfg|.+\.py")
 _METADATA = re.compile(
     r"pyproject\.toml|setup\.(py|cfg)|uv\.(toml|lock)|\.python-version|requirements.*\.(txt|in)"
+    r"|repodata\.json.*"
 )
 
 
@@ -40,6 +43,7 @@ class BuildPlan(Value, frozen=True, kw_only=True):
         variables: The names of the variables that the files refer to as `${NAME}`.
         has_index: Whether the files name their own default index.
         origins: The servers that the files name, as in `https://example.com`.
+        conda_variables: The `variables` of a conda environment file.
         warnings: Messages for the user.
     """
 
@@ -52,6 +56,7 @@ class BuildPlan(Value, frozen=True, kw_only=True):
     variables: tuple[str, ...] = ()
     has_index: bool = False
     origins: tuple[str, ...] = ()
+    conda_variables: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
 
 
@@ -97,6 +102,7 @@ def plan_build(
     pip = PipRequirements(files, read_and_record, variables)
     plan = BuildPlan()
     targets: list[str] = []
+    written = {}
     if name in ("pyproject.toml", "uv.lock"):
         try:
             plan, targets = _plan_project(python, files, read_and_record)
@@ -107,18 +113,22 @@ def plan_build(
         read_and_record(python.file)
         plan = BuildPlan(is_local=True)
         targets = ["-r", f"./{python.file}"]
+    elif python.is_conda:
+        plan, written["conda.yml"] = _plan_conda(python, read_and_record(python.file), pip)
     elif python.file:
         pip.add_file(python.file)
     inline = "\n".join(python.requirements)
     pip.add_text("requirements", inline)
 
-    written = {"sources.txt": "\n".join(pip.source_lines)}
+    written["sources.txt"] = "\n".join(pip.source_lines)
     for kind, lines in (("requirements", pip.lines), ("constraints", pip.constraints)):
         if lines and (targets or pip.lines):
             written[f"{kind}.txt"] = "\n".join(lines)
             targets.append(f"--{kind}={BUILD_HOME}/{kind}.txt")
     mode = [f"--project={plan.project}"] if plan.project else ["--no-config", _ALL_INDEXES]
-    install = (*_INSTALL, *mode, *pip.options)
+    install = (*_INSTALL, *mode, *map(_with_absolute_links, pip.options))
+    if python.is_conda and pip.is_local and targets:  # conda runs pip beside the file.
+        targets.append(f"--directory=./{posixpath.dirname(python.file)}")
     text = "\n".join([inline, *texts.values()])
     plan = changed(
         plan,
@@ -132,6 +142,28 @@ def plan_build(
     )
     metadata = filter(_is_metadata, files) if plan.is_local else ()
     return BuildInputs(plan=plan, key_files=frozenset({*texts, *metadata}), written=written)
+
+
+def _plan_conda(python: PythonSpec, text: str, pip: PipRequirements) -> tuple[BuildPlan, str]:
+    """Add the file's `pip` section to `pip`. Return the plan and the file for micromamba."""
+    file = read_conda_file(python, text)
+    pip.add_text(f"{python.file}, section pip", "\n".join(file.pip_lines))
+    plan = BuildPlan(
+        is_local=file.has_local_channel,
+        conda_variables=file.variables,
+        warnings=tuple(file.warnings),
+    )
+    return plan, file.for_micromamba
+
+
+def as_pip_arguments(command: tuple[str, ...]) -> list[str]:
+    """Translate one of `BuildPlan.commands` for pip, which refuses any other option of uv."""
+    arguments = [each for each in command if each not in ("--no-config", _ALL_INDEXES)]
+    return [re.sub("^(--requirement|--constraint)s=", r"\1=", each) for each in arguments]
+
+
+def _with_absolute_links(option: str) -> str:
+    return re.sub("^--find-links=(?!/|file:)", f"--find-links={INSIDE.work}/", option)
 
 
 def _is_metadata(path: str) -> bool:

@@ -1,4 +1,4 @@
-"""Run one build of a Python environment, or of its project layer, with uv.
+"""Run one build of a Python environment, or of its project layer, with uv and micromamba.
 
 Installing a package can run the task's code. The build therefore runs in the sandbox, and only the
 same project uses its result. The user's stored downloads are writable only in steps that run no
@@ -17,6 +17,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import NoReturn
 
 import msgspec
 import uv
@@ -28,12 +29,13 @@ from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage, ker
 from edge_agent.run_files.steps import Image, Mount, StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox.egress import EgressPolicy
+from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
-from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox
+from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox, program
 from edge_agent.sandbox.site import INDEX_ONLY, proxy_user, server_of
-from edge_agent.software import outage, probe
+from edge_agent.software import conda, outage, probe
 from edge_agent.software.build_output import BuildProgress, remedies_for, warnings_in
-from edge_agent.software.build_plan import BUILD_HOME, BuildPlan
+from edge_agent.software.build_plan import BUILD_HOME, BuildPlan, as_pip_arguments
 from edge_agent.software.index import PYPI_SERVERS, index_servers
 from edge_agent.software.interpreters import content_digest
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
@@ -54,6 +56,9 @@ LOCAL = "/intertie/local"
 LAYER = f"{LOCAL}/project"
 TOOLS = "/intertie/tools"
 _UV = f"{TOOLS}/uv"
+_MICROMAMBA = f"{TOOLS}/micromamba"
+_MIN_PYTHON = (3, 8)
+"""The oldest one that uv and `install_packages.py` support."""
 _DOWNLOADS = "/intertie/downloads"
 _STORED = "/intertie/stored"
 _UV_BUILDS = "builds-v0"
@@ -98,6 +103,7 @@ class BuildReport(Value, frozen=True, kw_only=True):
         packages: The installed packages that reveal a runtime, as `NAME-VERSION`.
         new_wheels: The wheels that the stored downloads lack, as `NAME==VERSION`.
         python_version: The version of the environment's Python.
+        activation: Set for a conda environment.
     """
 
     local: tuple[str, ...]
@@ -108,6 +114,7 @@ class BuildReport(Value, frozen=True, kw_only=True):
     packages: tuple[str, ...] = ()
     new_wheels: tuple[str, ...] = ()
     python_version: tuple[int, ...] = ()
+    activation: conda.Activation | None = None
 
     @classmethod
     def read(cls, entry: Path) -> "BuildReport":
@@ -146,6 +153,7 @@ class _Job:
     progress: BuildProgress
     stored: Path
     scratch: Path
+    activation: conda.Activation | None
 
     def with_mount(self, mount: Mount) -> "_Job":
         return replace(self, mounts=[*self.mounts, mount])
@@ -205,6 +213,7 @@ class PythonBuilder:
                 progress=BuildProgress(run.secrets.values()),
                 stored=downloads / "stored",
                 scratch=scratch,
+                activation=BuildReport.read(base).activation if base else None,
             )
             with kernel_limit(entry, max_bytes), kernel_limit(downloads, used + max_bytes):
                 await self.plan(run, changed(build.request, source=str(source), home=str(home)))
@@ -260,7 +269,8 @@ class PythonBuilder:
         job.stored.chmod(0o755)
         (job.stored / _UV_BUILDS).touch()
         try:
-            report = await self._install(job)
+            is_new_conda = job.build.request.python.is_conda and not job.rebuild
+            report = await (self._install_conda(job) if is_new_conda else self._install(job))
         finally:
             await asyncio.to_thread(remove_tree, str(job.scratch))
         if wheels := list(filter(_PINNED.fullmatch, report.new_wheels)):
@@ -284,7 +294,8 @@ class PythonBuilder:
         argv += self.sources(job.build)[0]
         env = {"UV_PYTHON_INSTALL_DIR": f"{BUILD_HOME}/python"}
         stdin = "\n".join([sources, *wheels])
-        fetch = partial(self._run, replace(job, mounts=mounts), env=env, stdin=stdin, cwd="/")
+        job = replace(job, mounts=mounts, activation=None)
+        fetch = partial(self._run, job, env=env, stdin=stdin, cwd="/")
         result = await fetch([*argv, "--no-deps"])
         if not result.code:
             # Only resolving stores the metadata, for which a plain index sends the whole wheel.
@@ -297,17 +308,103 @@ class PythonBuilder:
         for half in (wheels[::2], wheels[1::2]):
             await self._store_wheels(job, half, version, sources)
 
+    async def _install_conda(self, job: _Job) -> BuildReport:
+        """Create a conda environment, and install its `pip` section into it."""
+        await self._create_conda(job)
+        activation = await self._activate_conda(job)
+        job = replace(job, activation=activation)
+        report = BuildReport(local=(), dependencies="", has_generated=False, activation=activation)
+        if job.build.plan.commands and activation.python_version >= _MIN_PYTHON:
+            job.progress.begin("resolving pip packages")
+            report = await self._install(job)
+        elif job.build.plan.commands:
+            await self._install_with_pip(job)
+        if activation.python_version >= (3, 5):
+            job.progress.begin("compiling packages")
+            workers = f"-j{build_limits(job.build.run).workers}"
+            library = "{}/lib/python{}.{}".format(VENV, *activation.python_version)
+            # It fails for modules with invalid syntax, which many packages have as test data.
+            await self._run(
+                job, (f"{VENV}/bin/python", "-Im", "compileall", "-qq", workers, library), {}
+            )
+        return report
+
+    async def _create_conda(self, job: _Job) -> None:
+        """Download first. Linking runs the packages' scripts, which must not change downloads."""
+        build = job.build
+        server = conda.channel_server(build.variables, self._sandbox.variables())
+        stored = f"{_STORED}/{conda.cache_name(server)}"
+        create = [_MICROMAMBA, "create", "--yes", "--no-rc", f"--file={BUILD_HOME}/conda.yml"]
+        create += [f"--channel-alias={server}", "--always-copy", "--no-pyc"]
+        env = {
+            "MAMBA_ROOT_PREFIX": conda.ROOT_PREFIX,
+            "MAMBA_EXTRACT_THREADS": str(build_limits(build.run).workers),
+            "MAMBA_USE_LOCKFILES": "false",
+            "MAMBA_SSL_VERIFY": self._environment(build, has_ca=True)["SSL_CERT_FILE"],
+        }
+        mount = Mount(source=str(job.stored), target=_STORED)
+        job.progress.begin("resolving and downloading conda packages")
+        result = await self._run(
+            job.with_mount(changed(mount, writable=True)),
+            [*create, f"--prefix={BUILD_HOME}/unused", "--download-only"],
+            env | {"CONDA_PKGS_DIRS": stored},
+        )
+        if not result.code:
+            job.progress.begin("installing conda packages")
+            result = await self._run(
+                job.with_mount(mount),
+                [*create, f"--prefix={VENV}", "--repodata-ttl=86400"],
+                env | {"CONDA_PKGS_DIRS": f"{_DOWNLOADS}/conda,{stored}"},
+            )
+        if result.code:
+            await self._raise_failure(build, "micromamba", result)
+
+    async def _activate_conda(self, job: _Job) -> conda.Activation:
+        declared = job.build.plan.conda_variables
+        # The result is stored, so it must contain no secret and no directory of the build.
+        job = replace(job, build=replace(job.build, variables={}))
+        env = dict.fromkeys(("HOME", "TMPDIR"), INSIDE.scratch)
+        env |= {"MAMBA_ROOT_PREFIX": conda.ROOT_PREFIX, "CONDA_SHLVL": "0", **declared}
+        shell = ("/bin/sh", "-c", 'exec "$(command -v bash || echo sh)" -c "$0" "$@"')
+        result = await self._run(job, (*shell, conda.ACTIVATE, _MICROMAMBA, VENV), env)
+        if result.code:
+            await self._raise_failure(job.build, "activation", result)
+        return conda.parse_activation(result.stdout, declared)
+
+    async def _install_with_pip(self, job: _Job) -> None:
+        """Install requirements with the pip of a conda environment that is too old for uv."""
+        plan = job.build.plan
+        if plan.is_local:
+            problem = "local paths need Python 3.8; use PYTHONPATH in run.env instead"
+            raise invalid("run.python", problem)
+        arguments = [*as_pip_arguments(plan.commands[0]), *self.sources(job.build)[0]]
+        result = await self._run(job, (f"{VENV}/bin/python", "-m", *arguments), {})
+        if result.code:
+            await self._raise_failure(job.build, "pip", result)
+
+    async def _raise_failure(self, build: PythonBuild, step: str, result: HelperResult) -> NoReturn:
+        """Raise the error of a conda build. As in `_install`, only a real outage earns a retry."""
+        message = conda.without_noise(error_output(result))
+        text = f"run.python: {step} failed: {_shortened(message)}"
+        if await self._is_source_down(build, message):
+            raise error(Reason.UNREACHABLE, text, remedy=self._sandbox.settings.egress_remedy)
+        if self._offline_servers(build) is not None:
+            text += "\nThe task has no network, so conda reaches only the site's mirror."
+        raise error(Reason.INVALID_FIELD, text)
+
     async def _install(self, job: _Job) -> BuildReport:
         """Run uv. Only an outage that the node itself has seen gives the run another attempt."""
         build = job.build
         # A short outage is over before it can be seen, so uv gets a second try.
         for is_first in (True, False):
             wheels_only = is_first and not build.plan.is_local and not job.rebuild
+            wheels_only &= job.activation is None  # Conda's Python is the task's code.
             result = await self._try_install(job, wheels_only=wheels_only)
             if wheels_only and result.code and _UV_BUILDS.encode() in result.stderr:
                 result = await self._try_install(job, wheels_only=False)
             if not result.code:
-                return await asyncio.to_thread(_report_of, result, build.run)
+                report = await asyncio.to_thread(_report_of, result, build.run)
+                return changed(report, activation=job.activation)
             message = _uv_message(error_output(result))
             if not outage.is_network_error(message):
                 break
@@ -333,6 +430,8 @@ class PythonBuilder:
         has_index = build.plan.has_index or "--no-index" in options
         if not has_index and _INDEX_VARIABLES.isdisjoint({*variables, *sandbox.variables()}):
             sources += PYPI_SERVERS
+        if build.request.python.is_conda:
+            sources.append(conda.channel_server(build.variables, sandbox.variables()))
         if build.request.python.version or build.plan.project:
             sources += _INTERPRETER_SOURCES
         origins = outage.origins_in(" ".join(sources)).union(build.plan.origins)
@@ -354,7 +453,7 @@ class PythonBuilder:
         return result.code == probe.DOWN
 
     async def _try_install(self, job: _Job, *, wheels_only: bool) -> HelperResult:
-        if job.rebuild:
+        if job.rebuild or job.activation:
             return await self._install_packages(job, wheels_only=False)
         plan = job.build.plan
         version = job.build.request.python.version
@@ -411,7 +510,7 @@ class PythonBuilder:
             "stored": "" if wheels_only else _STORED,
             "uv": _UV,
             "commands": self._commands(job),
-            "inherit": job.build.image is not None,
+            "inherit": job.build.image is not None and job.activation is None,
             "rebuild": job.rebuild,
             "reported_packages": ANY_MARKER,
             "layer": LAYER if job.rebuild else LAYER.replace(LOCAL, ROOT),
@@ -457,10 +556,14 @@ class PythonBuilder:
             # An image may have no certificates, or lack the CA of the operator's index.
             "ca.pem": system_ca_file(),
             "wheels": self._settings.wheel_dir,
+            "micromamba": program("micromamba") if build.request.python.is_conda else "",
         }
         mounts = [Mount(source=at, target=f"{TOOLS}/{name}") for name, at in tools.items() if at]
         mounts += job.mounts
         env = {**self._environment(build, has_ca=bool(tools["ca.pem"])), **env}
+        if job.activation:  # Source packages are built with the environment's compilers.
+            env = {**env, **job.activation.variables, **build.variables}
+            env["PATH"] = ":".join((*job.activation.path, env.get("PATH", SYSTEM_PATH)))
         max_bytes, _ = build_size_limit(build.run.command.disk, self._settings.max_bytes)
         limits = changed(build_limits(build.run), disk_bytes=max_bytes)
         policy = await self._egress_policy(build)

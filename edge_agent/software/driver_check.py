@@ -89,7 +89,8 @@ def check_driver(prepared: Prepared, device: Device, node: NodeCapability) -> Pr
             needed += "-compat"
         elif compat_supports(env, driver):
             # Older CDI files have no hook that puts these libraries before the host's.
-            path = ":".join(filter(None, (directory, env.get("LD_LIBRARY_PATH"))))
+            others = {**env, **prepared.env}.get("LD_LIBRARY_PATH")
+            path = ":".join(filter(None, (directory, others)))
             return changed(prepared, env={**prepared.env, "LD_LIBRARY_PATH": path})
     raise DriverMismatchError(message.encode(errors="replace").decode(), needed)
 

@@ -10,6 +10,7 @@ PYPI_SERVERS = ("https://pypi.org", "https://files.pythonhosted.org")
 _DEFAULT_INDEX = re.compile(r"(PIP|UV)_INDEX_URL|UV_DEFAULT_INDEX|PIP_NO_INDEX")
 _SOURCE = re.compile(
     r"(PIP|UV)_((EXTRA_)?INDEX(_URL)?|DEFAULT_INDEX|FIND_LINKS|PYTHON_INSTALL_MIRROR)"
+    r"|(CONDA|MAMBA)_CHANNEL_ALIAS"
 )
 
 

@@ -32,6 +32,7 @@ from edge_agent.software.builder import (
     PythonBuilder,
     build_limits,
 )
+from edge_agent.software.conda import channel_server
 from edge_agent.software.limits import error_output
 from edge_agent.software.planner import PlanRequest
 from intertie.base.values import changed
@@ -49,7 +50,7 @@ _GLIBC_LOADERS = ("/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1")
 _BUILD_VARIABLE = re.compile(
     r"(PIP|UV)_((EXTRA_)?INDEX_URL|FIND_LINKS)|PIP_TRUSTED_HOST|UV_(DEFAULT_INDEX|INSECURE_HOST)"
     r"|UV_INDEX(_\w+_(USERNAME|PASSWORD))?|(C|CPP|CXX|LD)FLAGS|CMAKE_\w+|TORCH_CUDA_ARCH_LIST"
-    r"|SETUPTOOLS_SCM_\w+"
+    r"|SETUPTOOLS_SCM_\w+|CONDA_OVERRIDE_\w+|(CONDA|MAMBA)_CHANNEL_ALIAS"
 )
 """Variables that a build gets unasked. With all, each member of a sweep would need a build."""
 BUILD_ALLOWANCE_MS = 600_000
@@ -57,11 +58,20 @@ BUILD_ALLOWANCE_MS = 600_000
 
 
 class PythonStep:
-    """The staging step for `run.python`. `host_path` is the PATH of tasks without an image."""
+    """The staging step for `run.python`.
+
+    `host_path` is the PATH of tasks without an image, and `cuda` the version for conda's solver.
+    """
 
     def __init__(
-        self, settings: PythonSettings, sandbox: Sandbox, cache: DirectoryCache, host_path: str
+        self,
+        settings: PythonSettings,
+        sandbox: Sandbox,
+        cache: DirectoryCache,
+        host_path: str,
+        cuda: str = "",
     ) -> None:
+        self._cuda = cuda
         self._settings = settings
         self._sandbox = sandbox
         self._cache = cache
@@ -112,14 +122,15 @@ class PythonStep:
         is_on_host = bool(self._sandbox.unavailable)
         venv = f"{base}/venv" if is_on_host else VENV
         mounts = [*prepared.mounts, Mount(source=str(base), target=ROOT)]
-        path = [f"{venv}/bin", *prepared.path]
+        conda = report.activation
+        path = [*(conda.path if conda else [f"{venv}/bin"]), *prepared.path]
         if report.local:
             mounts.append(Mount(source=str(layer), target=LOCAL))
             path.insert(0, f"{LAYER.replace(LOCAL, str(layer)) if is_on_host else LAYER}/bin")
-        env = {**prepared.env, "VIRTUAL_ENV": venv}
+        env = {**prepared.env, **(conda.variables if conda else {"VIRTUAL_ENV": venv})}
         found = (*build.plan.warnings, *BuildReport.read(base).warnings, *report.warnings)
         warnings = prepared.warnings + format_warnings(found)
-        prepared = changed(prepared, packages=report.packages)
+        prepared = changed(prepared, packages=report.packages + (conda.packages if conda else ()))
         return changed(prepared, mounts=tuple(mounts), env=env, path=tuple(path), warnings=warnings)
 
     async def _find_or_build(self, build: PythonBuild, identity: list[str]) -> tuple[Path, Path]:
@@ -178,6 +189,8 @@ class PythonStep:
             raise invalid("run.python", "needs glibc, which the image lacks; use a Debian variant")
         env = run.command.execution.env
         known = {**expand_variables(env, run.secrets), **run.secrets}
+        if python.is_conda:
+            known.setdefault("CONDA_OVERRIDE_CUDA", self._cuda)
         request = PlanRequest(
             python=python,
             work=run.directories.work,
@@ -206,6 +219,8 @@ class PythonStep:
             # network must not get the code of one without.
             *(str(bool(self._sandbox.unavailable)), run.command.execution.network),
         ]
+        if python.is_conda:
+            identity.append(channel_server(self._sandbox.variables()))
         if plan.is_local:
             # The task's code can write to the environment, and the identity does not cover it.
             identity.append(run.command.principal)

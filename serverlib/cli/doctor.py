@@ -127,6 +127,9 @@ def _results(report: Mapping[str, Any]) -> dict[str, str]:
     results["bucket_mounts"] = "inputs can have `mode: mount`"
     if why := report["bucket_mounts"]:
         results["bucket_mounts"] = f"not offered: {why}"
+    results["conda_builds"] = "run.python can be an environment.yml"
+    if why := report["conda_builds"]:
+        results["conda_builds"] = f"not offered: {why}"
     results["disk_limits"] = "project quotas: the kernel enforces resources.disk"
     if why := report["disk_quotas"]:
         results["disk_limits"] = f"scan, so a task can exceed resources.disk for a while: {why}"

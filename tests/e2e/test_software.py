@@ -14,6 +14,7 @@ from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
 from tests.support.canaries import files_with
 from tests.support.cluster import User, last_run
+from tests.support.conda import local_channel, needs_micromamba
 from tests.support.python_builds import tiny_project, write_files
 from tests.support.registry import (
     CREDENTIALS,
@@ -316,3 +317,52 @@ async def test_a_workspace_keeps_the_home_of_an_images_user_and_outlives_jupyter
     found = cli("task", "exec", "lab", "--", "sh", "-c", "stat -c '%a %U' ~/id; cat id")
     assert found.stdout == "600 app\nkey\n", found.stderr
     assert cli("workspace", "delete", "lab", "--yes").returncode == 0
+
+
+CONDA = (
+    f"files: {[{'path': path} for path in local_channel('channel')]}, "
+    "python: environment.yml, env: {RATE: own}"
+)
+CONDA_FILE = "channels: [./channel]\nvariables: {RATE: file, MODE: it's}\ndependencies: "
+
+
+@pytest.mark.heavy
+@needs_micromamba
+@pytest.mark.parametrize("has_image", [False, True])
+async def test_conda_in_a_task_a_workspace_and_a_service(
+    site: SoftwareCluster, user: User, tmp_path: Path, has_image: bool
+) -> None:
+    write_files(tmp_path, {"environment.yml": f"{CONDA_FILE}[tool]", **local_channel("channel")})
+    run = CONDA
+    if has_image:
+        resolver = str(next(Path("/usr/lib").glob("*/libresolv.so.2")))
+        layers = (busybox_layer(), python_layer(), layer(host_files={resolver: Path(resolver)}))
+        env = ["PATH=/bin:/usr/bin", "CONDA_PREFIX=/opt/conda", "CONDA_SHLVL=1"]
+        site.registry.push("glibc", *layers, Env=env)
+        run += f", image: {site.registry.address}/glibc"
+    script = "echo $(tool) $RATE $MODE $TOOL_HOME"
+    expected = "tool 2 own it's /intertie/python/venv/tool\n"  # Version 2 needs CUDA.
+    task = await submit(user, f"run: {{{run}, command: [sh, -c, '{script}']}}", tmp_path)
+    assert await output(user, task) == expected
+
+    client = user.client
+    text = "name: lab\nkind: workspace\nresources: {cpu: 0.5, memory: 256MiB, disk: 64MiB}"
+    await client.create_workspace(parse_spec(f"{text}\nrun: {{{run}}}".encode()), base=tmp_path)
+    name = str((await client.wait_for_workspace("lab")).task.name)
+    printed = [each.stdout async for each in client.exec(name, ["sh", "-c", script])]
+    await client.delete_workspace("lab")
+    assert b"".join(printed).decode() == expected
+
+    server = "[sh, -c, 'tool && exec python3 -m http.server $PORT']"
+    text = f"name: web\nkind: service\nservice: {{}}\nrun: {{{run}, command: {server}}}"
+    await client.wait_for_service("web", (await submit(user, text, tmp_path)).id)
+    await client.delete_service("web")
+
+
+@pytest.mark.heavy
+@needs_micromamba
+async def test_conda_without_a_solution_fails_once(user: User, tmp_path: Path) -> None:
+    write_files(tmp_path, {"environment.yml": f"{CONDA_FILE}[tool=9]", **local_channel("channel")})
+    task = await user.wait(await submit(user, f"run: {{{CONDA}, command: [tool]}}", tmp_path), 180)
+    assert (task.failure_class, len(task.runs)) == (FailureClass.USER, 1)
+    assert "tool =9 * does not exist" in task.message

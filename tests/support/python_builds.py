@@ -102,7 +102,7 @@ class BuiltRun:
     async def shell(self, script: str) -> str:
         """Run a script in the work directory, and return its output."""
         argv = ("/bin/sh", "-ec", script)
-        env = {"PATH": ":".join((*self.prepared.path, SYSTEM_PATH))}
+        env = {**self.prepared.env, "PATH": ":".join((*self.prepared.path, SYSTEM_PATH))}
         work = self.directories.work
         if self.sandbox.unavailable:
             link_mounts(self.directories, self.prepared)
@@ -162,14 +162,16 @@ class BuildNode:
 
 
 @contextmanager
-def build_node(index_url: str) -> Iterator[BuildNode]:
+def build_node(index_url: str, *allow_egress: str) -> Iterator[BuildNode]:
     """Yield a node that reaches the loopback address, or skip the test if it has no sandbox."""
     if problem := host_problems()["network"]:
         pytest.skip(problem)
     directories = Directories(Path(tempfile.mkdtemp(prefix="it-")), None)
     try:
         directories.prepare()
-        settings = SandboxSection(allow_egress=["127.0.0.1:1024-65535"]).as_settings()
+        settings = SandboxSection(
+            allow_egress=["127.0.0.1:1024-65535", *allow_egress]
+        ).as_settings()
         sandbox = Sandbox(settings, directories.sandbox, 190_000 if os.geteuid() == 0 else None)
         sandbox.limit_helpers("auto", 4_096, 2_000)
         yield BuildNode(directories, sandbox, index_url)

@@ -17,7 +17,7 @@ MAX_PREPARATIONS = 9
 """How many one run may cause, one after another."""
 _FIRST_NUMBER = 100_000_000
 _MIN_STAGED_BYTES = 16 << 20
-_STAGING_PREFIXES = ("AWS_", "HF_", "PIP_", "UV_")
+_STAGING_PREFIXES = ("AWS_", "CONDA_", "HF_", "MAMBA_", "PIP_", "UV_")
 _GIT_PREFIXES = ("GIT", "GH_")
 
 

@@ -13,6 +13,7 @@ from intertie.model.spec import DataItem, RunSpec
 
 PROXY = "proxy"
 PACKAGES = "packages"
+CONDA = "conda"
 MODEL_HUB = "hub"
 NO_INDEX = "none"
 """The mirror of packages at a site that has only directories of wheels."""
@@ -53,6 +54,11 @@ MIRROR_KINDS = {
         probe_path="/pip/",
         variables=("UV_INDEX_URL", "PIP_INDEX_URL"),
         overrides=("PIP_NO_INDEX", "UV_DEFAULT_INDEX"),
+    ),
+    CONDA: MirrorKind(
+        origin="https://conda.anaconda.org",
+        probe_path="/robots.txt",
+        variables=("MAMBA_CHANNEL_ALIAS", "CONDA_CHANNEL_ALIAS"),
     ),
     MODEL_HUB: MirrorKind(
         origin="https://huggingface.co", probe_path="/robots.txt", variables=("HF_ENDPOINT",)
@@ -105,6 +111,8 @@ def sources_of(run: RunSpec, inputs: Iterable[DataItem]) -> list[str]:
     sources = set()
     if run.python is not None or _PIP_INSTALL.search(script):
         sources.add(PROXY if _OWN_INDEX.search(script) else PACKAGES)
+    if run.python is not None and run.python.is_conda:
+        sources.add(CONDA)
     if any(uri.startswith(HUB) for uri in uris):
         sources.add(MODEL_HUB)
     for kind in list(sources & MIRROR_KINDS.keys()):

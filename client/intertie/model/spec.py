@@ -161,13 +161,18 @@ class Gang(Value, frozen=True, kw_only=True):
 
 
 class PythonSpec(Value, frozen=True, kw_only=True):
-    """A Python environment that the node builds with uv (docs/tasks/environments.md)."""
+    """A Python environment that the node builds (docs/tasks/environments.md)."""
 
     requirements: tuple[str, ...] = ()
     file: str = ""
     version: str = ""
     extras: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
+
+    @property
+    def is_conda(self) -> bool:
+        """Whether `file` is a conda environment file."""
+        return self.file.endswith((".yml", ".yaml"))
 
 
 class Variant(Value, frozen=True, kw_only=True):

@@ -104,6 +104,7 @@ TAGS: Mapping[str, Tag] = {
     "python_builds": Tag(
         Flag(), "The node can build the environment of `run.python`.", default="true"
     ),
+    "conda_builds": Tag(Flag(), "The node has micromamba, for `environment.yml`.", default="false"),
     **{
         tag: Tag(Flag(), f"False while the node cannot reach the source `{name}`.", default="true")
         for name, tag in SOURCE_TAGS.items()
@@ -185,6 +186,7 @@ SANDBOX_TAGS = (
     "device_images",
     "image_users",
     "python_builds",
+    "conda_builds",
     *SOURCE_TAGS.values(),
     "bucket_mounts",
     "input_space",

@@ -62,8 +62,10 @@ async def show_spending(visit: Visit) -> Response:
     for row in rows:  # Several payers can have the same group. Currencies are never added up.
         costs[row["currency"]][row["group"]] += Decimal(row["cost"])
     values = {"rows": rows, "costs": costs, "notices": notices, "problem": problem}
-    values["daily"] = await _daily_costs(visit) if rows else {}
-    return visit.render("billing/spending.html", month=_month(visit), limit=MAX_ROWS, **values)
+    daily = await _daily_costs(visit) if rows else {}
+    return visit.render(
+        "billing/spending.html", month=_month(visit), limit=MAX_ROWS, daily=daily, **values
+    )
 
 
 async def _daily_costs(visit: Visit) -> dict[str, dict[str, Decimal]]:

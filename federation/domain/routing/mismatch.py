@@ -8,6 +8,7 @@ from intertie.model.inputs import VOLUME
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
     BUCKET_MOUNTS,
+    CONDA_BUILDS,
     DEVICE_IMAGES,
     GANG_NETWORK,
     IMAGES,
@@ -62,6 +63,7 @@ _TAG_ADVICE = {
         "The closest node cannot give its accelerators to an image: remove `run.image`, or "
         f"{_DOCTOR}"
     ),
+    CONDA_BUILDS: f"The closest node has no micromamba for conda: use an image, or {_DOCTOR}",
     PYTHON_BUILDS: f"The closest node cannot build `run.python`: {_DOCTOR}",
     **{
         tag: f"The closest node cannot reach the source `{source}` at present: wait, or {_DOCTOR}"

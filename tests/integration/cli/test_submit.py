@@ -255,3 +255,9 @@ def test_wait_with_json_prints_only_json_to_stdout(harness: CliHarness) -> None:
     out, _ = process.communicate(timeout=WAIT_TIMEOUT_S)
     assert json.loads(out)["state"] == "TASK_STATE_SUCCEEDED"
     assert process.returncode == 0
+
+
+def test_conda_needs_a_node_with_micromamba(harness: CliHarness) -> None:
+    (harness.path / "environment.yml").write_text("dependencies: [jq]")
+    result = harness.cli("plan", harness.task_file("conda"), "--set", "run.python=environment.yml")
+    assert "has no micromamba" in " ".join(result.stdout.split())

@@ -6,6 +6,7 @@ from intertie.model.inputs import MOUNT, cached_bytes, items_of, rounded_mib, vo
 from intertie.model.pool import LEVELS, ResourceRequest
 from intertie.model.requires import (
     BUCKET_MOUNTS,
+    CONDA_BUILDS,
     DEVICE_IMAGES,
     GANG_NETWORK,
     IMAGES,
@@ -87,6 +88,7 @@ def requirements(spec: TaskSpec) -> tuple[str, ...]:
         OWN_LOOPBACK: spec.connect and run.network != "none",
         PRIVATE_GANG: spec.connect and spec.gang is not None and spec.gang.nodes > 1,
         PYTHON_BUILDS: run.python is not None,
+        CONDA_BUILDS: run.python is not None and run.python.is_conda,
         INTERNET: run.network == "internet",
         GANG_NETWORK: spec.gang is not None and spec.gang.nodes > 1,
     }

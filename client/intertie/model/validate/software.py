@@ -82,10 +82,10 @@ def _check_python(path: str, python: PythonSpec, violations: Violations) -> None
         violations.add(f"{path}.version", 'must be a version such as "3.12" or "3.12.4"')
     if problem := python.file and relative_path_error(python.file):
         violations.add(f"{path}.file", problem)
-    elif python.file.endswith((".yml", ".yaml", "poetry.lock", "Pipfile", "Pipfile.lock")):
+    elif python.file.endswith(("conda-lock.yml", "poetry.lock", "Pipfile", "Pipfile.lock")):
         violations.add(
             f"{path}.file",
-            "must be a requirements file, pyproject.toml or uv.lock; for Conda, use run.image",
+            "must be a requirements file, pyproject.toml, uv.lock or environment.yml",
         )
     is_project = python.file.rpartition("/")[2] in ("pyproject.toml", "uv.lock")
     for field, names in (

@@ -49,7 +49,10 @@ def check_workspace(spec: TaskSpec, violations: Violations) -> None:
     for field in (field for field, is_set in only_for_tasks.items() if is_set):
         violations.contradiction(field, "does not apply to a workspace", remedy=f"Remove {field}.")
     copy = "Copy the files into the workspace with `intertie task cp` or rsync."
-    if spec.run.workdir or spec.run.files:
+    # The file of an environment is uploaded in `run.files`, and may include other files.
+    pythons = (spec.run.python, *(variant.python for variant in spec.run.variants))
+    has_python_file = any(python and python.file for python in pythons)
+    if spec.run.workdir or (spec.run.files and not has_python_file):
         violations.contradiction("run.workdir", "would be outside the saved home", remedy=copy)
     settings = spec.workspace or WorkspaceSpec()
     check_duration("workspace.idle_timeout", settings.idle_timeout, violations)

@@ -46,7 +46,8 @@ def _any_image(image: str) -> str:
 
 
 def _any_python(python: PythonSpec | None) -> PythonSpec | None:
-    return python and PythonSpec()
+    """Keep whether it is a conda environment, which only some nodes can build."""
+    return python and PythonSpec(file="withheld.yml" if python.is_conda else "")
 
 
 def _any_uri(uri: str) -> str:
