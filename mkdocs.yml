@@ -60,6 +60,7 @@ nav:
       - Concepts: start/concepts.md
       - Your first GPU: start/first-gpu.md
       - Web console: start/console.md
+      - Troubleshooting: start/troubleshooting.md
       - Comparison with other systems: start/comparison.md
       - What works today: status.md
       - Glossary: start/glossary.md
@@ -102,10 +103,10 @@ nav:
       - Concepts:
           - The runtime environment: tasks/runtime-environment.md
           - The sandbox: tasks/sandbox.md
-          - How a region is chosen: tasks/routing.md
+          - Choose a region: tasks/routing.md
           - Move to cheaper or greener regions: tasks/savings.md
-          - Queues and placement: tasks/scheduling.md
-          - Failures and retries: tasks/failures.md
+          - Get devices and start sooner: tasks/scheduling.md
+          - Recover from failures: tasks/failures.md
   - Operate:
       - Get started:
           - "Tutorial: lend your machines": operate/operator-tutorial.md
@@ -157,6 +158,9 @@ nav:
   - Reference:
       - Task file: reference/task-file.md
       - reference/differences.md
+      - Scheduling: reference/scheduling.md
+      - Routing: reference/routing.md
+      - Checkpoints: reference/checkpoints.md
       - Command line:
           - Overview: reference/cli/README.md
           - submit: reference/cli/submit.md
