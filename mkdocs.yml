@@ -112,7 +112,7 @@ nav:
           - "Tutorial: lend your machines": operate/operator-tutorial.md
           - "Tutorial: estimate earnings": operate/twin-tutorial.md
       - Set up:
-          - Install and uninstall: operate/install.md
+          - Install: operate/install.md
           - Start or join a federation: operate/joining.md
           - Run a region: operate/run-a-region.md
           - Lend an existing cluster: operate/existing-clusters.md
