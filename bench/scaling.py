@@ -38,10 +38,12 @@ def read_requests(path: Path) -> dict[str, list[Request]]:
         rows = read_rows(path)
     except (OSError, ValueError, EOFError, csv.Error) as exc:
         sys.exit(f"--requests: cannot read {path}: {exc}")
-    if not rows or "t_s" not in rows[0]:
+    if not any(row.get("t_s") for row in rows):
         sys.exit(f"--requests: {path} needs rows with the columns t_s, exec_s and model")
     models = defaultdict[str, list[Request]](list)
     for line, row in enumerate(rows, 2):
+        if not any(row.values()):
+            continue
         try:
             at, duration = float(row["t_s"]), float(row.get("exec_s") or 1)
         except ValueError:
@@ -49,7 +51,12 @@ def read_requests(path: Path) -> dict[str, list[Request]]:
         if not (math.isfinite(at) and 0 <= duration <= 86_400):
             sys.exit(f"{path}:{line}: t_s must be a number, and exec_s one from 0 to 86400")
         models[row.get("model") or "all"].append((at, duration))
-    first = min(at for requests in models.values() for at, _ in requests)
+    if unknown := sum(bool(row["t_s"]) and not row.get("exec_s") for row in rows):
+        sys.stderr.write(f"{path}: {unknown} requests have no exec_s, and count as 1 s\n")
+    arrivals = [at for requests in models.values() for at, _ in requests]
+    first = min(arrivals)
+    if max(arrivals) - first > 366 * 86_400:
+        sys.exit(f"{path}: t_s covers more than a year; give it in seconds")
     return {name: sorted((at - first, d) for at, d in models[name]) for name in sorted(models)}
 
 
@@ -97,10 +104,12 @@ def compare(
             Figure(f"late_requests.{rule}.{name}", 100 * outcome.late[copy] / count, "%"),
             Figure(f"mean_wait.{rule}.{name}", outcome.waiting_s[copy] / count, "s"),
         ]
+    last = production.scaler.describe()
     acts = [each for minute, each in production.is_learned.items() if minute >= end_s // 120]
     figures += [
         Figure(f"learned_acts.{name}", 100 * sum(acts) / len(acts), "%", "of the time"),
-        Figure(f"estimated_saving.{name}", 100 * production.scaler.describe().saving, "%", "last"),
+        Figure(f"estimated_saving.{name}", 100 * last.saving, "%", "last; includes waiting"),
+        Figure(f"estimated_replica_time.{name}", 100 * last.replica_time_change, "%", "change"),
         Figure(f"training_cpu.{name}", max(production.training_s), "s", "the longest"),
     ]
     return costs, figures

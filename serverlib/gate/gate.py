@@ -29,8 +29,6 @@ COMMAND = (sys.executable, "-P", "-m", "twin", "rehearse")
 """`-P` keeps Python from importing modules from the server's working directory."""
 FORCED_TIMEOUT_MS = 10_000
 """A forced change waits no longer for its report, so that a slow rehearsal cannot delay it."""
-PERIOD_MS = 24 * 3_600_000
-"""A rehearsal repeats the arrivals of this much of the recent past."""
 MAX_REASON = 500
 
 T = TypeVar("T")
@@ -51,7 +49,7 @@ class ChangeGate:
     def __init__(
         self,
         store: GateStore,
-        capture: Callable[[int], Awaitable[TwinSnapshot]],
+        capture: Callable[[], Awaitable[TwinSnapshot]],
         config: GateSection,
         clock: Clock,
     ) -> None:
@@ -126,7 +124,7 @@ class ChangeGate:
                 self._running,
                 asyncio.timeout(timeout_ms / 1000),  # The rehearsals of others do not use it up.
             ):
-                snapshot = await self._capture(PERIOD_MS)
+                snapshot = await self._capture()
                 request = RehearsalRequest(
                     snapshot=snapshot, change=change, seeds=self._config.seeds
                 )

@@ -144,7 +144,7 @@ def test_router_weights_decide_how_long_a_task_waits_outside_regions() -> None:
         change = Change(router=RouterWeights(max_queue_wait_ms=wait_ms))
         simulation = FederationSimulation(given, change, seed=1)
         simulation.run_until(MINUTE + 20_000)
-        assert sum(len(simulation.cluster_state(name).queue) for name in ("de", "us")) == queued
+        assert sum(len(simulation.regions[name].pool.queue) for name in ("de", "us")) == queued
 
 
 def test_project_weights_and_quotas_apply() -> None:

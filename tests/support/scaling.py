@@ -10,6 +10,7 @@ from federation.domain.services.scaling.training import train
 from federation.server.rows import DECODERS
 from intertie.base.codec import encode
 from intertie.base.interfaces import Now
+from intertie.base.values import changed
 from serverlib.runtime.effects import Erase, Write
 
 PATH = "demo/web"
@@ -50,6 +51,15 @@ class ScaledService:
                 del rows[effect.kind, effect.key]
         return rows
 
+    def rows_for(self, path: str, region: str) -> dict[tuple[str, str], object]:
+        """Return the rows as those of another service or region."""
+        rows: dict[tuple[str, str], object] = {}
+        for (kind, key), row in self.rows.items():
+            assert isinstance(row, ScalerRecord | LoadDay)
+            new_key = key.replace(f"{PATH}/{REGION}", f"{path}/{region}")
+            rows[kind, new_key] = changed(row, path=path, region=region)
+        return rows
+
     def run(self, steps: int, demand: RegionDemand | None = IDLE) -> int:
         """Report the same demand in each step, and return the last number of replicas."""
         for _ in range(steps):
@@ -60,11 +70,11 @@ class ScaledService:
             self.store.save_if_due(PATH, REGION)
         return replicas
 
-    def run_sparse(self, hours: int = 4) -> None:
-        """Send two requests every five minutes, which the reactive rule would always start cold."""
+    def run_sparse(self, hours: int = 4, requests: int = 2) -> None:
+        """Send requests every five minutes, which the reactive rule would always start cold."""
         for _ in range(12 * hours):
             self.run(28)
-            self.run(2, RegionDemand(2, 0, 6))
+            self.run(2, RegionDemand(requests, 0, 3 * requests))
 
     def train(self) -> None:
         assert self.store.next_to_train() == (PATH, REGION)

@@ -30,7 +30,6 @@ from intertie.model.validate import resource_requests
 from intertie.rules.residency.parser import decode_policy
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.rules.scheduling.snapshot import TwinSnapshot
-from regional.domain.scheduler.interface import ClusterState
 from serverlib.runtime.effects import Fail, Tick
 from twin.workload.cluster import Timeline
 from twin.workload.idle import IdleRounds
@@ -56,7 +55,7 @@ class FederationSimulation:
 
     def __init__(self, snapshot: TwinSnapshot, change: Change = _NO_CHANGE, *, seed: int) -> None:
         _check_regions(snapshot, change)
-        self._epoch_ms = epoch_of(snapshot)
+        self._epoch_ms = _epoch_of(snapshot)
         self._timeline = Timeline(self._epoch_ms)
         self._tasks = {task.id: task for task in tasks_of(snapshot, change.surge, seed)}
         self._inbox: deque[events.Event] = deque()
@@ -143,10 +142,6 @@ class FederationSimulation:
             )
             results.append(result)
         return results
-
-    def cluster_state(self, region: str) -> ClusterState:
-        """Return a view of a region's state. Its times are UTC milliseconds."""
-        return self.regions[region].pool.cluster_state()
 
     # --- setup -----------------------------------------------------------------------------------
 
@@ -351,7 +346,7 @@ class FederationSimulation:
         return Now((self.now_ms + WEEK_MS) * NS_PER_MS, _ACTOR, self._timeline.now_ms)
 
 
-def epoch_of(snapshot: TwinSnapshot) -> int:
+def _epoch_of(snapshot: TwinSnapshot) -> int:
     """Return the simulated UTC time of a snapshot's start."""
     return snapshot.start_ms + (_MIN_EPOCH_MS if snapshot.start_ms < _MIN_EPOCH_MS else 0)
 

@@ -8,7 +8,7 @@ from typer.core import TyperCommand
 
 _FLAGS_BY_METAVAR = {
     "DIR": "--dir --state",
-    "DURATION": "--deadline --episode --for --max-age --since --time --ttl",
+    "DURATION": "--deadline --for --max-age --since --time --ttl",
     "FILE": "--from-file --guests --html --out --policy --regions --task",
     "HOST:PORT": "--join-endpoint",
     "N": "--agents --count --cpu --devices --exit-code --jobs --limit --low-balance-percent --max "

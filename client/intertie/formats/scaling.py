@@ -6,7 +6,7 @@ from intertie.formats.run_status import Translate
 from intertie.model.services import ScalingReason, ScalingStatus
 
 SCALING_TEXTS: Mapping[ScalingReason | None, str] = {
-    None: "learned: saves about %(saving)s",
+    None: "learned: billed time %(change)s, saves %(saving)s counting waits",
     ScalingReason.FIXED: "fixed",
     ScalingReason.DISABLED: "reactive: wait_cost is 0",
     ScalingReason.NOT_TRAINED: "reactive: still learning",
@@ -15,11 +15,13 @@ SCALING_TEXTS: Mapping[ScalingReason | None, str] = {
     ScalingReason.LOAD_UNKNOWN: "reactive: gap in load reports",
     ScalingReason.UNUSUAL_LOAD: "reactive: unusual load",
     ScalingReason.REPLICAS_LIMITED: "reactive: replicas are limited",
+    ScalingReason.PEER_IS_WARM: "reactive: another region is warm",
 }
 
 
 def format_scaling(status: ScalingStatus | None, _: Translate = str) -> str:
-    """Return a text such as `learned: saves about 23%`. `_` translates it."""
+    """Return the rule that acts, with its estimates or its reason. `_` translates it."""
     if status is None:
         return "-"
-    return _(SCALING_TEXTS[status.reason]) % {"saving": f"{status.saving:.0%}"}
+    estimates = {"saving": f"{status.saving:.0%}", "change": f"{status.replica_time_change:+.0%}"}
+    return _(SCALING_TEXTS[status.reason]) % estimates

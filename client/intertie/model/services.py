@@ -52,14 +52,16 @@ class ScalingReason(StrEnum):
     LOAD_UNKNOWN = "LOAD_UNKNOWN"
     UNUSUAL_LOAD = "UNUSUAL_LOAD"
     REPLICAS_LIMITED = "REPLICAS_LIMITED"
+    PEER_IS_WARM = "PEER_IS_WARM"
 
 
 class ScalingStatus(Value, frozen=True, kw_only=True):
-    """The rule that acts, and the share of the cost that the learned rule is estimated to save."""
+    """The rule that acts. `saving` includes waiting; the bill follows `replica_time_change`."""
 
     rule: ScalingRule = ScalingRule.REACTIVE
     reason: ScalingReason | None = None
     saving: float = 0.0
+    replica_time_change: float = 0.0
 
 
 class Revision(Value, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ Load, readiness and back-off are kept only in memory. Regions report them again 
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from federation.domain.effects import EffectBuffer
@@ -28,7 +28,15 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
-from intertie.model.services import Replica, ReplicaState, Revision, RevisionState, Service
+from intertie.model.services import (
+    Replica,
+    ReplicaState,
+    Revision,
+    RevisionState,
+    ScalingReason,
+    ScalingRule,
+    Service,
+)
 from intertie.model.states import FailureClass, RegionState, TaskState
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
@@ -389,6 +397,7 @@ class ServiceController:
             demand = _region_demand(requests[region], loads.get(region))
             wanted[region] = min(scaler.update(demand, goal, self._now_ms), goal.max_replicas)
             self._scalers.save_if_due(service.path, region)
+        wanted |= self._rely_on_peers(service, observed, wanted, minimum)
         # Spare replicas must not use up the maximum or the budget that another region needs.
         # Nor is it worth paying for spare replicas that keep failing.
         is_full = any(wanted[site.region] > site.capacity for site in sites)
@@ -396,8 +405,37 @@ class ServiceController:
         failures, failed_ms = observed.failures.get(revision.number, (0, 0))
         is_failing = failures > 0 and self._now_ms - failed_ms < 2 * _MAX_BACKOFF_MS
         if is_failing or (is_shared and (is_full or sum(wanted.values()) > high)):
-            return {region: observed.scalers[region].limit(self._now_ms) for region in wanted}
+            reason = ScalingReason.REPLICAS_LIMITED
+            return {name: observed.scalers[name].limit(reason, self._now_ms) for name in wanted}
         return wanted
+
+    def _rely_on_peers(
+        self,
+        service: Service,
+        observed: _Observed,
+        wanted: Mapping[str, int],
+        minimum: Mapping[str, int],
+    ) -> dict[str, int]:
+        """Return the replicas of idle regions whose next request can spill to a warm peer.
+
+        A replay covers one region, so a learned rule expects that request to wait for a start.
+        """
+        loads = self._load_by_region(service)
+        peers = {site.region: site.peers for site in service.regions}
+
+        def stays_warm(region: str) -> bool:
+            load = loads.get(region)
+            if region not in wanted or load is None or not load.ready or load.queued:
+                return False
+            is_learned = observed.scalers[region].describe().rule is ScalingRule.LEARNED
+            return minimum[region] > 0 or (is_learned and wanted[region] > 0)
+
+        limited = {}
+        for region in reversed(list(wanted)):  # The preferred region keeps its replica.
+            scaler = observed.scalers[region]
+            if not scaler.reactive.replicas and any(map(stays_warm, peers.get(region, ()))):
+                limited[region] = scaler.limit(ScalingReason.PEER_IS_WARM, self._now_ms)
+        return limited
 
     def _scaler(
         self, service: Service, observed: _Observed, region: str, replicas: int = 0

@@ -19,7 +19,6 @@ class QueueCursor:
 
     def __init__(self, state: ClusterState) -> None:
         self.shares = ProjectShares(state)
-        self._state = state
         self._queue = state.queue
         self._skipped: set[JobClass] = set()
 

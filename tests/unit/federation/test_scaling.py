@@ -50,6 +50,7 @@ def test_a_replica_stays_between_requests_but_not_for_ever(service: ScaledServic
     status = service.scaler.describe()
     assert status.rule is ScalingRule.LEARNED
     assert status.saving > 0.5
+    assert status.replica_time_change > 0.3, "less waiting has a price"
     policy = present(service.scaler.policy)
     service.scaler.policy = changed(policy, weights=(20.0,) * len(policy.weights))
     assert service.run(MAX_IDLE_STEPS) == 0
@@ -162,12 +163,23 @@ def test_nothing_is_trained_in_vain(
     assert service.scaler.describe().reason is reason
 
 
-def test_absurd_reports_give_a_finite_policy() -> None:
+def test_a_new_leader_repeats_an_interrupted_training() -> None:
     service = ScaledService()
+    service.run_sparse()
+    late = ScalerTrained(PATH, REGION, service.scaler.training_request().untrained)
+    service.restart()
+    service.store.on_trained(late)
+    service.run(61)
+    assert service.store.next_to_train() == (PATH, REGION)
+
+
+@pytest.mark.parametrize("start_ms", [0, 2**50])
+def test_absurd_reports_give_a_finite_policy(start_ms: int) -> None:
+    service = ScaledService(start_ms=start_ms)
     service.run(4 * HOUR_STEPS, RegionDemand(2**33, 2**31, 2**31))
     service.train()
     policy = present(service.scaler.policy)
-    assert np.isfinite([*policy.weights, policy.saving]).all()
+    assert np.isfinite([*policy.weights, policy.saving, policy.replica_time_change]).all()
 
 
 def test_old_days_and_deleted_services_leave_no_rows(service: ScaledService) -> None:

@@ -399,6 +399,32 @@ def test_a_warm_replica_yields_to_a_region_with_requests(world: World) -> None:
     assert not {kind for kind, _ in world.harness.rows} & {SCALER, LOAD_DAY}
 
 
+@pytest.mark.parametrize(("minimum", "max_rtt", "warm"), [(0, 0, 1), (1, 0, 1), (0, 1, 2)])
+def test_idle_regions_share_a_warm_replica_if_they_can_spill(
+    world: World, minimum: int, max_rtt: int, warm: int
+) -> None:
+    regions = (RegionReplicas(name="core", min=minimum, max=1), RegionReplicas(name="edge", max=1))
+    replicas = Replicas(min=minimum, max=2, regions=regions)
+    world.deploy(service_spec(replicas=replicas, scale_down_after=5_000, max_rtt=max_rtt), 5)
+    earlier = ScaledService(changed(GOAL, max_replicas=1, scale_down_after_ms=5_000))
+    earlier.scaler.starts_ms *= 5
+    earlier.run_sparse()
+    earlier.train()
+    world.harness.rows |= earlier.rows | earlier.rows_for(PATH, "edge")
+    world.harness.restart()
+    world.connect()
+    world.run(15)
+    world.run(15)
+    assert set(world.ready_counts) == set(world.live_counts) == {warm}
+
+    world.load["edge"] = {"spilled": 1}
+    world.run(6)
+    assert world.ready["edge"] == 1
+    world.load.clear()
+    world.run(20)
+    assert min(world.ready_counts) == world.live_counts[-1] == warm
+
+
 def test_a_warm_replica_that_fails_is_not_replaced(world: World) -> None:
     world.crashing.add(deploy_learned(world).id)
     world.run(10)

@@ -77,6 +77,7 @@ class ScalingPolicy(Value, frozen=True, kw_only=True):
         step: The end of the history that was used.
         weights: In the order of `PRIOR`. Empty if the training failed.
         saving: The share of the reactive rule's cost that it saved on held-out history.
+        replica_time_change: The share by which it used more replica time there.
         peak: The highest load in the history, in concurrent requests.
     """
 
@@ -85,6 +86,7 @@ class ScalingPolicy(Value, frozen=True, kw_only=True):
     step: int
     weights: tuple[float, ...] = ()
     saving: float = 0.0
+    replica_time_change: float = 0.0
     peak: float = 0.0
 
 

@@ -85,10 +85,10 @@ class RegionScaler:
             self._fall_back(ScalingReason.UNUSUAL_LOAD, goal, now_ms)
         return reactive if self._fallback else self._learned
 
-    def limit(self, now_ms: int) -> int:
+    def limit(self, reason: ScalingReason, now_ms: int) -> int:
         """Keep no spare replicas for a while, after an update. Return the replicas."""
         assert self._goal is not None, "there was no update"
-        self._fall_back(ScalingReason.REPLICAS_LIMITED, self._goal, now_ms)
+        self._fall_back(reason, self._goal, now_ms)
         return self.reactive.replicas
 
     def _fall_back(self, reason: ScalingReason, goal: ScalingGoal, now_ms: int) -> None:
@@ -165,4 +165,9 @@ class RegionScaler:
             return ScalingStatus(reason=ScalingReason.TRAINING_FAILED)
         reason = ScalingReason.NO_SAVING if policy.saving < MIN_SAVING else self._fallback
         rule = ScalingRule.REACTIVE if reason else ScalingRule.LEARNED
-        return ScalingStatus(rule=rule, reason=reason, saving=policy.saving)
+        return ScalingStatus(
+            rule=rule,
+            reason=reason,
+            saving=policy.saving,
+            replica_time_change=policy.replica_time_change,
+        )

@@ -57,16 +57,16 @@ class _Episodes:
         self._loads = rows[:, 0]
         self._features = rows[:, 1:]
 
-    def learned_cost(self, weights: Floats) -> Floats:
-        """Return the cost of each row of weights."""
+    def replay_learned(self, weights: Floats) -> tuple[Floats, Floats]:
+        """Return the cost and the replica-steps of each row of weights."""
 
         def decide(step: int, _: Floats, previous: Floats) -> Floats:
             return recommend(weights, self._features[step], previous)
 
         return self._replay(decide, len(weights))
 
-    def reactive_cost(self) -> float:
-        """Return the cost of the rule of `ReactiveScaler`."""
+    def replay_reactive(self) -> tuple[Floats, Floats]:
+        """Return the cost and the replica-steps of the rule of `ReactiveScaler`."""
         needed = np.zeros_like(self._loads)
 
         def decide(step: int, demand: Floats, _: Floats) -> Floats:
@@ -75,13 +75,16 @@ class _Episodes:
             held: Floats = needed[max(0, step - self._hold_steps) : step + 1].max(axis=0)
             return held
 
-        return float(self._replay(decide, 1)[0])
+        return self._replay(decide, 1)
 
-    def _replay(self, decide: Callable[[int, Floats, Floats], Floats], policies: int) -> Floats:
-        """Return the replica-steps of each policy, plus the cost of waiting in the same unit."""
+    def _replay(
+        self, decide: Callable[[int, Floats, Floats], Floats], policies: int
+    ) -> tuple[Floats, Floats]:
+        """Return each policy's cost in replica-steps, with and without the cost of waiting."""
         goal = self._goal
         backlog = np.zeros((policies, self._loads.shape[1]), dtype=np.float32)
         cost = np.zeros_like(backlog)
+        paid = np.zeros_like(backlog)
         replicas = np.zeros_like(backlog)
         recent = np.full((self._start_steps + 1, *backlog.shape), np.inf, dtype=np.float32)
         for step, load in enumerate(self._loads):
@@ -94,8 +97,8 @@ class _Episodes:
             backlog += (queued - backlog) / self._duration_steps
             backlog *= backlog > 0.01
             cost += (replicas + goal.wait_cost / goal.concurrency * queued) * self._is_scored[step]
-        total: Floats = cost.sum(axis=1)
-        return total
+            paid += replicas * self._is_scored[step]
+        return cost.sum(axis=1), paid.sum(axis=1)
 
 
 def train(request: TrainingRequest) -> ScalingPolicy:
@@ -108,12 +111,13 @@ def train(request: TrainingRequest) -> ScalingPolicy:
     split = len(table) * 3 // 4
     weights = _search(_Episodes(request, table, 0, split), _prior(request))
     held_out = _Episodes(request, table, split, len(table), hold_steps)
-    reactive = held_out.reactive_cost()
-    learned = float(held_out.learned_cost(weights[None])[0])
+    reactive_cost, reactive_paid = held_out.replay_reactive()
+    cost, paid = held_out.replay_learned(weights[None])
     return changed(
         request.untrained,
         weights=tuple(weights.tolist()),
-        saving=1 - learned / reactive if reactive else 0.0,
+        saving=(reactive_cost - cost).item() / max(1, reactive_cost.item()),
+        replica_time_change=(paid - reactive_paid).item() / max(1, reactive_paid.item()),
         peak=float(table[:, 0].max()),
     )
 
@@ -147,7 +151,7 @@ def _search(episodes: _Episodes, prior: Floats) -> Floats:
     for _ in range(_GENERATIONS):
         noise = rng.standard_normal((_POPULATION, len(prior)), dtype=np.float32)
         candidates = mean + deviation * noise
-        costs = episodes.learned_cost(prior + scale * candidates)
+        costs, _ = episodes.replay_learned(prior + scale * candidates)
         costs *= 1 + _PRIOR_COST * np.square(candidates).sum(axis=1)
         elite = candidates[np.argsort(costs)[:_ELITE]]
         # The distance from the old mean keeps the search wide for as long as the mean moves.

@@ -50,6 +50,7 @@ class ScalingReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SCALING_REASON_UNUSUAL_LOAD: _ClassVar[ScalingReason]
     SCALING_REASON_REPLICAS_LIMITED: _ClassVar[ScalingReason]
     SCALING_REASON_FIXED: _ClassVar[ScalingReason]
+    SCALING_REASON_PEER_IS_WARM: _ClassVar[ScalingReason]
 REVISION_STATE_UNSPECIFIED: RevisionState
 REVISION_STATE_DEPLOYING: RevisionState
 REVISION_STATE_SERVING: RevisionState
@@ -76,6 +77,7 @@ SCALING_REASON_LOAD_UNKNOWN: ScalingReason
 SCALING_REASON_UNUSUAL_LOAD: ScalingReason
 SCALING_REASON_REPLICAS_LIMITED: ScalingReason
 SCALING_REASON_FIXED: ScalingReason
+SCALING_REASON_PEER_IS_WARM: ScalingReason
 
 class Service(_message.Message):
     __slots__ = ("project", "name", "protocol", "revisions", "keys", "regions", "replicas", "settled", "user")
@@ -166,14 +168,16 @@ class ServiceRegion(_message.Message):
     def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: bool = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., scaling: _Optional[_Union[ScalingStatus, _Mapping]] = ..., traffic: _Optional[_Union[_service_routes_pb2.ServiceTraffic, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[_service_routes_pb2.KeyUsage, _Mapping]]] = ..., public_certificate: bool = ..., public: bool = ..., websockets: _Optional[int] = ...) -> None: ...
 
 class ScalingStatus(_message.Message):
-    __slots__ = ("rule", "reason", "saving")
+    __slots__ = ("rule", "reason", "saving", "replica_time_change")
     RULE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     SAVING_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_TIME_CHANGE_FIELD_NUMBER: _ClassVar[int]
     rule: ScalingRule
     reason: ScalingReason
     saving: float
-    def __init__(self, rule: _Optional[_Union[ScalingRule, str]] = ..., reason: _Optional[_Union[ScalingReason, str]] = ..., saving: _Optional[float] = ...) -> None: ...
+    replica_time_change: float
+    def __init__(self, rule: _Optional[_Union[ScalingRule, str]] = ..., reason: _Optional[_Union[ScalingReason, str]] = ..., saving: _Optional[float] = ..., replica_time_change: _Optional[float] = ...) -> None: ...
 
 class Replica(_message.Message):
     __slots__ = ("task", "revision", "region", "state", "age_ms", "message", "progress")
