@@ -72,6 +72,7 @@ nav:
           - Coming from SkyPilot: tasks/from-skypilot.md
       - How-to guides:
           - Work in a shell or notebook: tasks/workspaces.md
+          - Submit from a workspace or task: tasks/submit-from-inside.md
           - Inspect a running task: tasks/debugging.md
           - Ports, copies and SSH: tasks/connect.md
           - Use images and Python packages: tasks/environments.md

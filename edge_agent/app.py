@@ -20,6 +20,7 @@ from edge_agent.adapters.region.debug import DebugSessions
 from edge_agent.adapters.region.inputs import list_input_files
 from edge_agent.adapters.region.links import LinkListeners
 from edge_agent.adapters.region.logs import LogReads
+from edge_agent.adapters.region.run_api import RunApiSockets
 from edge_agent.adapters.region.saves import save_now
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import SessionToRegion
@@ -180,6 +181,7 @@ class Application:
         self._user_caches: UserCaches | None = None
         self._site: SiteMonitor | None = None
         self._links: LinkListeners | None = None
+        self._run_api: RunApiSockets | None = None
         self._store: JournalStore | None = None
         self._commit_loop: CommitLoop[Event, ExternalEffect] | None = None
         self._channels: Channels | None = None
@@ -236,6 +238,7 @@ class Application:
             self.session,
             self._preparer,
             self._dispatcher,
+            self._run_api,
             self._remote_inputs,
             self._site,
             self.supervisor,
@@ -277,8 +280,10 @@ class Application:
         assert self.session is not None, "not started"
         assert self._trees is not None, "not started"
         assert self._links is not None, "not started"
+        assert self._run_api is not None, "not started"
         await self._commit_loop.start()
         self._links.start(self._runs())
+        self._run_api.start(self._runs())
         self.supervisor.start()
         await self.supervisor.wait_ready()
         # The core must reconcile with the supervisor before the hello lists its runs.
@@ -614,7 +619,7 @@ class Application:
             partial(list_input_files, connection),
             has_sandbox=not self.support.sandbox,
         )
-        steps = self._steps(task_settings, inputs)
+        steps = self._steps(task_settings, inputs, connection)
         stager = Stager(
             self.directories,
             trees,
@@ -639,7 +644,9 @@ class Application:
         )
         return stager
 
-    def _steps(self, tasks: TaskSettings, inputs: InputStep) -> StagingSteps:
+    def _steps(
+        self, tasks: TaskSettings, inputs: InputStep, region: RegionConnection
+    ) -> StagingSteps:
         settings = self.settings
         sandbox = self.sandbox
         cache = self.directory_cache
@@ -647,6 +654,8 @@ class Application:
         assert self._capability is not None, "not started"
         assert self._user_caches is not None, "not started"
         host_path = ":".join((*tasks.task_path, SYSTEM_PATH))
+        has_sandbox = not sandbox.unavailable
+        self._run_api = RunApiSockets(region, self._run_named, self.directories, has_sandbox)
         return StagingSteps(
             image=[
                 ImageStep(settings.images, sandbox, cache, tasks.devices),
@@ -662,6 +671,7 @@ class Application:
                 ),
             ],
             last=self._user_caches,  # What the run needs can then still evict its caches.
+            client=self._run_api,
         )
 
     def _serve_debug(

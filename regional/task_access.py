@@ -21,6 +21,7 @@ from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
 from regional.server.links.forwarder import LinkForwarder
 from regional.server.links.routes import LinkRoutes
+from regional.server.run_calls import RunCallForwarder
 from regional.server.secrets import SecretServicer
 from serverlib.blobs.service import SharedBlobs
 from serverlib.rpc.audit_trail import AuditTrail
@@ -63,8 +64,9 @@ class TaskAccess:
             data.link_traffic,
             commit_loop.post,
         )
+        run_calls = RunCallForwarder(config, self.ranks, tunnels, stubs.debug, data.peers.gateways)
         self._debug = DebugServicer(
-            self.ranks, self._lending, egress.check_reader, tunnels, trail, links
+            self.ranks, self._lending, egress.check_reader, tunnels, trail, links, run_calls
         )
         self.dial_backs = DialBacks(stubs.debug, self._debug.serve_relayed)
         self.deleter = Deleter(

@@ -219,7 +219,7 @@ def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
     nothing_to_stage &= not (command.exports or command.checkpoint_uri)
     nothing_to_stage &= not secret_names(command.execution)
     nothing_to_stage &= not command.execution.image and command.execution.python is None
-    nothing_to_stage &= not needs_pip(command)
+    nothing_to_stage &= not (needs_pip(command) or command.allow_submit)
     return NodeRun(
         key=RunKey(command.task, command.token),
         n=command.run,

@@ -151,6 +151,8 @@ class StartSpecBuilder:
         )
         secrets = {name: request.secrets[name] for name in command.execution.secrets}
         env = expanded_environment(command, environment_of, secrets)
+        if command.allow_submit:
+            env["PYTHONPATH"] = f"{env.get('PYTHONPATH', '')}:{paths.client}".removeprefix(":")
         libraries = exposure.library_directories(command.devices)
         execution = with_launcher(command, self._bin_directory(container))
         return StartSpec(

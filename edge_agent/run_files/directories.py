@@ -15,6 +15,7 @@
       runs/NAME/      0750   owned by the agent, so a task cannot replace its entries
         work out checkpoint scratch control     0700, owned by the run's user
         hostfile gang-key     0644, only for the ranks of a gang
+        api.sock client       only for a run with `allow_submit`
         logs          0700   the task's output, written by the supervisor
           sandbox     0700   the container's configuration and its changes to the image
 
@@ -85,6 +86,16 @@ class RunDirectories:
     def gang_key(self) -> str:
         """The secret that the ranks of the gang share."""
         return f"{self.root}/gang-key"
+
+    @property
+    def api_socket(self) -> str:
+        """The socket on which the run calls the federation."""
+        return f"{self.root}/api.sock"
+
+    @property
+    def client(self) -> str:
+        """The directory with the `intertie` command and module."""
+        return f"{self.root}/client"
 
     @property
     def restored(self) -> str:

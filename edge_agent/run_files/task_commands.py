@@ -3,9 +3,15 @@
 from importlib.resources import files
 from pathlib import Path
 
+from intertie.model.run_identity import NOT_ALLOWED, NOT_ALLOWED_REMEDY, SOCKET_VARIABLE
+
 _SCRIPTS = {
     # Debian and Ubuntu have `python3` but no `python`, which most task files name.
     "python": 'exec python3 "$@"',
+    "intertie": (
+        f'[ -z "${SOCKET_VARIABLE}" ] || exec "${{{SOCKET_VARIABLE}%/*}}/client/intertie" "$@"\n'
+        f"printf 'error: %s\\n%s\\n' '{NOT_ALLOWED}' '{NOT_ALLOWED_REMEDY}' >&2; exit 2"
+    ),
     "intertie-launch": (
         "command -v python3 >/dev/null || {\n"
         '  echo "intertie-launch needs python3. Add it to the image." >&2; exit 127\n'

@@ -24,6 +24,8 @@ class StagingSteps:
     inputs: Sequence[StagingStep]
     environment: Sequence[StagingStep]
     last: StagingStep
+    client: StagingStep
+    """For `allow_submit`. Like `last`, it is not part of a preparation."""
 
 
 class Overlap:
@@ -44,7 +46,7 @@ class Overlap:
     async def run(
         self, steps: StagingSteps, optional: Callable[[], Awaitable[object]] | None = None
     ) -> Prepared:
-        """Run all but `steps.last`, and meanwhile `optional` if a slot is free."""
+        """Run all but `last` and `client`, and meanwhile `optional` if a slot is free."""
         image = self._start(steps.image, self._run)
         inputs = self._start(steps.inputs, self._run)
         run = replace(self._run, inputs_staged=lambda: asyncio.shield(inputs))

@@ -206,6 +206,7 @@ class Stager:
             secrets.update(await self._secrets.get(start, progress))
             prepared = await overlap.run(self._steps, prefetch)
             prepared = await self._steps.last.prepare(context, prepared)
+            prepared = await self._steps.client.prepare(context, prepared)
         except DriverMismatchError as exc:
             message = mask_text(str(exc), secrets.values())
             return StagingFailed(

@@ -461,6 +461,7 @@ class FederationCore:
             router,
             self.arrays,
             self._dependencies,
+            self.ledger,
         )
         self.trust = TrustController(effects, tasks, router, self._resync.blocks)
         self._blob_owners = BlobOwners(effects, tasks, self.blob_usage, self.quotas)

@@ -62,6 +62,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
         assert task.spec is not None, "a live task holds its spec"
         # Nodes that earlier runs in this region excluded (docs/internals/guarantees.md, I10).
         excluded = {node for r in task.runs if r.region == run.region for node in r.excluded}
+        lineage = task.lineage
         return Assignment(
             task=str(task.name),
             epoch=run.token.epoch,
@@ -74,6 +75,8 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             index=task.index,
             spec=spec,
             principal=task.principal,
+            submit_user=task.user if task.spec.allow_submit else "",
+            cache_scope=f"/{lineage.root}/{','.join(lineage.writers)}" if lineage else "",
             payer=self.payer or task.project,
             excluded=tuple(sorted(excluded)),
             checkpoint=task.checkpoint,

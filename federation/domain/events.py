@@ -15,6 +15,7 @@ from intertie.model.federation_session import FederationHello, FromRegion, HighW
 from intertie.model.members import ProjectMember
 from intertie.model.project import ProjectSettings, ProjectTrust
 from intertie.model.retry import RetryLimits
+from intertie.model.run_identity import CallingRun
 from intertie.model.secrets import StoredSecret
 from intertie.model.services import ServiceKey
 from intertie.model.spec import Replicas, TaskSpec
@@ -36,6 +37,7 @@ class CreateTask(Value, frozen=True, kw_only=True):
         actor: Identity of the submitter, for the task's events.
         source: The task that `spec.resume_from` names.
         upstream: The tasks that the spec depends on, as the server has read them.
+        run: The run that submits the task, if any.
     """
 
     correlation_id: int
@@ -49,6 +51,7 @@ class CreateTask(Value, frozen=True, kw_only=True):
     fail_if_unmatched: bool = False
     relays: tuple[str, ...] = ()
     source: Task | None = None
+    run: CallingRun | None = None
     upstream: tuple[Task, ...] = ()
 
 

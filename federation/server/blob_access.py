@@ -20,6 +20,7 @@ from intertie.base.interfaces import Clock
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.task import Task
+from serverlib.blobs.run_uploads import RunUploads
 from serverlib.blobs.store import BlobStore
 from serverlib.runtime.commit_loop import CommitLoop
 
@@ -64,6 +65,7 @@ class FederationBlobAccess:
         self._blobs = blobs
         self._clock = clock
         self._may_send = may_send
+        self._run_uploads = RunUploads()
         self._fresh_ms = retention_ms // RENEWALS_PER_PERIOD
         self._used_ms: OrderedDict[tuple[str, str], int] = OrderedDict()
 
@@ -102,6 +104,7 @@ class FederationBlobAccess:
         assert identity.project is not None, "only projects may upload"
         is_new = await self._owner(identity.project, sha256) is None
         await self._renew(identity.project, sha256, size, is_new=is_new)
+        self._run_uploads.record(sha256)
 
     def check_upload(self, identity: Identity, size: int, pending: int) -> None:
         """Raise QUOTA_EXCEEDED if the caller's project may not store `size` more bytes."""
@@ -116,10 +119,10 @@ class FederationBlobAccess:
     async def missing(self, project: str, digests: Iterable[str]) -> frozenset[str]:
         """Return the digests that a project has not uploaded or that expired. Renew the others."""
         now_ms = self._clock.now().utc_ms
-        old = [d for d in set(digests) if not self._is_fresh(project, d, now_ms)]
-        if not old:
-            return frozenset()
-        return frozenset([d for d in old if not await self._has(project, d)])
+        named = set(digests)
+        hidden = self._run_uploads.hidden(named)
+        old = [d for d in named - hidden if not self._is_fresh(project, d, now_ms)]
+        return hidden.union([d for d in old if not await self._has(project, d)])
 
     async def _has(self, project: str, sha256: str) -> bool:
         async with self._blobs.lock(sha256):

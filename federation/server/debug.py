@@ -9,6 +9,7 @@ from federation.server.ownership import (
     Ownership,
 )
 from federation.server.policy.egress import FederationEgress
+from federation.server.run_calls import RunCalls
 from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import debug_service_pb2 as pb
 from intertie.api.federation.v1 import debug_service_pb2_grpc as pb_grpc
@@ -32,6 +33,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         tunnels: Tunnels,
         trail: AuditTrail,
         links: LinkBroker,
+        run_calls: RunCalls,
     ) -> None:
         self._tasks = tasks
         self._ownership = Ownership(tasks, trail)
@@ -39,6 +41,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         self._tunnels = tunnels
         self._trail = trail
         self._links = links
+        self._run_calls = run_calls
 
     async def Debug(self, request_iterator: Requests, context: Context) -> Responses:
         start, identity = await read_start(request_iterator), caller()
@@ -71,7 +74,11 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
 
     async def OpenLink(self, request_iterator: Requests, context: Context) -> Responses:
         start = await read_start(request_iterator)
-        async with aclosing(self._links.relay(start, request_iterator, caller())) as responses:
+        if start.method:
+            responses = self._run_calls.serve(start, request_iterator, context)
+        else:
+            responses = self._links.relay(start, request_iterator, caller())
+        async with aclosing(responses):
             async for response in responses:
                 yield response
 

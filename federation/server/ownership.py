@@ -103,6 +103,8 @@ class Ownership:
         if spec.service and (refusal := self._tasks.core.deploy_error(project, user, spec)):
             raise refusal
         for _, id_ in link_references(spec):
+            if current_caller().run:
+                await self._tasks.get(TaskName.parse(f"projects/{project}/tasks/{id_}", "connect"))
             target = find_live(self._tasks.core.tasks.live, id_)
             if target is not None and target.project == project:
                 await self.check(AccessKind.ENTER, target)

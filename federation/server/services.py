@@ -39,6 +39,7 @@ from federation.server.region.latency import LatencyTracker
 from federation.server.region.probes import AddressProbes
 from federation.server.region.session_service import FederationSessionServicer
 from federation.server.region.sessions import RegionSessions
+from federation.server.run_calls import RunCalls
 from federation.server.secrets import Secrets
 from federation.server.serving import ServingServicer
 from federation.server.snapshot import FederationSnapshots
@@ -182,7 +183,8 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     tunnels = Tunnels(deps.sessions.send, Reason.REGION_UNREACHABLE)
     capabilities = Capabilities(tasks, deps.egress, deps.signer, deps.clock, trail, deps.probes)
     links = LinkBroker(tasks, deps.egress, capabilities, tunnels)
-    debug = DebugServicer(tasks, deps.egress, tunnels, trail, links)
+    run_calls = RunCalls(tasks, deps.egress, trail, server.local_channel, deps.trust_domain)
+    debug = DebugServicer(tasks, deps.egress, tunnels, trail, links, run_calls)
     add_DebugServiceServicer_to_server(debug, server)
     add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
     disputes = DisputeServicer(deps.billing, lambda: tasks.core.accounts, deps.commit_loop)

@@ -13,6 +13,7 @@ from intertie.model.gateway import Scope
 from intertie.model.lending import Lending
 from regional.domain.runs.run import RegionRun
 from regional.server.links.forwarder import LinkForwarder
+from regional.server.run_calls import RunCallForwarder
 from regional.server.secrets import Ranks
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.call import Context, caller
@@ -31,6 +32,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         tunnels: Connects to nodes.
         trail: Records each command.
         links: Serves the connections between tasks.
+        run_calls: Serves the calls of runs with `allow_submit`.
     """
 
     def __init__(
@@ -41,6 +43,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         tunnels: Tunnels,
         trail: AuditTrail,
         links: LinkForwarder,
+        run_calls: RunCallForwarder,
     ) -> None:
         self._ranks = ranks
         self._lending = lending
@@ -48,6 +51,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         self._tunnels = tunnels
         self._trail = trail
         self._links = links
+        self._run_calls = run_calls
 
     async def Debug(self, request_iterator: Requests, context: Context) -> Responses:
         start, granted = await read_start(request_iterator), capability()
@@ -62,7 +66,9 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
 
     async def OpenLink(self, request_iterator: Requests, context: Context) -> Responses:
         start = await read_start(request_iterator)
-        if caller().role is Role.NODE:
+        if caller().role is Role.NODE and start.method:
+            responses = self._run_calls.serve(caller().name, start, request_iterator)
+        elif caller().role is Role.NODE:
             responses = self._links.from_node(caller().name, start, request_iterator)
         else:
             responses = self._links.from_gateway(capability(), start, request_iterator)

@@ -131,7 +131,7 @@ class SiteCacheServicer(SiteCacheServiceServicer):
                 await self._put(changed(entry, used_ms=wanted.used_ms))
                 return self._response(pb.CLAIM_OUTCOME_CACHED, wanted)
             wanted = changed(
-                wanted, id=_entry_id(wanted.id, "without a sandbox", run.request.principal)
+                wanted, id=_entry_id(wanted.id, "without a sandbox", run.request.cache_owner)
             )
         if (entry := self._state.entries.get(wanted.id)) is not None:
             if entry.version and entry.index == request.damaged_index:

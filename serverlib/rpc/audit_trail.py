@@ -139,6 +139,12 @@ class AuditTrail:
         """Durably record an access to another person's task, once in `REPEAT_WINDOW_MS`."""
         await self._append_once(f"Access/{kind}", actor, task, {"owner": owner})
 
+    async def record_run_call(self, call: Call) -> None:
+        """Durably record that a run reads or uploads, once per method in `REPEAT_WINDOW_MS`."""
+        project = f"projects/{call.identity.project}"
+        details = {"via": _via(call)}
+        await self._append_once(_short(call.method), str(call.identity), project, details)
+
     async def _append_once(
         self, action: str, actor: str, task: str, details: Mapping[str, object]
     ) -> None:
@@ -254,11 +260,14 @@ def _details(request: object, names: tuple[str, ...]) -> str:
 
 def _text(message: object, name: str) -> str:
     value = getattr(message, name, "")
+    value = getattr(value, "name", value)
     # The request is not validated yet, and the stores reject NUL in strings.
     return value[:MAX_TEXT].replace("\0", "\ufffd") if isinstance(value, str) else ""
 
 
 def _via(call: Call) -> str:
+    if run := call.identity.run:
+        return f"{run.scheduler} for run {run.n} of {run.task}"
     return "" if call.peer is call.identity else str(call.peer)
 
 

@@ -11,6 +11,7 @@ import grpc.aio
 from intertie.base.interfaces import Now
 from intertie.errors import IntertieError
 from intertie.identity.identity import ANONYMOUS, Identity
+from intertie.model.run_identity import CallingRun
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -24,6 +25,11 @@ def caller() -> Identity:
     identity = _caller.get(None)
     assert identity is not None, "caller() outside of a call"
     return identity
+
+
+def calling_run() -> CallingRun | None:
+    """Return the run that makes the current call, or None, also outside of a call."""
+    return _caller.get(ANONYMOUS).run
 
 
 def set_caller(identity: Identity) -> None:

@@ -1,7 +1,7 @@
 """What all hops of a link share. One OpenLink call carries one TCP connection (ADR 31)."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -32,6 +32,16 @@ def link_start(received: DebugStart, run: int) -> DebugStart:
         command=[PORT_COMMAND],
         source=LinkSource(task=received.source.task, run=received.source.run),
     )
+
+
+async def call_requests(requests: Requests) -> AsyncIterator[bytes]:
+    """Yield the serialized requests of a link with a `method`. Only the first can be empty."""
+    is_first = True
+    async for request in requests:
+        if not (request.stdin or is_first):
+            return
+        is_first = False
+        yield request.stdin
 
 
 async def forward_link(

@@ -195,3 +195,25 @@ METHODS: Mapping[str, frozenset[Role]] = {
     "/grpc.health.v1.Health/Watch": _CERTIFIED,
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": _CERTIFIED,
 }
+
+RUN_METHODS = frozenset(
+    {
+        *(
+            f"{_FEDERATION}TaskService/{name}"
+            for name in (
+                *("CreateTask", "SubmitTask", "BatchCreateTasks", "CheckResidency", "PlanTask"),
+                *("GetTask", "ListTasks", "WatchTasks", "ExplainTask", "ListTaskEvents"),
+                *("GetRun", "ListRuns", "ReadTaskLogs", "ListTaskOutputs", "ReadTaskOutput"),
+                *("ReadTaskCheckpoint", "IssueCapability", "CancelTask"),
+            )
+        ),
+        _FEDERATION + "BlobService/UploadBlob",
+        _FEDERATION + "BlobService/StatBlobs",
+        _FEDERATION + "PolicyService/GetPolicy",
+    }
+)
+"""All that a run may call for its user (ADR 45). Each must hide what the run has not submitted."""
+RUN_GATEWAY_METHODS = RUN_METHODS | {
+    _REGIONAL + "PayloadService/StorePayload",
+    _REGIONAL + "PayloadService/GetPayload",
+}

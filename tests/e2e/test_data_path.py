@@ -42,6 +42,7 @@ from intertie.sdk.contexts import load_contexts
 from tests.e2e.services.test_service import call
 from tests.support.cluster import RealCluster, User, make_cluster, separate_regions
 from tests.support.functions import run_script
+from tests.support.inside import PIPELINE, submitter
 from tests.support.waiting import eventually
 
 EU = Residency(within=("DE", "FR"))
@@ -267,6 +268,25 @@ async def names_of_tasks(client: Client, since_ms: int) -> list[str]:
 
 def found_in(text: str, marks: Mapping[str, str]) -> set[str]:
     return {kind for kind, mark in marks.items() if mark in text}
+
+
+@pytest.mark.heavy
+async def test_what_a_task_submits_stays_within_its_residency(
+    cluster: RealCluster, user: User
+) -> None:
+    marks = canaries("inside")
+    script = f"""{PIPELINE}
+        intertie task outputs inner-sum --download got; grep "$WORD-1" got/sum
+        ! intertie submit --set 'residency.within=[CN]' -- true 2>&1"""
+    parent = await user.create(submitter(user, script, residency=EU, env={"WORD": marks["env"]}))
+    ended = await user.wait(parent, 300)
+    assert ended.state is TaskState.SUCCEEDED, await user.logs(parent, "stderr")
+    assert b"can only narrow" in await user.logs(parent)
+    sweep = await user.client.find_task("inner-sweep")
+    assert sweep.spec is not None
+    assert sweep.spec.payload is not None
+    assert (sweep.spec.residency, len(sweep.spec.payload.regions)) == (EU, 2)
+    assert not leaked(cluster, marks)
 
 
 @pytest.mark.timeout(300)

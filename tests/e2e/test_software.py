@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from intertie.base.values import changed
 from intertie.formats.specfile import parse_spec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
@@ -15,6 +16,7 @@ from intertie.sdk.pool import PoolClient
 from tests.support.canaries import files_with
 from tests.support.cluster import User, last_run
 from tests.support.conda import local_channel, needs_micromamba
+from tests.support.inside import PIPELINE, submitter
 from tests.support.python_builds import tiny_project, write_files
 from tests.support.registry import (
     CREDENTIALS,
@@ -366,3 +368,12 @@ async def test_conda_without_a_solution_fails_once(user: User, tmp_path: Path) -
     task = await user.wait(await submit(user, f"run: {{{CONDA}, command: [tool]}}", tmp_path), 180)
     assert (task.failure_class, len(task.runs)) == (FailureClass.USER, 1)
     assert "tool =9 * does not exist" in task.message
+
+
+@pytest.mark.heavy
+async def test_the_command_works_in_an_image_without_python_or_a_network(
+    site: SoftwareCluster, user: User
+) -> None:
+    spec = submitter(user, PIPELINE)
+    run = changed(spec.run, image=f"{site.registry.address}/busybox", network="none")
+    assert "sum: code-0 code-1" in await output(user, await user.create(changed(spec, run=run)))

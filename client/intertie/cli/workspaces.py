@@ -16,7 +16,7 @@ from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import AcceptWriters, Format, Output, Project, WaitTimeout, Yes, confirm
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.cli.tasks import inline
-from intertie.cli.tasks.plan_view import print_price
+from intertie.cli.tasks.plan_view import print_price, print_submit_limit
 from intertie.cli.tasks.specs import Changes, parse_changes, read_task
 from intertie.cli.tasks.ssh import exec_ssh
 from intertie.errors import Exit, IntertieError, Reason, error, invalid
@@ -55,7 +55,15 @@ Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until it is d
 DEFAULT_SIZES = ("resources.memory=2GiB", "resources.disk=4GiB")
 """These fit a node of `intertie dev up`."""
 _DEFAULT_GPU_SIZES = ("resources.memory=4GiB", "resources.disk=10GiB")
-_CHANGEABLE = ("resources", "placement", "data", "workspace.idle_timeout", "workspace.retention")
+_CHANGEABLE = (
+    "resources",
+    "placement",
+    "data",
+    "workspace.idle_timeout",
+    "workspace.retention",
+    "allow_submit",
+    "submit_limit",
+)
 _WATCH_S = 2.0
 
 
@@ -110,6 +118,7 @@ def create(
     file: Annotated[str, typer.Option("--task-file", help="A task file with its settings.")] = "",
     changes: Changes = None,
     secret: inline.Secrets = None,
+    allow_submit: inline.AllowSubmit = False,
     wait: Wait = True,
     timeout: WaitTimeout = None,
     project: Project = "",
@@ -130,6 +139,8 @@ def create(
             fields.append(f"run.image={image}")
         if name or not file:
             fields.append(f"name={json.dumps(name or _default_name(client))}")
+        if allow_submit:
+            fields.append("allow_submit=true")
         if jupyter:
             fields.append("workspace.jupyter=true")
         fields += _overrides(gpus, cpu, memory, disk, region, idle_timeout)
@@ -141,6 +152,7 @@ def create(
         spec = await client.attach_secrets(loaded.spec, secrets)
         await _list(client)
         workspace = await client.create_workspace(spec, base=loaded.base)
+        print_submit_limit(workspace.task)
         await _print_price_and_copies(client, workspace)
         if wait:
             workspace = await _wait_until_running(client, workspace, timeout)
@@ -163,6 +175,7 @@ def start(
     region: Region = "",
     idle_timeout: IdleTimeout = "",
     accept_writers: AcceptWriters = None,
+    allow_submit: inline.AllowSubmit = False,
     changes: Changes = None,
     wait: Wait = True,
     timeout: WaitTimeout = None,
@@ -176,6 +189,8 @@ def start(
     Example: intertie workspace start --gpus A100:4 --region east
     """
     fields = [*_overrides(gpus, cpu, memory, disk, region, idle_timeout), *(changes or ())]
+    if allow_submit:
+        fields.append("allow_submit=true")
 
     async def call(client: Client) -> Workspace:
         target = await _name_or_default(client, name)
@@ -192,6 +207,7 @@ def start(
         except TimeoutError:
             print_notice(f"{target} may still be stopping. Start it again later.")
             raise typer.Exit(Exit.TASK_TIMED_OUT) from None
+        print_submit_limit(workspace.task)
         if workspace.pending_sections:
             print_notice(format_pending(workspace))
         if new is not None or workspace.pending_sections:
@@ -351,10 +367,14 @@ def _changes_of(spec: TaskSpec, fields: Mapping[str, str]) -> WorkspaceChanges:
                 remedy="Use `task retry --set` for budgets. For the rest, create a workspace with "
                 "--set resume_from=TASK_ID.",
             )
-    plain = changed(spec, run=RunSpec(), data=(), model_weights=(), payload=None)
+    plain = changed(spec, run=RunSpec(), data=(), model_weights=(), payload=None, submit_limit=None)
     new = parse_spec(format_spec(plain).encode(), "command line", fields)
     return WorkspaceChanges(
-        resources=new.resources, placement=new.placement, workspace=new.workspace
+        resources=new.resources,
+        placement=new.placement,
+        workspace=new.workspace,
+        allow_submit=new.allow_submit,
+        submit_limit=new.submit_limit,
     )
 
 

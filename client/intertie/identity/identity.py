@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from intertie.identity.spiffe import Role, SpiffeId
+from intertie.model.run_identity import CallingRun
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +22,8 @@ class Identity:
     not_before_ms: int
     not_after_ms: int
     location: str = ""
+    run: CallingRun | None = None
+    """Set if a run of this user makes the call. It has no certificate, and fewer permissions."""
 
     def __str__(self) -> str:
         return str(self.spiffe_id) if self.spiffe_id else Role.ANONYMOUS.value

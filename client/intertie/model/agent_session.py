@@ -289,6 +289,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     reclaim_notice_ms: int = 0
     links: tuple[Link, ...] = ()
     principal: str = ""
+    allow_submit: bool = False
 
 
 class PrepareRun(Value, frozen=True, kw_only=True):

@@ -361,6 +361,8 @@ class Assignment(Value, frozen=True, kw_only=True):
     checkpoint_origin: CheckpointOrigin | None = None
     has_other_copy: bool = False
     follows_reclaim: bool = False
+    submit_user: str = ""
+    cache_scope: str = ""
     fenced_runs: tuple[int, ...] = ()
     image_digests: Mapping[int, str] = field(default_factory=dict)
     relays: tuple[str, ...] = ()

@@ -3,6 +3,7 @@
 from enum import StrEnum
 
 from intertie.base.values import Value
+from intertie.model.run_identity import CallingRun
 
 CAPABILITY_TTL_MS = 900_000
 """Longer than the permitted clock skew, so that a new capability is valid at every gateway."""
@@ -62,6 +63,7 @@ class Capability(Value, frozen=True, kw_only=True):
         consumer_run: For a link, the number of the consumer's run.
         port: For a link, the only port that it may reach.
         hides_checkpoint: The task's checkpoint is a home that the caller may not read.
+        run: The run for which the caller, its region, makes the calls.
     """
 
     subject: str
@@ -75,6 +77,7 @@ class Capability(Value, frozen=True, kw_only=True):
     consumer_run: int = 0
     port: int = 0
     hides_checkpoint: bool = False
+    run: CallingRun | None = None
 
     @property
     def project(self) -> str:

@@ -491,6 +491,8 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     checkpoint: CheckpointSpec | None = None
     resume_from: str = ""
     accept_writers: tuple[str, ...] = ()
+    allow_submit: bool = False
+    submit_limit: Money | None = None
     outputs: tuple[OutputSpec, ...] = ()
     residency: Residency = Residency()
     tolerance: Tolerance = Tolerance()

@@ -333,17 +333,38 @@ class WorkspaceChanges(Value, frozen=True, kw_only=True):
     resources: Resources | None = None
     placement: Placement | None = None
     workspace: WorkspaceSpec | None = None
+    allow_submit: bool | None = None
+    submit_limit: Money | None = None
 
     def applied_to(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec with these sections."""
         if self.inputs is not None:
             spec = changed(spec, data=self.inputs.data, payload=self.inputs.payload)
+        loses_identity = spec.allow_submit and self.allow_submit is False
         return changed(
             spec,
             resources=self.resources or spec.resources,
             placement=self.placement or spec.placement,
             workspace=self.workspace or spec.workspace,
+            allow_submit=spec.allow_submit if self.allow_submit is None else self.allow_submit,
+            submit_limit=None if loses_identity else self.submit_limit or spec.submit_limit,
         )
+
+
+class Lineage(Value, frozen=True, kw_only=True):
+    """Where a task comes from that was submitted inside a run (ADR 45).
+
+    Attributes:
+        ancestors: Task IDs, from the task that the user submitted to the parent.
+        root: ID of the first ancestor, or of its array. Its descendants share one spending limit.
+        limit: That limit at the time of the submission.
+        writers: The regions whose operators could have written the task's code, sorted.
+    """
+
+    ancestors: tuple[str, ...]
+    root: str
+    limit: Money | None = None
+    writers: tuple[str, ...] = ()
 
 
 class Task(Value, frozen=True, kw_only=True):
@@ -372,6 +393,7 @@ class Task(Value, frozen=True, kw_only=True):
     shared_with: tuple[str, ...] = ()
     resumes_home: bool = False
     next_start: WorkspaceChanges | None = None
+    lineage: Lineage | None = None
     request_id: str = ""
     state: TaskState = TaskState.PENDING
     wait: Wait | None = None
@@ -416,6 +438,18 @@ class Task(Value, frozen=True, kw_only=True):
         """The name from the spec, with the index appended for a member of an array."""
         name = self.spec.name if self.spec else ""
         return f"{name}[{self.index}]" if self.group else name
+
+    @property
+    def submit_limit(self) -> Money | None:
+        """What its descendants may cost. A new limit of a workspace applies at once."""
+        if self.next_start is not None and self.next_start.submit_limit is not None:
+            return self.next_start.submit_limit
+        return self.spec.submit_limit if self.spec else None
+
+    @property
+    def submitted_from(self) -> str:
+        """The ID of the task whose run has submitted this one, or empty."""
+        return self.lineage.ancestors[-1] if self.lineage else ""
 
     @property
     def is_workspace(self) -> bool:
@@ -493,7 +527,12 @@ class Task(Value, frozen=True, kw_only=True):
         """The regions that have written the checkpoint, or one that it descends from, sorted.
 
         The federation derives them from its own assignments, so a region cannot remove itself.
+        They include the writers of the task's code, if a run has submitted it.
         """
+        of_code = self.lineage.writers if self.lineage else ()
+        return tuple(sorted({*of_code, *self._checkpoint_writers()}))
+
+    def _checkpoint_writers(self) -> tuple[str, ...]:
         ref = self.checkpoint
         if ref is None:
             return ()
@@ -501,7 +540,7 @@ class Task(Value, frozen=True, kw_only=True):
             return self.inherited_writers
         # If its run is no longer listed, the later runs have inherited its writers.
         runs = [run for run in self.runs if run.n == ref.token.epoch.n] or self.runs
-        return tuple(sorted({w for run in runs for w in (run.region, *run.inherited_writers)}))
+        return tuple(w for run in runs for w in (run.region, *run.inherited_writers))
 
     def run_at(self, region: str) -> Run | None:
         """Return the run that may be active in `region`, or None."""

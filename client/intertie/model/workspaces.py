@@ -62,7 +62,9 @@ class Workspace(Value, frozen=True):
     @property
     def pending_sections(self) -> list[str]:
         """The names of the sections whose changes wait for the next start."""
-        new = changed(self.next_spec, workspace=self.spec.workspace)
+        new = changed(
+            self.next_spec, workspace=self.spec.workspace, submit_limit=self.spec.submit_limit
+        )
         return [n for n in TaskSpec.__struct_fields__ if getattr(new, n) != getattr(self.spec, n)]
 
     @property

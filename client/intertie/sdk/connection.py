@@ -129,6 +129,10 @@ class Connection:
 
     is_in_server = False
     """Whether the caller runs on a server's event loop, where it must not evaluate patterns."""
+    is_in_run = False
+    """Whether the caller has the narrow identity of a run."""
+    own_task = ""
+    """The ID of that run's task. What the caller submits has it in `Task.submitted_from`."""
 
     def __init__(
         self,
@@ -141,19 +145,23 @@ class Connection:
         self.endpoint = endpoint
         self.clock = clock or SystemClock()
         self.timeouts = timeouts
+        self._started = False
+        self._has_answered = False
+        self._awaits_leader = False
+        self._on_retry = on_retry
+        self._target: Target | None = None
+        self._connect()
+
+    def _connect(self) -> None:
+        endpoint = self.endpoint
         self.identity = IdentityDirectory(endpoint.identity, endpoint.trust_domain)
         self._channels = Channels(self.identity, self.clock)
         self._renewal = CertificateRenewer(
             self.identity, self._channels, endpoint.target, endpoint.server_name, self.clock
         )
-        self._started = False
-        self._has_answered = False
-        self._awaits_leader = False
-        self._on_retry = on_retry
         issue = partial(self.unary, TaskServiceStub, "IssueCapability")
         relay = partial(self._stub, TaskServiceStub)
         self.gateways = Gateways(self._channels, endpoint.trust_domain, issue, relay, self.clock)
-        self._target: Target | None = None
         self._check_not_expired()
 
     @property

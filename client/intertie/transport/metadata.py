@@ -8,6 +8,9 @@ which accepts only a number here, refuses the call (ADR 36)."""
 CAPABILITY_KEY = "intertie-capability-bin"
 """Request metadata: the signed capability."""
 
+GATEWAY_KEY = "intertie-gateway-bin"
+"""Request metadata on the socket of a run: the value of `DebugStart.gateway`."""
+
 STREAM_OWNER_KEY = "intertie-stream-owner"
 """Request metadata: a random ID of the process that opened a debug session."""
 EXTEND_METHOD = "/grpc.health.v1.Health/Check"

@@ -18,7 +18,12 @@ from federation.domain.routing.shares import counted_request
 from federation.domain.rows import GRANT
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.billing.funds import Funds
-from federation.domain.tasks.billing.ledger import ReservationLedger, Shortfall, min_funded_ms
+from federation.domain.tasks.billing.ledger import (
+    ReservationLedger,
+    Shortfall,
+    is_budgeted,
+    min_funded_ms,
+)
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.billing.quotas import QuotaTracker
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
@@ -119,7 +124,7 @@ class Assigner:
         resources, terms = granted(
             request, spec.priority, prices, self._fleet.members[region].classes
         )
-        hourly_nanos = prices.hourly_nanos(resources, terms) if spec.budget is not None else 0
+        hourly_nanos = prices.hourly_nanos(resources, terms) if is_budgeted(task) else 0
         if shortfall := self._ledger.shortfall(task, hourly_nanos, prices):
             self._wait_for_budget_or_fail(task, shortfall)
             return False
@@ -172,7 +177,7 @@ class Assigner:
         )
         resources = resources_of(request)
         _, terms = granted(request, spec.priority, prices, ())
-        hourly_nanos = prices.hourly_nanos(resources, terms) if spec.budget is not None else 0
+        hourly_nanos = prices.hourly_nanos(resources, terms) if is_budgeted(task) else 0
         hold = self._funds.new_hold(task.project, prices, resources, terms, request.nodes)
         spare_ms = self._ledger.spare_ms(task, hourly_nanos, prices)
         if hold is not None:

@@ -11,11 +11,15 @@ from federation.domain.routing.router import Router
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import TaskSpec
-from intertie.model.task import Task
+from intertie.model.task import Lineage, Task
 
 
 def consent_error(
-    spec: TaskSpec, writers: Iterable[str], refusal: Callable[[str], str], task_id: str = ""
+    spec: TaskSpec,
+    writers: Iterable[str],
+    refusal: Callable[[str], str],
+    task_id: str = "",
+    lineage: Lineage | None = None,
 ) -> IntertieError | None:
     """Return CONSENT_REQUIRED if `refusal` objects to a writer that the spec does not accept.
 
@@ -34,6 +38,9 @@ def consent_error(
     else:
         remedy = f"run `intertie task retry {task_id} {options}`. Otherwise, use --from-start"
     what = "checkpoint" if spec.workspace is None else "home"
+    if lineage is not None and refused.keys() & lineage.writers:
+        what = "task"
+        remedy = f"run `intertie task retry {task_id} {options}`. Otherwise, cancel it"
     return error(
         Reason.CONSENT_REQUIRED,
         f"The {what} was written in {regions}, and may contain code from there, but "
@@ -44,7 +51,7 @@ def consent_error(
 
 def untrusted_writer_error(task: Task, router: Router) -> IntertieError | None:
     """Return CONSENT_REQUIRED if a region that is not trusted has written a task's checkpoint."""
-    if task.checkpoint is None:
+    if task.checkpoint is None and task.lineage is None:
         return None
     refusal = partial(router.refusal, task.project)
-    return consent_error(spec_of(task), task.writers, refusal, task.id)
+    return consent_error(spec_of(task), task.writers, refusal, task.id, task.lineage)

@@ -20,8 +20,10 @@ from federation.domain.tasks import lifecycle
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
+from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
+from federation.domain.tasks.descendants import child_lineage, with_submit_limit
 from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.domain.tasks.resume import resume_from
@@ -60,6 +62,7 @@ class TaskRequests:
         router: Router,
         arrays: Arrays,
         dependencies: Dependencies,
+        ledger: ReservationLedger,
     ) -> None:
         self._effects = effects
         self._tasks = tasks
@@ -69,6 +72,7 @@ class TaskRequests:
         self._router = router
         self._arrays = arrays
         self._dependencies = dependencies
+        self._ledger = ledger
 
     def create(self, event: CreateTask) -> Task | None:
         """Create a task, an array or the revision of a service. Return it, unless it is refused."""
@@ -80,7 +84,10 @@ class TaskRequests:
                 event.project, event.spec, 1, must_match=must_match
             ):
                 raise refusal
-            task = self._dependencies.link(self._new_task(event), event.upstream)
+            task = with_submit_limit(self._new_task(event), self._router.prices)
+            task = self._dependencies.link(task, event.upstream)
+            if task.lineage is not None and spec.allow_submit:
+                self._ledger.add_submitters(task.lineage.root, spec.array or 1)
         except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return None
@@ -159,7 +166,8 @@ class TaskRequests:
 
     def _change_workspace(self, task: Task, event: RetryTask) -> Task:
         after = change_workspace(task, event, self._effects.now.utc_ms)
-        self._admission.check_start(changed(after, spec=Workspace(after).next_spec))
+        restarted = changed(after, spec=Workspace(after).next_spec)
+        self._admission.check_start(with_submit_limit(restarted, self._router.prices))
         self._tasks.update(task, after, "WORKSPACE_CHANGED")
         self._tasks.record_event(task, after, "WORKSPACE_CHANGED", actor=event.actor)
         send_idle_timeout(self._effects, after)
@@ -175,6 +183,7 @@ class TaskRequests:
         if task.is_workspace:
             if task.state is TaskState.HELD:
                 after = with_disk_for_home(after)
+            after = with_submit_limit(after, self._router.prices)
             self._admission.check_start(after)
             after = self._dependencies.relink(after, event.upstream)
         if task.is_final:
@@ -275,6 +284,7 @@ class TaskRequests:
             user=event.actor.rpartition("/")[2],  # The name ends a SPIFFE ID.
             resumes_home=event.source is not None and event.source.has_home,
             relays=event.relays,
+            lineage=child_lineage(self._tasks.live, event.run) if event.run else None,
             price_epoch=self._router.prices.epoch,
             request_id=event.request_id,
             created_ms=now_ms,

@@ -34,6 +34,8 @@ class UserLocations:
 
     def of_member(self, project: str, identity: Identity) -> str:
         """Return the location of a member of the project, or else of the project, or empty."""
+        if identity.run is not None:  # It is in its region, wherever its user is.
+            return identity.location
         own = ""
         if identity.project == project != "admin":
             own = self.configured.get(f"{project}/{identity.name}", "")

@@ -19,7 +19,7 @@ from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
 from intertie.model.names import TaskName
 from intertie.model.states import RegionState
 from serverlib.rpc.audit_trail import AuditTrail
-from serverlib.rpc.layers.authorization import denied
+from serverlib.rpc.layers.authorization import denied, denied_to_run
 from serverlib.rpc.layers.capability import sign_capability
 
 
@@ -51,8 +51,11 @@ class Capabilities:
             raise invalid("scope", f"{request.scope[:40]!r} is not one of {', '.join(Scope)}")
         if request.scope == Scope.LINK:
             raise denied("Only DebugService.GetLinkRoute issues capabilities for links.")
+        if caller.run and request.scope not in (Scope.TASK, Scope.UPLOAD):
+            raise denied_to_run(f"get a capability of scope {request.scope}")
         capability = Capability(
-            subject=str(caller),
+            subject=caller.run.scheduler if caller.run else str(caller),
+            run=caller.run,
             region=request.region,
             scope=Scope(request.scope),
             resource=request.name,

@@ -32,6 +32,7 @@ _FIELDS: Mapping[str, Callable[[Task], str]] = {
     "region": lambda task: task.region,
     "display_name": lambda task: task.spec.name if task.spec else "",
     "user": lambda task: task.user,
+    "submitted_from": lambda task: task.submitted_from,
     "finished": lambda task: str(task.is_final).lower(),
     "kind": lambda task: task.spec.kind.value if task.spec else "",
     "priority": lambda task: task.spec.priority.value if task.spec else "",

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from federation.domain.rows import DONE, LIVE, scope_of
+from federation.domain.tasks.descendants import is_visible
 from federation.server.task.filters import TaskFilter, field_hint, parse_filter, value_of
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -20,6 +21,7 @@ from intertie.model.names import RunName, TaskName, order_of_id
 from intertie.model.tags import suggestion
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.wire.tasks import event_to_pb, run_to_pb
+from serverlib.rpc.call import calling_run
 from serverlib.rpc.outbox import take_batch
 from serverlib.wire.tokens import Tokens
 
@@ -99,7 +101,7 @@ class TaskLister:
     ) -> tuple[int, str]:
         """Return the number of matches in one page, and the position of the next page."""
         status = array.members if array is not None else None
-        if len(filter_.comparisons) == (array is not None) and not before:
+        if len(filter_.comparisons) == (array is not None) and not (before or calling_run()):
             count = await self._store.count_rows(
                 (LIVE, DONE), scope_of(project, array.id if array else "")
             )
@@ -144,7 +146,7 @@ class TaskLister:
                 if len(events) == size:
                     return events, before
                 before = order
-                if task is not None and filter_.matches(task):
+                if task is not None and filter_.matches(task) and is_visible(task, calling_run()):
                     events.append(task)
             if not has_more:
                 return events, ""

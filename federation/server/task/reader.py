@@ -7,6 +7,7 @@ from functools import partial
 from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, INDEX, LIVE, SPEC
+from federation.domain.tasks.descendants import is_visible
 from federation.domain.tasks.index import index_scope
 from federation.server.task.abridged import abridged
 from intertie.api.federation.v1 import task_pb2
@@ -28,6 +29,7 @@ from intertie.model.tags import suggestion
 from intertie.model.task import Run, Task
 from intertie.rules.residency.trust import TRUST_REMEDY
 from intertie.wire.tasks import task_to_pb
+from serverlib.rpc.call import calling_run
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 
@@ -40,7 +42,10 @@ decode_decision = decoder(Decision)
 
 
 class TaskReader:
-    """Read-only access to tasks. A task of another project is reported as not found."""
+    """Read-only access to tasks. A task of another project is reported as not found.
+
+    So is a task that does not descend from the run that makes the current call.
+    """
 
     def __init__(self, commit_loop: CommitLoop, clock: Clock) -> None:
         self._commit_loop = commit_loop
@@ -61,7 +66,7 @@ class TaskReader:
         if task is None and (array := await self._stored(array_id_of(name.id))) is not None:
             # The member may have been created between the reads.
             task = uncreated_member(array, name.id) or await self._stored(name.id)
-        if task is None or task.project != name.project:
+        if task is None or task.project != name.project or not is_visible(task, calling_run()):
             raise not_found(name)
         return task
 

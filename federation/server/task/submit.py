@@ -15,6 +15,7 @@ from federation.domain.events import CancelTask, CreateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import blobs_of, digests_of
+from federation.domain.tasks.descendants import child_spec, task_of_run
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.server.ownership import (
@@ -123,7 +124,10 @@ class Submissions:
         check_against(self._ingress.policy(), spec)
 
     def with_project_residency(self, project: str, spec: TaskSpec) -> TaskSpec:
-        """Restrict a spec as the SDK does, because a client may not. Raises RESIDENCY_VIOLATION."""
+        """Apply the limits of the project, and of a run that calls, because a client may not."""
+        if run := call.calling_run():
+            parent = task_of_run(self._tasks.core.tasks.live, run)
+            spec = child_spec(spec, spec_of(parent), self._ingress.policy())
         trust = self._tasks.core.projects.trust(project)
         return with_project_residency(spec, trust, self._ingress.policy())
 
@@ -434,6 +438,7 @@ class Submissions:
     ) -> CoreRequest:
         check_request_id(request_id)
         id_ = task_id(shard_of(project, request_id), self._ids.uuid7())
+        run = call.calling_run()
 
         def make_event(correlation_id: int) -> CreateTask:
             return CreateTask(
@@ -448,6 +453,7 @@ class Submissions:
                 fail_if_unmatched=must_match,
                 relays=relays,
                 source=source,
+                run=run,
                 upstream=upstream,
             )
 

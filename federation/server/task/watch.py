@@ -19,6 +19,7 @@ from intertie.model.names import TaskName
 from intertie.model.states import TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.wire.tasks import event_to_pb
+from serverlib.rpc.call import calling_run
 from serverlib.rpc.outbox import MAX_BATCH_BYTES, take_batch
 from serverlib.runtime.runtime import LogEntry
 from serverlib.wire.tokens import Tokens, invalid_token
@@ -91,6 +92,8 @@ class TaskWatcher:
             ]
             if len(entries) >= PAGE:
                 break
+        if calling_run():
+            return [each for each in entries if await self._find_task(TaskName(project, each.key))]
         return entries
 
     def _initial(self, tasks: Sequence[Task], token: str) -> Iterator[pb.WatchTasksResponse]:

@@ -217,6 +217,8 @@ class Assignments:
                 variant=assignment.variant,
                 index=assignment.index,
                 principal=assignment.principal,
+                submit_user=assignment.submit_user,
+                cache_scope=assignment.cache_scope,
                 payer=assignment.payer,
                 shard=assignment.shard,
                 shard_epoch=assignment.shard_epoch,

@@ -52,7 +52,7 @@ class Locality:
     def _scores(self, run: RegionRun) -> Mapping[str, float]:
         held: dict[str, int] = {}
         total = 0
-        for key in cache_keys(run.spec, run.project, principal=run.request.principal).values():
+        for key in cache_keys(run.spec, run.project, principal=run.request.cache_owner).values():
             nodes = self._cached.by_key.get(key, {})
             total += max(nodes.values(), default=0)
             for node_id, size in nodes.items():

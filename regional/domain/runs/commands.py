@@ -10,6 +10,7 @@ from intertie.model.images import pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.names import TaskName
 from intertie.model.outputs import ignore_pattern, normalized_pattern
+from intertie.model.run_identity import USER_VARIABLE
 from intertie.model.runtimes import ANY_RUNTIME
 from intertie.model.spec import CheckpointSpec, DataItem, IfUnavailable, Kind, RestoreScope, RunSpec
 from intertie.model.states import Outcome
@@ -56,7 +57,7 @@ def start_command(
         data=_inputs(run, spec.data),
         model_weights=_inputs(run, spec.model_weights),
         checkpoint_uri=checkpoint.uri,
-        cache_keys=cache_keys(spec, run.project, principal=run.request.principal),
+        cache_keys=cache_keys(spec, run.project, principal=run.request.cache_owner),
         service=spec.service,
         cpu=run.resources.cpu,
         memory=run.resources.memory,
@@ -86,7 +87,8 @@ def start_command(
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
         has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,
-        principal=run.request.principal,
+        principal=run.request.cache_owner,
+        allow_submit=bool(run.request.submit_user),
         is_guest=not run.native,
         reclaim_notice_ms=run.request.notice_ms,
         has_other_copy=_may_have_other_copy(run, checkpoint),
@@ -184,6 +186,7 @@ def environment(run: RegionRun) -> dict[str, str]:
         **({VARIANT_VARIABLE: variant} if variant else {}),
         **{variable_of(item): path_of(item) for _, item in items_of(run.spec)},
         "INTERTIE_TASK": run.task,
+        **({USER_VARIABLE: run.request.submit_user} if run.request.submit_user else {}),
         "INTERTIE_RUN": str(run.token.epoch.n),
         **_member_variables(run),
         "INTERTIE_NODES": str(run.resources.nodes),

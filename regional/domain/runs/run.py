@@ -79,6 +79,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     index: int = 0
     """The index in a task array."""
     principal: str = ""
+    submit_user: str = ""
+    cache_scope: str = ""
     payer: str = ""
     shard: int = 0
     shard_epoch: int = 0
@@ -101,6 +103,11 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """Whether the lending policy gave guests no network when the run was admitted."""
     notice_ms: int = 0
     """The policy's notice at that time. A node uses it while the region is unreachable."""
+
+    @property
+    def cache_owner(self) -> str:
+        """Whose caches the run uses. What another run has submitted must not write the user's."""
+        return self.principal + self.cache_scope
 
 
 class RunPlacement(Value, frozen=True, kw_only=True):

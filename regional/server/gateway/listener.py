@@ -30,7 +30,8 @@ class GatewayRule(NamedTuple):
 
 _FEDERATION = "/intertie.api.federation.v1."
 _REGIONAL = "/intertie.api.regional.v1."
-_UPLOAD = GatewayRule(frozenset({Role.PROJECT}), frozenset({Scope.UPLOAD}))
+_UPLOAD = GatewayRule(frozenset({Role.PROJECT, Role.SCHEDULER}), frozenset({Scope.UPLOAD}))
+"""A region gets this scope only for one of its runs (ADR 45)."""
 _READ = GatewayRule(frozenset({Role.PROJECT, Role.ADMIN, Role.SCHEDULER}), frozenset({Scope.TASK}))
 
 GATEWAY_RULES: Mapping[str, GatewayRule] = {

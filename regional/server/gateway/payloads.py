@@ -9,10 +9,12 @@ from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceServ
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.gateway import Scope
+from intertie.model.inputs import uploaded_digests
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import validation_steps
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.payloads import decode_payload, metadata_message
+from serverlib.blobs.run_uploads import RunUploads
 from serverlib.blobs.service import BlobServicer
 from serverlib.blobs.store import BlobStore, Upload
 from serverlib.rpc.call import Context
@@ -65,6 +67,7 @@ class PayloadServicer(PayloadServiceServicer):
     def __init__(self, payloads: Payloads, check_egress: CheckEgress) -> None:
         self._payloads = payloads
         self._check_egress = check_egress
+        self._run_uploads = RunUploads()
 
     async def StorePayload(
         self, request: pb.StorePayloadRequest, context: Context
@@ -78,6 +81,9 @@ class PayloadServicer(PayloadServiceServicer):
         salt = spec.payload.salt if spec.payload is not None else ""
         if len(salt) < MIN_SALT or spec.payload != PayloadRef(salt=salt):
             raise invalid("payload", f"must have only a salt, of at least {MIN_SALT} hex digits")
+        if hidden := self._run_uploads.hidden(uploaded_digests(spec)):
+            remedy = "Give the file's path instead of its digest, so that it is uploaded."
+            raise invalid("run.files", f"this run has not uploaded {min(hidden)}", remedy=remedy)
         await self._payloads.store(capability().project, data)
         return pb.StorePayloadResponse(spec=metadata_message(data, spec, capability().region))
 
@@ -96,7 +102,8 @@ class PayloadServicer(PayloadServiceServicer):
         """Return the project's uploads, or the files of the capability's task."""
         granted = capability()
         if granted.scope is Scope.UPLOAD:
-            return await self._payloads.uploaded(granted.project, digests)
+            own = set(digests) - self._run_uploads.hidden(digests)
+            return await self._payloads.uploaded(granted.project, list(own))
         spec, files = await self._payload()
         for sha256 in digests:
             self._check_egress(spec, granted.reader, sha256)
@@ -105,6 +112,7 @@ class PayloadServicer(PayloadServiceServicer):
     async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
         """Let the caller's project reference the blob."""
         self._payloads.record_upload(capability().project, sha256)
+        self._run_uploads.record(sha256)
 
     async def _payload(self) -> tuple[TaskSpec, Container[str]]:
         granted = capability()

@@ -236,10 +236,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise invalid("kind", "a workspace needs the federation", remedy=remedy)
         if spec.kind is Kind.SERVICE:
             raise invalid("spec.kind", "a service must be deployed through the federation")
-        if spec.resume_from:
-            raise invalid("spec.resume_from", "works only for tasks submitted to the federation")
-        if spec.connect:
-            raise invalid("spec.connect", "works only for tasks submitted to the federation")
+        for name in ("resume_from", "connect", "allow_submit"):
+            if getattr(spec, name):
+                raise invalid(f"spec.{name}", "works only for tasks submitted to the federation")
         if upstreams_of(spec):
             raise invalid("spec.depends_on", "works only for tasks submitted to the federation")
         if spec.array or spec.indexes or spec.matrix:

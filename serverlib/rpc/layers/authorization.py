@@ -104,6 +104,16 @@ def check_relation(caller: Identity, resource: str) -> None:
         )
 
 
+def denied_to_run(action: str) -> IntertieError:
+    """Return PERMISSION_DENIED for a run. `action` is a phrase like "create a service"."""
+    return error(
+        Reason.PERMISSION_DENIED,
+        f"A workspace or task may not {action}.",
+        remedy="Do that from your own machine. Inside, you can submit tasks, and read or cancel "
+        "those (docs/tasks/submit-from-inside.md).",
+    )
+
+
 def denied(message: str) -> IntertieError:
     """Return a PERMISSION_DENIED error."""
     return error(

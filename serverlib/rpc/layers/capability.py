@@ -5,6 +5,7 @@ A capability is a DSSE envelope over JSON, signed with the key that also signs g
 
 from collections.abc import Container, Mapping, Sequence
 from contextvars import ContextVar
+from dataclasses import replace
 from functools import lru_cache
 from typing import cast
 
@@ -13,11 +14,13 @@ import msgspec
 from intertie.base.interfaces import Clock
 from intertie.billing.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.errors import IntertieError, Reason, error
+from intertie.identity.spiffe import Role
 from intertie.model.gateway import Capability, Scope
 from intertie.transport.metadata import CAPABILITY_KEY
-from serverlib.rpc.call import Call
-from serverlib.rpc.layers.authorization import denied
+from serverlib.rpc.call import Call, set_caller
+from serverlib.rpc.layers.authorization import denied, denied_to_run
 from serverlib.rpc.layers.identity import Pairs
+from serverlib.rpc.methods import RUN_GATEWAY_METHODS
 
 PAYLOAD_TYPE = "application/vnd.intertie.capability+json"
 
@@ -78,6 +81,11 @@ class CapabilityLayer:
             name = getattr(call.request, field, None)
             if name is not None and not f"{name}/".startswith(f"{granted.resource}/"):
                 raise denied(f"The capability is for {granted.resource}, not {name[:200]!r}.")
+        if granted.run is not None:
+            if call.method not in RUN_GATEWAY_METHODS:
+                raise denied_to_run(f"call {call.method}")
+            project = granted.project
+            set_caller(replace(call.peer, role=Role.PROJECT, project=project, run=granted.run))
         _current.set(granted)
         self._check_expiry(granted)
 

@@ -40,6 +40,8 @@ async def read_cost(client: Client, tasks: Sequence[Task]) -> TaskCost:
     """Return the total of tasks or arrays of one project. A failure is part of the result."""
     from intertie.sdk.projects import ProjectClient  # slow to import
 
+    if client.connection.is_in_run:
+        return TaskCost(error="see `intertie task show` on your own machine")
     project = tasks[0].project
     payer = ""
     try:

@@ -45,6 +45,12 @@ Secrets = Annotated[
         help="Pass a variable of your environment to the task as a secret. Repeatable.",
     ),
 ]
+AllowSubmit = Annotated[
+    bool,
+    typer.Option(
+        "--allow-submit", help="Let `intertie` submit tasks from inside, up to a spending limit."
+    ),
+]
 Workdir = Annotated[
     str | None,
     typer.Option(

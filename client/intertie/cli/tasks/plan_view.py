@@ -22,7 +22,7 @@ from intertie.formats.text import (
 from intertie.model.decision import Decision
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Check, Plan, Verdict, Weight
+from intertie.model.task import Check, Plan, Task, Verdict, Weight
 from intertie.model.units import HOUR_MS, format_millis
 from intertie.sdk.protojson import json_of
 
@@ -449,3 +449,12 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
 
 def _mark(is_sampled: bool) -> str:
     return "yes" if is_sampled else ""
+
+
+def print_submit_limit(task: Task) -> None:
+    """Print what the tasks that are submitted from inside a task may cost, if it allows any."""
+    if (limit := task.submit_limit) is not None:
+        print_notice(
+            f"tasks submitted from inside {task.display_name or 'it'} may cost {limit} in total "
+            f"(--set 'submit_limit=AMOUNT {limit.currency}')"
+        )

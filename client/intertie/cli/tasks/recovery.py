@@ -116,7 +116,10 @@ def fence(
     """
 
     async def find(client: Client) -> tuple[Task, bool]:
-        is_admin = client.connection.identity.current.identity.role is not Role.PROJECT
+        connection = client.connection
+        is_admin = not (
+            connection.is_in_run or connection.identity.current.identity.role is Role.PROJECT
+        )
         return await client.find_task(task_id, any_user=is_admin), is_admin
 
     task, is_admin = call_api(open_client(ctx, project), find)

@@ -32,7 +32,12 @@ from intertie.cli.printing import (
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.cost import print_cost
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
-from intertie.cli.tasks.plan_view import print_price, suggest_interruptible, warn_about
+from intertie.cli.tasks.plan_view import (
+    print_price,
+    print_submit_limit,
+    suggest_interruptible,
+    warn_about,
+)
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
 from intertie.cli.tasks.specs import Changes, FromStep, TaskFile, read_tasks, select_steps
 from intertie.cli.tasks.transfer_progress import transfer_progress
@@ -119,6 +124,7 @@ def submit(
     env: inline.Env = None,
     secret: inline.Secrets = None,
     workdir: inline.Workdir = None,
+    allow_submit: inline.AllowSubmit = False,
     name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
     resume_from: ResumeFrom = "",
     from_step: FromStep = "",
@@ -147,6 +153,7 @@ def submit(
     secrets = inline.secret_values(secret or ())
     fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
+    fields["allow_submit"] = "true" if allow_submit else ""
     options = inline.inline_changes(ctx, file, fields, env or (), workdir)
     specs, base = read_tasks(file, [*options, *(changes or ())])
     is_pipeline = len(specs) > 1
@@ -260,6 +267,8 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             await _create_many(client, submission, on_progress)
     if not submission.quiet:
         suggest_interruptible(submission.specs)
+        for task in created:
+            print_submit_limit(task)
         # The task already exists, so an error here could make the user submit it twice.
         with suppress(IntertieError):
             names = submission.names[len(submission.plans) : len(submission.specs)]
@@ -400,6 +409,8 @@ async def _create_many(
     request_ids = derive_request_ids(submission.request_id, submission.count - 1)
     results = await client.create_tasks([packed.spec] * len(request_ids), request_ids=request_ids)
     submission.names.append(str(first.name))
+    if not submission.quiet:
+        print_submit_limit(first)
     submission.names += [result.task for result in results if result.task]
     refused = [result.error for result in results if result.error is not None]
     if refused:

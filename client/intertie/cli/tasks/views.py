@@ -179,6 +179,8 @@ TASK: View[Task] = View(
         Column("checkpoint", _checkpoint),
         Column("snapshots", lambda task: "\n".join(text for _, text in snapshot_notices(task))),
         Column("checkpoint copies", _copies),
+        Column("submitted from", lambda task: task.submitted_from),
+        Column("submit limit", lambda task: str(task.submit_limit or "")),
         Column("checkpoint writers", lambda task: ", ".join(task.writers)),
         Column("results stored in", _results_holders),
         Column("created", lambda task: format_time(task.created_ms)),

@@ -42,6 +42,10 @@ def check_task(spec: TaskSpec, violations: Violations) -> None:
         _check_max_memory(spec, violations)
     _check_checkpoint(spec, violations)
     _check_budget(spec, violations)
+    if spec.submit_limit is not None and not spec.allow_submit:
+        violations.contradiction("submit_limit", "requires allow_submit: true, or --allow-submit")
+    if spec.submit_limit is not None and spec.submit_limit.total_nanos < 0:
+        violations.add("submit_limit", f"{spec.submit_limit} is negative")
     if spec.estimate is not None:
         _check_estimate(spec.estimate, spec.run.timeout, violations)
 

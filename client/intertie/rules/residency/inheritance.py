@@ -6,11 +6,12 @@ same rule leaves unchanged.
 
 from collections.abc import Mapping, Sequence
 
+from intertie.base.sparse import without_defaults
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import items_of
-from intertie.model.spec import DataItem, Residency, TaskSpec
+from intertie.model.spec import DataItem, Residency, TaskSpec, TransferBasis
 from intertie.model.validate.limits import MAX_LIST
 from intertie.rules.residency.evaluator import compile_policy
 from intertie.rules.residency.policy import Policy
@@ -35,6 +36,28 @@ def inherit_residency(spec: TaskSpec, upstream: Mapping[str, TaskSpec], policy: 
         items.append(item)
     data, weights = tuple(items[: len(spec.data)]), tuple(items[len(spec.data) :])
     return changed(spec, residency=residency, data=data, model_weights=weights)
+
+
+def with_run_residency(spec: TaskSpec, run: Residency, policy: Policy) -> TaskSpec:
+    """Return a spec within the residency of the run that submits it. Raises RESIDENCY_VIOLATION."""
+    own = spec.residency
+    refusal = error(
+        Reason.RESIDENCY_VIOLATION,
+        "residency: a task can only narrow the residency of the run that submits it, which is "
+        f"{without_defaults(run)}.",
+        remedy="Remove it, or submit the task from your own machine.",
+    )
+    is_restricted = run.within or run.not_within or run.data_class
+    adds_relay = is_restricted and own.allow_relay and not run.allow_relay
+    replaces_class = run.data_class and own.data_class not in ("", run.data_class)
+    replaces_basis = own.transfer_basis not in (TransferBasis(), run.transfer_basis)
+    if adds_relay or replaces_class or replaces_basis:
+        raise refusal
+    try:
+        residency = with_bounds(own, run, policy, "residency")
+    except IntertieError:
+        raise refusal from None
+    return changed(spec, residency=changed(residency, data_class=run.data_class or own.data_class))
 
 
 def with_bounds(own: Residency, other: Residency, policy: Policy, field: str) -> Residency:

@@ -67,7 +67,7 @@ METADATA: Mapping[type, Sequence[str]] = {
         *("placement", "latency", "data", "model_weights", "checkpoint", "resume_from"),
         *("residency", "tolerance", "objective", "budget", "estimate", "priority", "payload"),
         *("indexes", "max_parallel", "depends_on", "allow_failed_members", "service", "workspace"),
-        "accept_writers",
+        *("accept_writers", "allow_submit", "submit_limit"),
         "connect",
     ),
     RunSpec: ("variants", "timeout", "secrets", "secret_scope", "image_pull_secret", "network"),

@@ -1,13 +1,16 @@
 """Base class of the SDK clients."""
 
+import os
 from pathlib import Path
 from typing import Self
 
 from intertie.base.clock import SystemIds
 from intertie.base.interfaces import IdSource
+from intertie.model.run_identity import SOCKET_VARIABLE
 from intertie.sdk.connection import Connection, Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context
 from intertie.sdk.current_context import select_context
+from intertie.sdk.run_connection import RunConnection
 
 
 class ServiceClient:
@@ -32,7 +35,9 @@ class ServiceClient:
         on_retry: OnRetry | None = None,
     ) -> None:
         if isinstance(endpoint, Endpoint):
-            endpoint = Connection(endpoint, timeouts=timeouts, on_retry=on_retry)
+            is_in_run = endpoint.target == os.environ.get(SOCKET_VARIABLE)
+            connect = RunConnection if is_in_run else Connection
+            endpoint = connect(endpoint, timeouts=timeouts, on_retry=on_retry)
         self.connection = endpoint
         self._ids = ids or SystemIds()
 

@@ -2,6 +2,7 @@
 
 A name means the caller's newest task of that name, whatever its state. Only a workspace or service
 that still exists keeps its name. A caller can refuse that task, but never gets another instead.
+What the caller's tasks have submitted counts only if the caller has submitted nothing of that name.
 """
 
 import logging
@@ -82,7 +83,8 @@ async def find_task(
         if others and (must_be_unique or not is_exact):
             message = f"{name!r} is not unique: {_candidates(matches)}."
             raise error(Reason.INVALID_FIELD, message, remedy="Pass the ID of one of them.")
-        if field or others or not (is_own and is_exact):
+        is_direct = task.submitted_from == client.connection.own_task
+        if field or others or not (is_own and is_exact and is_direct):
             _log.warning("%s%s", f"{field}: " if field else "", _choice(task, others))
     if index is None:
         return task
@@ -97,6 +99,8 @@ async def find_task(
 def _choice(task: Task, others: list[Task]) -> str:
     """Name the chosen task, and the namesakes that the user may have meant."""
     text = f"using {_candidates([task])}"
+    if task.submitted_from:
+        text += f", submitted from {task.submitted_from}"
     notable = [other for other in others if not other.is_final]
     if task.state is not TaskState.SUCCEEDED:
         notable += [other for other in others if other.state is TaskState.SUCCEEDED][:1]
@@ -105,7 +109,12 @@ def _choice(task: Task, others: list[Task]) -> str:
 
 async def _matches(client: TaskSource, text: str, allow_prefix: bool) -> list[Task]:
     """Return the task that a name means, followed by some others that match it."""
-    matches = await _find_by_name(client, text, f"user = {quoted(client.connection.user)}")
+    own = f"user = {quoted(client.connection.user)}"
+    matches = await _find_by_name(client, text, own)
+    if any(task.submitted_from != client.connection.own_task for task in matches):
+        # The operator of a node can submit in the name of a run, and must not redirect a name.
+        direct = f"submitted_from = {quoted(client.connection.own_task)}"
+        matches = await _find_by_name(client, text, own, direct) or matches
     if not matches:
         matches = await _find_by_name(client, text)
     elif all(task.spec and task.spec.kind is Kind.SERVICE for task in matches):

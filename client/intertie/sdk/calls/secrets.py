@@ -47,6 +47,9 @@ async def attach_secrets(
     connection: Connection, parent: str, spec: TaskSpec, values: Mapping[str, str], request_id: str
 ) -> TaskSpec:
     """Store values for one submission, and return the spec that refers to them."""
+    if connection.is_in_run:
+        remedy = f"To pass on its own, use --set 'run.secrets=[{', '.join(values)}]'."
+        raise invalid("--secret", "a run cannot store secrets", remedy=remedy)
     requests = [_request(parent, name, value) for name, value in values.items()]
     # Derived from the request ID, so that a repeated submission has the same spec.
     scope = hashlib.sha256(f"{request_id}/{spec.residency}".encode()).hexdigest()[:32]

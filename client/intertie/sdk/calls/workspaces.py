@@ -167,6 +167,7 @@ class WorkspaceCalls(ServiceClient):
         """Submit the task that copies inputs, unless an interrupted submission already has."""
         fields = homes.paths_in(workspace, readers)
         query = f'display_name = "{homes.copy_name(workspace)}" AND labels.request = {request_id}'
+        query += ' AND submitted_from = ""'  # A run could forge the name and the label.
         earlier = [t async for t in self._tasks.list_tasks(query) if t.user == self.connection.user]
         if earlier:
             return earlier[0]

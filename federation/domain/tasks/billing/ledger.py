@@ -3,6 +3,7 @@
 An assignment opens a reservation, renewals extend it, and the end of the run settles it. Statements
 bill no more than a reservation allows, so keeping spent plus reserved money within a budget keeps
 the bill within it. All runs of a task, and all members of an array, share one account.
+A task that a run has submitted also pays from the account of all descendants of its root (ADR 45).
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,6 +12,7 @@ from dataclasses import dataclass, field
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.billing.funds import Funds, Hold
 from federation.domain.tasks.billing.quotas import QuotaTracker, device_millis_of
+from federation.domain.tasks.descendants import check_submitters
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.timing import MAX_GRANT_MS, Timing
 from intertie.base.interfaces import NS_PER_MS, Now
@@ -36,6 +38,8 @@ RESERVATION, SETTLEMENT, SPENT = "reservation", "settlement", "spent"
 """Row kinds: open and settled reservations by grant digest, and spent money by account."""
 RESYNCED = "/resynced"
 """Key suffix of a settlement rebuilt after a restore, which must not replace the original."""
+_DESCENDANTS = "/descendants"
+"""Suffix of the account that a task's `submit_limit` applies to."""
 
 MIN_START_MS = 1_000
 """A run does not start with less run time than this."""
@@ -65,6 +69,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         max_ms: the limit that follows from `run.timeout`, 0 if there is none.
         ended_ms: UTC time of the settlement, 0 while it is open.
         account: the budget that pays, empty if there is none.
+        root: the task whose `submit_limit` also pays, if there is one.
         hourly_nanos: price of one hour, if there is an account.
         limited: whether the grant has a budget. Other runs are granted time retroactively.
         resynced: whether it was rebuilt from a region's report after a restore.
@@ -84,12 +89,18 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
     max_ms: int = 0
     ended_ms: int = 0
     account: str = ""
+    root: str = ""
     hourly_nanos: int = 0
     limited: bool = False
     resynced: bool = False
     labels: Mapping[str, str] | None = None
     fenced: FencedDevices | None = None
     cancel: CancelDelay | None = None
+
+    @property
+    def accounts(self) -> tuple[str, ...]:
+        """The accounts that pay."""
+        return _account_names(self.account, self.root) if self.account else ()
 
     @property
     def nanos(self) -> int:
@@ -134,6 +145,8 @@ class Spent(Value, frozen=True):
 
     account: str
     nanos: int
+    submitters: int = 0
+    """How many descendants have had `allow_submit`."""
 
 
 class Shortfall(Value, frozen=True):
@@ -150,6 +163,9 @@ class _Account:
     spent: int = 0
     reserved: int = 0
     hourly: int = 0
+    submitters: int = 0
+    submit_limit: Money | None = None
+    """That of a live root. It replaces the older ones that its descendants carry."""
     tasks: set[str] = field(default_factory=set)
     waiting: dict[str, None] = field(default_factory=dict)
 
@@ -180,6 +196,7 @@ class ReservationLedger:
         """Load a stored row."""
         if isinstance(row, Spent):
             self._account(row.account).spent = row.nanos
+            self._account(row.account).submitters = row.submitters
         elif not row.ended_ms:
             self._add(row)
 
@@ -238,24 +255,41 @@ class ReservationLedger:
         return bool(fenced)
 
     def _track(self, task: Task) -> None:
-        if spec_of(task).budget is None or task.members is not None:
+        if (limit := task.submit_limit) is not None:
+            self._account(_account_of(task) + _DESCENDANTS).submit_limit = limit
+        if not is_budgeted(task):
             return
-        account = self._account(_account_of(task))
-        if task.is_final:
-            account.tasks.discard(task.id)
-            account.waiting.pop(task.id, None)
-            self._wake(account)
-        else:
-            account.tasks.add(task.id)
+        # An array may have no members yet, and must keep the account of its root from a purge.
+        names = _accounts_of(task) if task.members is None else _accounts_of(task)[1:]
+        for account in map(self._account, names):
+            if task.is_final:
+                account.tasks.discard(task.id)
+                account.waiting.pop(task.id, None)
+                self._wake(account)
+            else:
+                account.tasks.add(task.id)
+
+    def add_submitters(self, root: str, count: int) -> None:
+        """Count new descendants that have `allow_submit`, or raise QUOTA_EXCEEDED."""
+        account = self._account(root + _DESCENDANTS)
+        check_submitters(account.submitters + count, root)
+        account.submitters += count
+        self._write_spent(root + _DESCENDANTS)
+
+    def _write_spent(self, name: str) -> None:
+        account = self._account(name)
+        spent = Spent(name, account.spent, account.submitters)
+        self._effects.write_with_task(name.removesuffix(_DESCENDANTS), SPENT, name, spent)
 
     def purge(self, tasks: Iterable[str]) -> None:
         """Delete the accounts of purged tasks and arrays, given by ID."""
-        for name in tasks:
-            account = self._accounts.get(name)
-            if account is not None and not account.tasks and not account.reserved:
-                del self._accounts[name]
-                if account.spent:
-                    self._effects.erase_with_task(name, SPENT, name)
+        for task_id in tasks:
+            for name in _account_names(task_id, task_id):
+                account = self._accounts.get(name)
+                if account is not None and not account.tasks and not account.reserved:
+                    del self._accounts[name]
+                    if account.spent or account.submitters:
+                        self._effects.erase_with_task(task_id, SPENT, name)
 
     def find(self, region: str, task: str, epoch: Epoch) -> RunTimeReservation | None:
         """Return the open reservation of a run."""
@@ -269,17 +303,18 @@ class ReservationLedger:
 
     def shortfall(self, task: Task, hourly_nanos: int, prices: PriceList) -> Shortfall | None:
         """Return why the task's budget cannot pay for another run at this price, if it cannot."""
-        budget = spec_of(task).budget
-        if budget is None or not hourly_nanos:
+        if not is_budgeted(task) or not hourly_nanos:
             return None
-        account = self._account(_account_of(task))
-        if budget.total is not None:
+        for name, total in self._totals(task).items():
+            account = self._account(name)
             # Do not start a run only to stop it again, unless this is the last chance to run.
             is_last_chance = not account.reserved and not _stopped_for_budget(task)
             needed_ms = MIN_START_MS if is_last_chance else _min_grant_ms(task)
-            if self._affordable_ms(task, hourly_nanos, prices) < needed_ms:
-                return _total_shortfall(task, budget.total, account)
-        per_hour = budget.per_hour
+            if _left_ms(total, account, hourly_nanos, prices) < needed_ms:
+                explain = _total_shortfall if name == _account_of(task) else _submit_shortfall
+                return explain(task, total, account)
+        account = self._account(_account_of(task))
+        per_hour = (spec_of(task).budget or Budget()).per_hour
         if per_hour and account.hourly and account.hourly + hourly_nanos > per_hour.total_nanos:
             used = Money.of_nanos(per_hour.currency, account.hourly)
             return Shortfall(f"other runs use {used} of budget.per_hour ({per_hour})", final=False)
@@ -293,18 +328,20 @@ class ReservationLedger:
 
     def move_shortfall(self, task: Task, hourly_nanos: int, run_ms: int, now: Now) -> str:
         """Return why the budget cannot pay for a run that replaces the current one, or ""."""
-        budget = spec_of(task).budget
+        budget = spec_of(task).budget or Budget()
         own = self.find(task.region, task.id, task.runs[-1].token.epoch)
-        if budget is None or own is None:
+        if not is_budgeted(task) or own is None:
             return ""
         account = self._account(_account_of(task))
         hourly = account.hourly - own.hourly_nanos + hourly_nanos
         if budget.per_hour is not None and hourly > budget.per_hour.total_nanos:
             return "it would exceed budget.per_hour"
         own_nanos = (own.hourly_nanos * own.elapsed_ms(now) + hourly_nanos * run_ms) // HOUR_MS
-        total = account.spent + account.reserved - own.nanos + own_nanos
-        if budget.total is not None and total > budget.total.total_nanos:
-            return "budget.total does not cover the rest there"
+        for name, total in self._totals(task).items():
+            account = self._account(name)
+            if account.spent + account.reserved - own.nanos + own_nanos > total.total_nanos:
+                limit = "budget.total" if name == _account_of(task) else "submit_limit"
+                return f"{limit} does not cover the rest there"
         return ""
 
     def first_grant_ms(
@@ -312,7 +349,7 @@ class ReservationLedger:
     ) -> int:
         """Return the run time to reserve at assignment, or 0 if nothing limits the run."""
         limits = []
-        if _total(task) is not None and hourly_nanos:
+        if self._totals(task) and hourly_nanos:
             affordable_ms = self._affordable_ms(task, hourly_nanos, prices)
             limits += [affordable_ms, self._share_ms(task, affordable_ms)]
         if hold is not None:
@@ -323,7 +360,7 @@ class ReservationLedger:
 
     def wait(self, task: Task) -> None:
         """Remember a task that waits for money; `take_woken` returns it when its turn comes."""
-        self._account(_account_of(task)).waiting[task.id] = None
+        self._account(_accounts_of(task)[-1]).waiting[task.id] = None
 
     def take_woken(self) -> list[str]:
         """Return, once, the IDs of the waiting tasks that should try again."""
@@ -336,18 +373,24 @@ class ReservationLedger:
             self._woken.append(next(iter(account.waiting)))
             del account.waiting[self._woken[-1]]
 
+    def _totals(self, task: Task) -> dict[str, Money]:
+        """Return the limits on a task's cost, by account."""
+        totals = {_account_of(task): (spec_of(task).budget or Budget()).total}
+        if task.lineage is not None:
+            name = task.lineage.root + _DESCENDANTS
+            totals[name] = self._account(name).submit_limit or task.lineage.limit
+        return {name: total for name, total in totals.items() if total is not None}
+
     def _affordable_ms(self, task: Task, hourly_nanos: int, prices: PriceList) -> int:
-        total, account = _total(task), self._account(_account_of(task))
-        if total is None:
-            return MAX_GRANT_MS
-        # A statement rounds to the currency's minor unit, which must not lift it over the budget.
-        step = NANOS // pow(10, prices.minor_digits)
-        limit: int = min(total.total_nanos, total.total_nanos // step * step + (step - 1) // 2)
-        return max(0, (limit - account.spent - account.reserved) * HOUR_MS // hourly_nanos - 1)
+        left_ms = (
+            _left_ms(total, self._account(name), hourly_nanos, prices)
+            for name, total in self._totals(task).items()
+        )
+        return min(left_ms, default=MAX_GRANT_MS)
 
     def _share_ms(self, task: Task, affordable_ms: int) -> int:
         """Leave money for the other members of an array, and for a duplicate run."""
-        runs = len(self._account(_account_of(task)).tasks)
+        runs = len(self._account(_accounts_of(task)[-1]).tasks)
         if spec_of(task).tolerance.on_disconnect is OnDisconnect.DUPLICATE:
             runs *= 2
         return min(self._ahead_ms, max(affordable_ms // runs, _min_grant_ms(task)))
@@ -369,13 +412,14 @@ class ReservationLedger:
             granted_ms=grant.budget_ms or self._ahead_ms,
             max_ms=timeout_limit_ms(spec_of(task).run.timeout, placements),
             account=_account_of(task) if hourly_nanos else "",
+            root=_root_of(task),
             hourly_nanos=hourly_nanos,
             limited=bool(grant.budget_ms),
             labels={**spec_of(task).labels, USER_LABEL: task.user, NAME_LABEL: spec_of(task).name},
         )
         self._write(reservation)
-        if reservation.account:
-            self._wake(self._account(reservation.account))
+        for name in reservation.accounts:
+            self._wake(self._account(name))
 
     def resync(
         self, task: Task | None, grant: Grant, epoch: Epoch, prices: PriceList, now: Now
@@ -385,7 +429,7 @@ class ReservationLedger:
             return
         granted_ms = max(0, now.utc_ms - grant.assigned_ms) + (grant.budget_ms or self._ahead_ms)
         account, hourly_nanos = "", max_hourly_nanos(grant, prices)
-        if task is not None and spec_of(task).budget is not None and hourly_nanos:
+        if task is not None and is_budgeted(task) and hourly_nanos:
             account = _account_of(task)
             granted_ms = min(granted_ms, self._affordable_ms(task, hourly_nanos, prices))
         reservation = RunTimeReservation(
@@ -396,6 +440,7 @@ class ReservationLedger:
             assigned_ms=grant.assigned_ms,
             granted_ms=granted_ms,
             account=account,
+            root=_root_of(task) if task else "",
             hourly_nanos=hourly_nanos if account else 0,
             limited=bool(grant.budget_ms),
             resynced=True,
@@ -474,12 +519,11 @@ class ReservationLedger:
         self._effects.erase_with_task(task_id, RESERVATION, key)
         settled_key = key + RESYNCED if settled.resynced else key
         self._effects.write_with_task(task_id, SETTLEMENT, settled_key, settled)
-        if settled.account:
-            account = self._account(settled.account)
+        for name in settled.accounts:
+            account = self._account(name)
             account.spent += settled.nanos
             if settled.nanos:
-                spent = Spent(settled.account, account.spent)
-                self._effects.write_with_task(task_id, SPENT, settled.account, spent)
+                self._write_spent(name)
             self._wake(account)
 
     def _write(self, reservation: RunTimeReservation) -> None:
@@ -499,8 +543,7 @@ class ReservationLedger:
     def _count(self, reservation: RunTimeReservation, sign: int) -> None:
         if (fenced := reservation.fenced) is not None:
             self._quotas.count_devices(fenced.project, fenced.user, sign * fenced.millis)
-        if reservation.account:
-            account = self._account(reservation.account)
+        for account in map(self._account, reservation.accounts):
             account.reserved += sign * reservation.nanos
             account.hourly += sign * reservation.hourly_nanos
 
@@ -514,8 +557,29 @@ def _account_of(task: Task) -> str:
     return task.group or task.id
 
 
-def _total(task: Task) -> Money | None:
-    return (spec_of(task).budget or Budget()).total
+def _root_of(task: Task) -> str:
+    return task.lineage.root if task.lineage else ""
+
+
+def _account_names(own: str, root: str) -> tuple[str, ...]:
+    """The last account has all tasks of the first."""
+    return (own, root + _DESCENDANTS) if root else (own,)
+
+
+def _accounts_of(task: Task) -> tuple[str, ...]:
+    return _account_names(_account_of(task), _root_of(task))
+
+
+def is_budgeted(task: Task) -> bool:
+    """Return whether a task has a budget, or counts against the `submit_limit` of an ancestor."""
+    return spec_of(task).budget is not None or task.lineage is not None
+
+
+def _left_ms(total: Money, account: _Account, hourly_nanos: int, prices: PriceList) -> int:
+    # A statement rounds to the currency's minor unit, which must not lift it over the budget.
+    step = NANOS // pow(10, prices.minor_digits)
+    limit: int = min(total.total_nanos, total.total_nanos // step * step + (step - 1) // 2)
+    return max(0, (limit - account.spent - account.reserved) * HOUR_MS // hourly_nanos - 1)
 
 
 def _min_grant_ms(task: Task) -> int:
@@ -532,6 +596,19 @@ def min_funded_ms(task: Task) -> int:
 def _stopped_for_budget(task: Task) -> bool:
     run = task.run
     return run is not None and run.failure_class is FailureClass.BUDGET and run.n > task.retried_run
+
+
+def _submit_shortfall(task: Task, total: Money, account: _Account) -> Shortfall:
+    name = f"the submit_limit of {_root_of(task)} ({total})"
+    spent = Money.of_nanos(total.currency, account.spent)
+    if account.reserved:
+        return Shortfall(f"{name}: {spent} is spent and other runs reserve the rest", final=False)
+    return Shortfall(
+        f"{name} is exhausted: {spent} is spent. Submit the task from your own machine. For a "
+        f"workspace, you can run there: intertie workspace start {_root_of(task)} "
+        f"--set 'submit_limit=AMOUNT {total.currency}'",
+        final=True,
+    )
 
 
 def _total_shortfall(task: Task, total: Money, account: _Account) -> Shortfall:

@@ -41,7 +41,7 @@ class DebugRequest(_message.Message):
     def __init__(self, start: _Optional[_Union[DebugStart, _Mapping]] = ..., stdin: _Optional[bytes] = ..., size: _Optional[_Union[WindowSize, _Mapping]] = ...) -> None: ...
 
 class DebugStart(_message.Message):
-    __slots__ = ("task", "run", "rank", "command", "terminal", "term", "actor", "relay", "reader", "worker", "port", "history", "save", "source")
+    __slots__ = ("task", "run", "rank", "command", "terminal", "term", "actor", "relay", "reader", "worker", "port", "history", "save", "source", "method", "gateway")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -56,6 +56,8 @@ class DebugStart(_message.Message):
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     SAVE_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    GATEWAY_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     rank: int
@@ -70,7 +72,9 @@ class DebugStart(_message.Message):
     history: bool
     save: bool
     source: LinkSource
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., terminal: _Optional[_Union[WindowSize, _Mapping]] = ..., term: _Optional[str] = ..., actor: _Optional[str] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., worker: bool = ..., port: _Optional[int] = ..., history: bool = ..., save: bool = ..., source: _Optional[_Union[LinkSource, _Mapping]] = ...) -> None: ...
+    method: str
+    gateway: bytes
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., terminal: _Optional[_Union[WindowSize, _Mapping]] = ..., term: _Optional[str] = ..., actor: _Optional[str] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., worker: bool = ..., port: _Optional[int] = ..., history: bool = ..., save: bool = ..., source: _Optional[_Union[LinkSource, _Mapping]] = ..., method: _Optional[str] = ..., gateway: _Optional[bytes] = ...) -> None: ...
 
 class LinkSource(_message.Message):
     __slots__ = ("task", "run")

@@ -1,0 +1,93 @@
+"""Forward the calls of runs to the federation and to gateways, which authorize them (ADR 45)."""
+
+from collections.abc import Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any
+
+import grpc.aio
+
+from intertie.api.federation.v1.debug_service_pb2 import DebugRequest, DebugResponse, DebugStart
+from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
+from intertie.api.federation.v1.gateway_pb2 import GatewayAccess
+from intertie.api.federation.v1.task_service_pb2 import IssueCapabilityRequest
+from intertie.errors import Reason, error
+from intertie.model.gateway import Scope
+from intertie.transport.gateways import Gateways, Target
+from intertie.transport.rpc_errors import error_from_rpc, preserve_status
+from regional.config import Config
+from regional.server.secrets import Ranks
+from serverlib.rpc.layers.authorization import denied_to_run
+from serverlib.rpc.links import call_requests, forward_link
+from serverlib.rpc.methods import RUN_GATEWAY_METHODS
+from serverlib.rpc.tunnels import Requests, Responses, Tunnels
+
+_ISSUE_CAPABILITY = "/intertie.api.federation.v1.TaskService/IssueCapability"
+
+
+@dataclass(frozen=True, slots=True)
+class RunCallForwarder:
+    """Serves the OpenLink calls of nodes that have a `method`."""
+
+    config: Config
+    ranks: Ranks
+    tunnels: Tunnels
+    federation: Callable[[], DebugServiceStub]
+    gateways: Gateways
+
+    async def serve(self, node: str, start: DebugStart, requests: Requests) -> Responses:
+        """Forward one call, for as long as the node has the run."""
+        project = self._project(node, start)
+        forward = self._to_gateway if start.gateway else self._to_federation
+        reserve = self.tunnels.reserve_stream
+        with reserve(node, project), reserve("the federation", project):
+            async with aclosing(forward(start, requests)) as responses:
+                async for response in responses:
+                    self._project(node, start)
+                    yield response
+
+    def _project(self, node: str, start: DebugStart) -> str:
+        for rank in self.ranks(start.source.task, start.source.run):
+            if rank.is_live and rank.node == node and rank.request.submit_user:
+                return rank.project
+        message = f"Node {node} has no such run with allow_submit. An identity ends with its run."
+        raise error(Reason.PERMISSION_DENIED, message, remedy="Call from the task's current run.")
+
+    def _to_federation(self, start: DebugStart, requests: Requests) -> Responses:
+        first = DebugStart(source=start.source, method=start.method)
+        return forward_link(self.federation().OpenLink(), first, requests, error_from_rpc)
+
+    async def _to_gateway(self, start: DebugStart, requests: Requests) -> Responses:
+        if start.method not in RUN_GATEWAY_METHODS:
+            raise denied_to_run(f"call {start.method[:200].rpartition('.')[2]}")
+        access = await self._access(start)
+        wanted = IssueCapabilityRequest.FromString(start.gateway)  # The federation has parsed it.
+        listen = self.config.gateway.listen
+        if wanted.region == self.config.region and not listen.endswith(":0"):
+            access.gateway.address = listen  # Behind NAT, its public address may not lead back.
+        channel, metadata = self.gateways.stub(wanted.region, access, _channel_itself)
+        yield DebugResponse(connected=True)
+        call = channel.stream_stream(start.method)(call_requests(requests), metadata=metadata)
+        try:
+            async for data in preserve_status(call):
+                yield DebugResponse(stdout=data)
+        except grpc.aio.AioRpcError as failure:
+            target = Target(wanted.region, Scope(wanted.scope), wanted.name)
+            raise self.gateways.convert_error(target, failure) from failure
+        finally:
+            call.cancel()
+        yield DebugResponse(exit_code=0)
+
+    async def _access(self, start: DebugStart) -> GatewayAccess:
+        """Ask the federation, because a run must not choose the address that its region dials."""
+
+        async def request() -> Requests:
+            yield DebugRequest(stdin=start.gateway)
+
+        issue = DebugStart(source=start.source, method=_ISSUE_CAPABILITY)
+        parts = [response.stdout async for response in self._to_federation(issue, request())]
+        return GatewayAccess.FromString(b"".join(parts))
+
+
+def _channel_itself(channel: object) -> Any:  # noqa: ANN401 - without serializers, it sends bytes
+    return channel
