@@ -67,6 +67,7 @@ nav:
   - Run tasks:
       - Get started:
           - "Tutorial: train a model": tasks/training-tutorial.md
+          - "Tutorial: workspace to endpoint": tasks/workspace-tutorial.md
           - Coming from Slurm: tasks/from-slurm.md
           - Coming from Kubernetes: tasks/from-kubernetes.md
           - Coming from SkyPilot: tasks/from-skypilot.md

@@ -1,12 +1,18 @@
 """Run the tutorials as they are written, and compare the output with what they show."""
 
+import itertools
+import json
 import re
+import ssl
 from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from devcluster.ports import free_ports
-from tests.support.tutorial import Shell, missing_lines, open_shell
+from tests.support.tutorial import ROOT, Shell, missing_lines, open_shell
+from tests.support.web_server import WebServer
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -32,6 +38,38 @@ def test_the_training_tutorial(shell: Shell) -> None:
     assert "resuming after epoch 3\nepoch 4:" in output
     assert "[7, 8, 9]" in output
     assert shell.run("ls digits/sweep/*/model.joblib").count("model.joblib") == 3
+
+
+def publish_reviews(hub: WebServer) -> None:
+    """Serve generated reviews in the format of the tutorial's data set."""
+    adjectives = (("dull", "bad", "slow", "flat"), ("warm", "funny", "clever", "fresh"))
+    rows = [
+        {"text": f"a {first} and {second} story", "label": label}
+        for label, words in enumerate(adjectives)
+        for first, second in itertools.permutations(words, 2)
+    ]
+    data = "\n".join(map(json.dumps, rows)).encode()
+    commit = "c" * 40
+    info = {"id": "SetFit/sst2", "sha": commit, "siblings": [{"rfilename": "train.jsonl"}]}
+    hub.files["/api/datasets/SetFit/sst2/revision/main"] = json.dumps(info).encode()
+    hub.files[f"/datasets/SetFit/sst2/resolve/{commit}/train.jsonl"] = data
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(1200)
+def test_the_workspace_tutorial(shell: Shell, tmp_path: Path) -> None:
+    """It installs scikit-learn from the package index. A local server stands in for the Hub."""
+    page = "tasks/workspace-tutorial.md"
+    steps = (ROOT / "docs" / page).read_text(encoding="utf-8").partition("## Create a")[2]
+    assert 0 < "".join(re.findall(r"```sh\n(.*?)```", steps, re.DOTALL)).count("\n") <= 12
+    with closing(WebServer(tmp_path)) as hub:
+        publish_reviews(hub)
+        shell.run(f"cat {ssl.get_default_verify_paths().cafile} {hub.certificate} > ca.pem")
+        shell.run(f"export HF_ENDPOINT={hub.url('')} SSL_CERT_FILE=$PWD/ca.pem")
+        output = shell.follow(page)
+    assert "C=10: accuracy" in output
+    names = re.findall(r"\b(?:prepare|sweep|evaluate)\b", shell.run("intertie task list"))
+    assert sorted(names) == ["evaluate", "evaluate", "prepare", "sweep"]
 
 
 @pytest.mark.heavy
