@@ -109,6 +109,16 @@ def _matches(name: str, patterns: Sequence[str]) -> bool:
     return any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
+def _check_dingtalk_answer(response: Any, **_: object) -> None:  # noqa: ANN401 - requests is Apprise's dependency
+    """DingTalk rejects a message with status 200 and an error code, which Apprise does not read."""
+    try:
+        answer = response.json()
+    except ValueError:
+        raise _RefusedError(f"DingTalk sent no result (status {response.status_code})") from None
+    if not isinstance(answer, dict) or answer.get("errcode"):
+        raise _RefusedError(f"DingTalk rejected it: {answer}")
+
+
 def _send(scheme: str, url: str, title: str, body: str) -> bool:
     if scheme not in _SCHEMES:
         raise _RefusedError(f"it must start with one of {'://, '.join(_SCHEMES)}://")
@@ -126,6 +136,9 @@ def _send(scheme: str, url: str, title: str, body: str) -> bool:
     # If one of several recipients failed, each retry would repeat the message to the others.
     if len(target) > 1:
         raise _RefusedError("it may have only one recipient; use a mailing list or a channel")
+    if scheme == "dingtalk":
+        requests = resolve_name("requests")
+        requests.post = partial(requests.post, hooks={"response": _check_dingtalk_answer})
     return bool(target.notify(title=title, body=body))
 
 

@@ -17,7 +17,7 @@ from federation.server.task.lists import run_of
 from federation.server.task.reader import TaskReader, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import changed
-from intertie.errors import invalid
+from intertie.errors import IntertieError, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.copies import RESULTS_COPY
 from intertie.model.federation_session import ByteChunk, ReadBytes
@@ -138,10 +138,15 @@ class FileReader:
     async def locations(self, request: pb.ListRunLocationsRequest) -> pb.ListRunLocationsResponse:
         """Tell a gateway which runs a reader needs. Raises NOT_FOUND."""
         task = await self._tasks.get(TaskName.parse(request.name))
-        runs = _locations(self._tasks, task, request.run, request.all_runs)
         region = caller().region or ""
-        has_run = any(run.region == region for run in runs)
-        if not has_run and self._tasks.core.router.refusal(task.project, region):
+        is_untrusted = bool(self._tasks.core.router.refusal(task.project, region))
+        try:
+            runs = _locations(self._tasks, task, request.run, request.all_runs)
+        except IntertieError:
+            if is_untrusted:  # The error would show which runs exist.
+                raise not_found(task.name) from None
+            raise
+        if is_untrusted and not any(run.region == region for run in runs):
             raise not_found(task.name)
         return pb.ListRunLocationsResponse(runs=runs, is_waiting=_is_waiting(task))
 

@@ -1,7 +1,11 @@
 """Notifications through Apprise, to a real mail server and a webhook."""
 
 import json
+import subprocess
+import sys
+import threading
 from collections.abc import AsyncIterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
@@ -136,3 +140,29 @@ def test_internal_addresses_are_recognized_in_every_form() -> None:
     wrapped = "::ffff:10.0.0.1 ::10.0.0.1 64:ff9b::10.0.0.1 2002:a00:1::"
     assert not list(filter(is_public, f"{internal} {wrapped}".split()))
     assert all(map(is_public, ("8.8.8.8", "2606:4700::1", "64:ff9b::8.8.8.8")))
+
+
+@pytest.mark.parametrize("code", [0, 310000])
+def test_an_error_code_of_dingtalk_is_a_failed_delivery(code: int) -> None:
+    class Robot(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps({"errcode": code, "errmsg": "text"}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Robot) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        address = f"127.0.0.1:{server.server_port}"
+        program = (
+            "from apprise.plugins.dingtalk import NotifyDingTalk\n"
+            "from federation.adapters.apprise_sender import main\n"
+            f"NotifyDingTalk.notify_url = 'http://{address}/'\n"
+            "main()"
+        )
+        message = {"url": "dingtalk://abc123", "title": "t", "body": "b", "timeout_s": 100}
+        settings = {"hosts": [], "internal_hosts": [address], "network": {"proxy": ""}}
+        request = json.dumps({**message, **settings}).encode()
+        output = subprocess.check_output([sys.executable, "-c", program], input=request, env={})
+    problem = json.loads(output)["problem"]
+    assert str(code) in problem if code else not problem

@@ -5,8 +5,15 @@ import math
 import grpc.aio
 import pytest
 
-from intertie.api.federation.v1.project_service_pb2 import GetProjectRequest, Project
+from intertie.api.federation.v1.project_service_pb2 import (
+    GetProjectRequest,
+    Project,
+    ProjectTrust,
+    SetProjectTrustRequest,
+)
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceStub
+from intertie.api.federation.v1.task_service_pb2 import ListRunLocationsRequest
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason
 from intertie.model.spec import Priority, Resources, RunSpec
 from intertie.rules.scheduling.order import CORES_PER_DEVICE
@@ -72,3 +79,20 @@ async def test_usage_of_a_running_task_levels_off_by_the_half_life(
     clock.shift_ms = 60_000
     usage_ms = (await get_project(harness.channel(address))).usage_ms
     assert usage_ms == pytest.approx(1_000 / math.log(2) / CORES_PER_DEVICE, abs=2)
+
+
+async def test_an_untrusted_region_cannot_tell_which_runs_exist(harness: FederationHarness) -> None:
+    harness.overrides["jurisdiction"] = "DE/DE-HE"
+    address = (await harness.start()).address
+    await harness.region(address).attach()
+    tasks = harness.tasks(address)
+    task = await tasks.CreateTask(make_create())
+    await wait_for_state(tasks, task.name, "RUNNING")
+    await harness.region(address, "us").attach()
+    trust = SetProjectTrustRequest(name=PARENT, trust=ProjectTrust(regions=["eu"]), reason="test")
+    await ProjectServiceStub(harness.channel(address, "admin/root")).SetProjectTrust(trust)
+    locate = TaskServiceStub(harness.channel(address, "us:scheduler")).ListRunLocations
+    existing = await refusal_of(locate(ListRunLocationsRequest(name=task.name, run=1)))
+    absent = await refusal_of(locate(ListRunLocationsRequest(name=task.name, run=2)))
+    assert existing.reason is Reason.NOT_FOUND
+    assert absent.message == existing.message
