@@ -87,7 +87,8 @@ class ProviderSection(Section):
     agent: tuple[str, ...] = Field(
         default=(),
         description=(
-            'The command that starts a pilot on a node, such as ["intertie", "agent", "pilot"]. '
+            "The command that starts a pilot on a node, such as "
+            '["intertie", "server", "agent", "pilot"]. '
             "Default: the region's own installation, at the same path."
         ),
     )
