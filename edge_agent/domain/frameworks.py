@@ -1,4 +1,4 @@
-"""What the names of files show about a framework's save (docs/tasks/checkpoints.md).
+"""What the names of files show about a framework's save (docs/reference/checkpoints.md).
 
 Minutes can pass between the files of one save, so no settle time shows that it has ended. The
 Hugging Face Trainer and torch.distributed.checkpoint write a known file last. Lightning writes

@@ -1,4 +1,4 @@
-"""Compare a program's newest save with its earlier ones (docs/tasks/checkpoints.md).
+"""Compare a program's newest save with its earlier ones (docs/reference/checkpoints.md).
 
 A program either numbers its saves, or writes the same files again. In both cases the earlier saves
 show which files belong together, so a pause between two of them does not look like the end.

@@ -1,4 +1,4 @@
-"""Decide which files of a snapshot form a complete save (docs/tasks/checkpoints.md).
+"""Decide which files of a snapshot form a complete save (docs/reference/checkpoints.md).
 
 Programs do not announce that a save is complete, so this is a heuristic over what the agent
 observes. It only marks a snapshot; the region chooses which one is restored. It has three steps:

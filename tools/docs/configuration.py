@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import re
 from collections.abc import Iterator
 from typing import Any, get_args
 
@@ -11,6 +12,12 @@ from pydantic.fields import FieldInfo
 from regional.provider_config import ProviderSection
 
 SERVICES = {"Federation": "federation", "Region": "regional", "Agent": "edge_agent"}
+_POLICY = (
+    *("audit.keep", "backup.", "capacity.", "grid.pue", "oidc.", "providers.", "quotas."),
+    *("price_ceiling.", "retention.", "telemetry.coolant_limit"),
+    *("cache", "directory_cache", "max_nodes", "timing.max_outage", "timing.notice", "uid_"),
+)
+"""Prefixes of the numbers that an operator chooses. Other numbers with a default are for tuning."""
 
 
 def main() -> None:
@@ -28,13 +35,30 @@ def main() -> None:
     print("`python -m SERVICE --config FILE --check` validates a file and exits.")
     print("It also reads the certificates and other files that the settings name, and checks that")
     print("this machine has the addresses to listen on. It does not open the store.")
+    print("\nTimeouts, weights and limits that rarely need a change are under [Tuning](#tuning).")
+    tuning = {}
     for title, package in SERVICES.items():
         settings = importlib.import_module(f"{package}.config").Config
         prefix = settings.model_config["env_prefix"]
         print(f"\n## {title}\n\n`python -m {package} --config FILE`; environment `{prefix}*`.\n")
-        print("| key | default | meaning |\n|---|---|---|")
-        for key, default, meaning in _rows(settings, ""):
-            print(f"| `{key}` | {default} | {meaning} |")
+        rows = list(_rows(settings, ""))
+        tuning[title] = [row for row in rows if _is_tuning(*row[:2])]
+        _print_table([row for row in rows if row not in tuning[title]])
+    print("\n## Tuning\n\nKeep these defaults unless a guide or an error message says otherwise.")
+    for title, rows in tuning.items():
+        print(f"\n### {title} tuning\n")
+        _print_table(rows)
+
+
+def _is_tuning(key: str, default: str) -> bool:
+    is_number = re.fullmatch(r"`\d+(\.\d+)?[a-z]*`", default) is not None
+    return is_number and default != "`0`" and not key.startswith(_POLICY)
+
+
+def _print_table(rows: list[tuple[str, str, str]]) -> None:
+    print("| key | default | meaning |\n|---|---|---|")
+    for key, default, meaning in rows:
+        print(f"| `{key}` | {default} | {meaning} |")
 
 
 def keys_of(package: str) -> list[str]:

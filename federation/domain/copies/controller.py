@@ -2,7 +2,7 @@
 
 `_reconcile` compares one task with what it should have. A holder is recorded in the task before it
 is asked, so that a deletion reaches it. Its snapshot is recorded when it is complete, and only then
-may the holder delete an older one. See docs/tasks/checkpoints.md.
+may the holder delete an older one. See docs/reference/checkpoints.md.
 """
 
 import heapq

@@ -1,4 +1,4 @@
-"""Estimate the time E until a task succeeds at a region (docs/tasks/routing.md).
+"""Estimate the time E until a task succeeds at a region (docs/reference/routing.md).
 
     E = wait + transfer + (work / speed) * (1 + w/tau + lambda * (tau/2 + restart)) + interruption
 

@@ -18,7 +18,7 @@ from intertie.model.task import Run
 HALF_LIFE_MS = 7 * 24 * 3_600_000
 QUANTILE = 0.1
 PRIOR_RATE, PRIOR_HOURS = 2.7e-4, 720.0
-"""The prior failure rate per hour, and its weight in hours (docs/tasks/routing.md)."""
+"""The prior failure rate per hour, and its weight in hours (docs/reference/routing.md)."""
 CACHE_MS = 60_000
 """How long a computed reliability is cached. This is tiny compared with the half-life."""
 MAX_RECORDS = 100_000
@@ -83,7 +83,7 @@ class RegionReliability(NamedTuple):
     """The reliability of a region for one kind of task.
 
     Attributes:
-        low: A low quantile of the success rate, S in docs/tasks/routing.md.
+        low: A low quantile of the success rate, S in docs/reference/routing.md.
         share: The mean success rate.
         failures: The number of failures in `hours`, including the prior.
         hours: The observed run time, including the prior.

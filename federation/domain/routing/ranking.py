@@ -1,4 +1,4 @@
-"""Rank offers by the task's objective (docs/tasks/routing.md).
+"""Rank offers by the task's objective (docs/reference/routing.md).
 
     success   E / S + penalties, then the quote     E: expected time; S: success rate
     time      E + penalties, then the quote

@@ -1,4 +1,4 @@
-"""The router finds regions for scheduling classes (docs/tasks/routing.md).
+"""The router finds regions for scheduling classes (docs/reference/routing.md).
 
 It owns the history, the rejection penalties and the cached candidate sets. It reads regions from
 the fleet and does not change tasks.

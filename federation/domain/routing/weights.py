@@ -1,4 +1,4 @@
-"""The sampling weight of a region, as a product of factors (docs/tasks/routing.md).
+"""The sampling weight of a region, as a product of factors (docs/reference/routing.md).
 
     w = max(free - inflight, full_share * capacity) * S^success_exponent * H^health_exponent
         * L * G * F

@@ -3,7 +3,7 @@
 A checkpoint is unavailable while the region that has it is disconnected, and after a run could not
 fetch or restore it. The task then waits in the federation, without a run. Only
 `checkpoint.if_unavailable: restart` or `task retry --from-start` gives a checkpoint up
-(docs/tasks/checkpoints.md).
+(docs/reference/checkpoints.md).
 """
 
 from collections import Counter, defaultdict

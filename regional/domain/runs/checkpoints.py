@@ -1,4 +1,4 @@
-"""Combine the snapshots of a run's ranks into one checkpoint (docs/tasks/checkpoints.md).
+"""Combine the snapshots of a run's ranks into one checkpoint (docs/reference/checkpoints.md).
 
 A checkpoint must not mix one rank's new files with another rank's old ones. So it is committed only
 when every rank has offered a snapshot, either all while running or all after their end. An agent

@@ -2,7 +2,7 @@
 
 The run stays QUEUED, so it holds no resources and is not billed. An adapter copies the blobs and
 retries without limit. If it makes no progress for too long, or cannot succeed, the run returns to
-the federation, which decides whether the task waits or restarts (docs/tasks/checkpoints.md).
+the federation, which decides whether the task waits or restarts (docs/reference/checkpoints.md).
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The default scheduler (docs/tasks/scheduling.md).
+"""The default scheduler (docs/reference/scheduling.md).
 
 A pass visits the queued jobs in order and tries three steps for each:
 

@@ -1,4 +1,4 @@
-"""The fair shares of the projects during one scheduling pass (docs/tasks/scheduling.md).
+"""The fair shares of the projects during one scheduling pass (docs/reference/scheduling.md).
 
 What a priority class has allocated is divided among its active projects:
 

@@ -1,4 +1,4 @@
-"""Who may preempt whom, and which victims are cheapest (docs/tasks/scheduling.md).
+"""Who may preempt whom, and which victims are cheapest (docs/reference/scheduling.md).
 
 - owner: a native job preempts any guest.
 - class: a job preempts opportunistic and interruptible jobs of a lower priority class.

@@ -1,4 +1,4 @@
-"""Predict how long a job runs from the earlier runs of its project (docs/tasks/scheduling.md).
+"""Predict how long a job runs from the earlier runs of its project (docs/reference/scheduling.md).
 
 The prediction is a recent mean, as in QSSF (Hu et al., SC 2021). A median would hide the few long
 runs that use most of the device time. No project can influence the predictions of another.

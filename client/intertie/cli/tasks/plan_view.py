@@ -46,7 +46,7 @@ _FACTOR_MEANINGS = {
     "lost": "chance that all remaining attempts fail there",
     "weight": "free capacity, scaled by the factors; higher is asked for an offer more often",
 }
-"""What each factor of a region's weight means. docs/tasks/routing.md has the formulas."""
+"""What each factor of a region's weight means. docs/reference/routing.md has the formulas."""
 
 
 def show_plan(plan: Plan, output: Format) -> None:

@@ -1,4 +1,4 @@
 """The queue order, scheduler settings, snapshots and rehearsal reports.
 
-See docs/tasks/scheduling.md.
+See docs/reference/scheduling.md.
 """

@@ -1,4 +1,4 @@
-"""The queue order of the federation and the regions (docs/tasks/scheduling.md).
+"""The queue order of the federation and the regions (docs/reference/scheduling.md).
 
 Tasks are sorted by three keys:
 
