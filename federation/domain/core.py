@@ -396,6 +396,7 @@ class FederationCore:
             self.arrays,
             self.fleet,
             router,
+            self.queue,
             wait_of,
             cancel,
             self.scalers,

@@ -10,6 +10,7 @@ Load, readiness and back-off are kept only in memory. Regions report them again 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import islice
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
@@ -24,6 +25,7 @@ from federation.domain.services.scaling.scaler import RegionScaler
 from federation.domain.services.scaling.store import ScalerStore
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
@@ -89,6 +91,7 @@ class ServiceController:
     _arrays: Arrays
     _fleet: Fleet
     _router: Router
+    _queue: TaskQueue
     _wait_of: Callable[[Task, Now], Wait | None]
     _cancel: Callable[[str, str], None]
     _scalers: ScalerStore
@@ -272,13 +275,36 @@ class ServiceController:
         ]
         new = (r for r in replicas if r.revision == update.number and rollout.is_active(r))
         wait = next((self._wait_of(live[replica.task], now) for replica in new), None)
-        for replica in observed.update.advance(replicas, regions, wait, self._now_ms):
+        region = observed.update.region
+        is_contended = region in regions and self._is_contended(live[current.task], region)
+        for replica in observed.update.advance(
+            replicas, regions, wait, self._now_ms, is_contended=is_contended
+        ):
             self._cancel(replica.task, f"revision {update.number} needs its resources")
         if not observed.update.has_failed(self._now_ms):
             return service
-        why = f"it got no node in {observed.update.region}, even after old replicas had stopped"
+        why = (
+            f"it got no node in {region}, even after old replicas had stopped; "
+            "they start again when their resources are free"
+        )
         observed.update = None
         return with_revision(service, update, state=RevisionState.FAILED, message=why)
+
+    def _is_contended(self, revision: Task, region: str) -> bool:
+        """Return whether a waiting task could take the resources of a replica in this region."""
+        task_ids = list(self._tasks.at_region.get(region, ()))
+        for queue in self._queue.classes():
+            if self._router.is_feasible(queue.scheduling_class, region, self._effects.now):
+                task_ids += islice(queue.tasks, 1)
+        for task in (self._tasks.live[id_] for id_ in task_ids):
+            spec = spec_of(task)
+            observed = self._observed.get(f"{task.project}/{spec.name}") if spec.service else None
+            if observed and observed.update:
+                continue  # An update frees what it takes, and two must not wait for each other.
+            is_waiting = rollout.state_of(task, None) is ReplicaState.PENDING
+            if is_waiting and in_place.competes(spec_of(revision).resources, spec.resources):
+                return True
+        return False
 
     def _record_failure(
         self, service: Service, observed: _Observed, task: Task, message: str, *, is_fatal: bool

@@ -2,6 +2,7 @@
 
 The update first tries its regions in turn. Then it queues in a region with old replicas, says what
 will stop, and stops it after `NOTICE_MS`. If the revision fails, the old replicas start again.
+Nothing reserves their resources, so the last ready replica stays while other tasks wait for them.
 """
 
 from collections import Counter
@@ -21,6 +22,10 @@ TIMEOUT_MS = 120_000
 _SEARCH_MS = STALLED_MS + 2_000
 """The time in which an update finds one region full, and moves to the next."""
 _FULL = (WaitReason.NO_CAPACITY, WaitReason.QUEUED_IN_REGION, WaitReason.QUOTA, WaitReason.STORAGE)
+_STAYS = (
+    "the old replicas stay, because queued tasks could take their resources; "
+    "to stop them anyway, scale the service to 0 until the update ends"
+)
 
 
 def replicas_to_stop(old: Resources, new: Resources) -> int:
@@ -37,6 +42,12 @@ def replicas_to_stop(old: Resources, new: Resources) -> int:
     return ceil(wanted_milli / held_milli)
 
 
+def competes(held: Resources, wanted: Resources) -> bool:
+    """Return whether a task could use a replica's accelerators, or its CPUs if it has none."""
+    holds, wants = (r.accelerators.count or r.accelerators.is_share for r in (held, wanted))
+    return not holds or bool(wants and replicas_to_stop(held, wanted))
+
+
 @dataclass(slots=True)
 class InPlaceUpdate:
     """The search of one revision for capacity. Times are boot time in ms.
@@ -47,6 +58,7 @@ class InPlaceUpdate:
         region: The only region that the new replica may use, once it is chosen.
         has_stopped: Whether the old replicas were told to stop.
         notice: What this means for the user.
+        notice_ms: When the notice last changed.
     """
 
     revision: int
@@ -56,13 +68,21 @@ class InPlaceUpdate:
     has_stopped: bool = False
     is_pending: bool = True
     notice: str = ""
+    notice_ms: int = 0
 
     def advance(
-        self, replicas: Sequence[Replica], regions: Collection[str], wait: Wait | None, now_ms: int
+        self,
+        replicas: Sequence[Replica],
+        regions: Collection[str],
+        wait: Wait | None,
+        now_ms: int,
+        *,
+        is_contended: bool,
     ) -> list[Replica]:
         """Return the old replicas to stop now.
 
         `regions` can run the new revision, and `wait` says why its replica has no node.
+        `is_contended` says whether other tasks wait for such resources in the chosen region.
         """
         active = sorted(filter(is_active, replicas), key=stop_order)
         new = [r for r in active if r.revision == self.revision]
@@ -79,6 +99,7 @@ class InPlaceUpdate:
 
         waited_ms = now_ms - self.since_ms
         sizes = Counter(r.region for r in old if r.region in regions)
+        previous_notice = self.notice
         self.notice = ""
         if self.region and (self.region not in sizes or waited_ms >= TIMEOUT_MS):
             self.region = ""
@@ -89,14 +110,20 @@ class InPlaceUpdate:
         if [r.region for r in new] != [self.region] or wait is None or wait.reason not in _FULL:
             return []
         if wait.position > 1 + sum(r.region == self.region for r in queued):
-            self.notice = "the old replicas stay, because earlier tasks would get their resources"
+            self.notice = _STAYS
             return []
 
         stops = [r for r in old if r.region == self.region][: self.count]
+        means_downtime = not any(r.state is ReplicaState.READY for r in old if r not in stops)
+        if means_downtime and is_contended and any(r.state is ReplicaState.READY for r in stops):
+            self.notice = _STAYS
+            return []
         self.notice = f"no spare capacity, so {len(stops)} of {len(old)} old replicas must stop"
-        if not any(r.state is ReplicaState.READY for r in old if r not in stops):
+        if means_downtime:
             self.notice += ", which means downtime until this replica is ready"
-        if now_ms - self.since_ms < NOTICE_MS:
+        if self.notice != previous_notice:
+            self.notice_ms = now_ms
+        if now_ms - self.notice_ms < NOTICE_MS:
             return []
         self.has_stopped = True
         self.since_ms = now_ms

@@ -532,6 +532,20 @@ def test_the_old_replica_returns_if_an_update_in_its_place_fails(fault: str) -> 
     assert [task.group for task in world.tasks(TaskState.RUNNING)] == [first.id]
 
 
+def test_the_only_replica_stays_while_a_queued_task_could_take_its_place() -> None:
+    world = World(slots={"edge": 1, "core": 0, "far": 0})
+    spec = service_spec(replicas=Replicas(regions=EDGE_AND_CORE[:1]))
+    world.deploy(spec, 6)
+    second = world.deploy(spec, 1)
+    world.deploy(changed(spec, name="other"), 40)
+    assert min(world.ready_counts) == 1
+    assert "queued tasks could take" in world.service.replicas[-1].message
+
+    world.slots["edge"] = 2
+    world.run(20)
+    assert second.id in [task.group for task in world.tasks(TaskState.RUNNING)]
+
+
 def test_an_update_prefers_spare_capacity_in_the_last_region_to_downtime() -> None:
     world = World(slots={"edge": 0, "core": 1, "far": 1})
     world.deploy(service_spec(), 6)
