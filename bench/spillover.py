@@ -354,6 +354,8 @@ async def measure_overhead(callers: dict[str, Caller], times: Sequence[float], o
     )
     if p99(twins) > 3 * SHORT_MS:
         against += "; NOT VALID: even direct requests were slow, so lower --max-rate"
+    elif len(pairs) < len(twins):
+        against += "; NOT VALID: some requests failed or did not spill, so lower --max-rate"
     out.add(Figure("spill_overhead_p99_ms", quantile(added, 0.99), "ms", against))
     out.add(Figure("spill_overhead_p50_ms", quantile(added, 0.5), "ms"))
 

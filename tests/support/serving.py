@@ -95,6 +95,7 @@ class Site:
     def __init__(self, stack: AsyncExitStack, pki: FederationPki, path: Path, region: str) -> None:
         self.region, self.route = region, ROUTE
         self.other_routes: tuple[ServiceRoute, ...] = ()
+        self.banned_ids = frozenset[str]()
         self.banned_serials = frozenset[str]()
         self.public_pem = ""
         self.lines: list[str] = []
@@ -128,7 +129,7 @@ class Site:
             tuple(site.peer for site in known),
             self._credentials,
             region_trust_pem(self._pki.root).decode(),
-            frozenset(),
+            self.banned_ids,
             self.banned_serials,
             self.public_pem,
         )

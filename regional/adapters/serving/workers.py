@@ -51,6 +51,9 @@ class GatewayWorkers:
         """
         if self.loaded is not None and self._proxy.is_running and not must_reload:
             must_wait = self._is_crowded and now_ns < self._loaded_ns + RELOAD_INTERVAL_NS
+            new_bans = settings.banned_ids - self.loaded.banned_ids
+            if any(banned.endswith("/scheduler") for banned in new_bans):
+                must_wait = False  # Only a reload stops the requests to a banned region.
             if must_wait or _without_access(settings) == _without_access(self.loaded):
                 await self._update_access(settings)
                 return False
@@ -67,7 +70,7 @@ class GatewayWorkers:
             self._applied = settings
 
     async def maintain(self, stats: Sequence[Stat]) -> None:
-        """Route the requests again that queue for no replica, and stop a surplus old worker."""
+        """Reroute queued requests whose replicas are gone, and stop a surplus old worker."""
         projects = {row.worker: set[str]() for row in stats if not row.is_current}
         for row in stats:
             if row.active and not row.is_current:

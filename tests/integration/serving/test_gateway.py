@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import ssl
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -367,14 +368,44 @@ async def test_one_address_caller_or_project_cannot_take_all_connections(
 
 
 @pytest.mark.heavy
-async def test_queued_requests_move_on_when_the_last_replica_goes(campus: Campus) -> None:
+@pytest.mark.parametrize("size", [1, 4 * REPLAY_BYTES])
+async def test_a_request_avoids_a_dead_node_before_its_health_check_fails(
+    campus: Campus, size: int
+) -> None:
+    edge = campus.edge
+    await edge.load()
+    replica = await edge.add_replica()
+    await edge.add_replica()
+    for kind in ("pool", "sockets"):  # The health checks of `local` keep passing.
+        key = f"vision.inspect:{kind}", "replica-1"
+        edge.servers[key] = edge.servers[key].replace(edge.node_address, "127.0.0.1:1")
+    await edge.load()
+    await eventually(lambda: any("stopped" in line for line in edge.lines))
+
+    for _ in range(4):
+        answer = await edge.client().post("/", content=bytes(size))
+        assert (answer.status_code, answer.json().get("size")) == (200, size)
+    assert len(replica.paths) == 4
+
+
+def is_haproxy_2_6() -> bool:
+    return b"version 2.6." in subprocess.check_output([config.program("haproxy"), "-v"])
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("size", [1, REPLAY_BYTES + 1])
+async def test_queued_requests_move_on_when_the_last_replica_goes(
+    campus: Campus, size: int
+) -> None:
+    if size > REPLAY_BYTES and not is_haproxy_2_6():
+        pytest.skip("later versions answer 503 to the queue of a backend without servers")
     edge, near = campus.edge, campus.near
     await near.load(edge, sources=("edge",))
     await edge.load(near, peers=("near",), queue_timeout_ms=3_600_000)
     replica = await edge.add_replica()
     await edge.wait_for("queue1", "queue", status="DOWN")
     held = await fill(edge.client(), replica)
-    queued = asyncio.gather(*(edge.client().post("/", content=b"1") for _ in range(3)))
+    queued = asyncio.gather(*(edge.client().post("/", content=bytes(size)) for _ in range(3)))
     await edge.wait_for("local", "BACKEND", queued=3)
 
     await near.add_replica()

@@ -10,7 +10,9 @@ import pytest
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from regional.adapters.serving import pools, workers
+from serverlib.haproxy.process import Stat
 from tests.support import serving
+from tests.support.pki import TRUST_DOMAIN
 from tests.support.serving import ROUTE, Campus, Site
 from tests.support.waiting import eventually
 
@@ -89,6 +91,21 @@ async def test_busy_old_workers_delay_a_reload_but_not_a_revocation(
         edge.now_ns += workers.RELOAD_INTERVAL_NS
         assert await edge.load(must_reload=False) == edge.workers.loaded
 
+        edge.other_routes = ()
+        edge.banned_ids = frozenset({f"spiffe://near.{TRUST_DOMAIN}/scheduler"})
+        assert await edge.load(must_reload=False) == edge.workers.loaded
+
+
+def test_many_replicas_do_not_shrink_the_pool_of_a_peer() -> None:
+    peer = Stat("vision.inspect:queue1", "queue", "UP", 0, 0, 0, 0, True, "", 1, 0, 0)
+    replicas = [
+        peer._replace(backend=f"speech.s{n}:local", server=f"replica-{n}", max_active=8)
+        for n in range(1_000)
+    ]
+    sizes = pools.pool_sizes([changed(ROUTE, peers=("near",))], [peer, *replicas])
+    assert sizes.pop(("near:pool", "try")) == pools.NEAREST_POOL_SIZE
+    assert sum(sizes.values()) == pools.MAX_POOLED
+
 
 async def opened_connections(site: Site) -> int:
     """Return the number of TLS connections that the current worker has opened for its pools."""
@@ -101,7 +118,7 @@ async def test_a_first_burst_spills_without_handshakes(
     campus: Campus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     size = 10
-    monkeypatch.setattr(pools, "POOL_SIZE", size)
+    monkeypatch.setattr(pools, "NEAREST_POOL_SIZE", size)
     edge, near = sites = campus.edge, campus.near
     await near.load(edge, sources=("edge",))
     replica = await near.add_replica(concurrency=size)
