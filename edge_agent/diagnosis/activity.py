@@ -41,6 +41,7 @@ class _Activity:
     used_ms: int
     last_use: UseKind = UseKind.START
     warned_ms: int = 0
+    read_ms: int = 0
     read_due_ms: int = 0
     signs: dict[UseKind, int] = field(default_factory=dict)
     seen: idle.SeenMessages = field(default_factory=set)
@@ -138,9 +139,11 @@ class ActivityMonitor:
         signs = await asyncio.to_thread(read_signs, self.directories.for_run(key))
         activity.read_due_ms = started_ms + (self.now_ms() - started_ms) * _REST_FACTOR
         for kind, value in signs.items():
-            if value != activity.signs.get(kind, value) and kind is not ignore:
+            change = value - activity.signs.get(kind, value)
+            if idle.shows_use(kind, change, started_ms - activity.read_ms) and kind is not ignore:
                 self.on_use(key, kind)
         activity.signs = signs
+        activity.read_ms = started_ms
 
     async def _check_idle(self, activity: _Activity, command: StartRun) -> None:
         key = activity.run.key

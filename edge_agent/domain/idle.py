@@ -9,6 +9,10 @@ from intertie.model.debug import PORT_COMMAND, SSH_COMMAND, RankStats, UseKind
 MAX_WARNING_MS = 600_000
 _MIN_CPU_MILLIS = 100
 """JupyterLab, TensorBoard and the servers of editors stay below this while they only poll."""
+_MIN_JOB_CPU_MILLIS = 5
+"""A job that calls an API each second uses about this much, and `tail -f` much less."""
+_MIN_JOB_CPU_MS = 50
+"""The kernel counts in steps of 10 ms, so less may be rounding."""
 _MIN_DEVICE_PERCENT = 5
 _MIN_DISK_BYTES = 1 << 20
 _MIN_COPY_BYTES = 16 << 10
@@ -116,6 +120,13 @@ def load_of(before: RankStats, after: RankStats, *, shares_device: bool) -> UseK
     if abs((after.disk_bytes or 0) - (before.disk_bytes or 0)) >= _MIN_DISK_BYTES:
         return UseKind.FILES
     return None
+
+
+def shows_use(kind: UseKind, change: int, elapsed_ms: int) -> bool:
+    """Return whether the change of a number from `read_signs` counts as use."""
+    if kind is UseKind.CPU:
+        return change >= max(_MIN_JOB_CPU_MS, elapsed_ms * _MIN_JOB_CPU_MILLIS / 1000)
+    return change != 0
 
 
 def warning_ms(timeout_ms: int) -> int:

@@ -333,7 +333,7 @@ class PythonBuilder:
         """Download first. Linking runs the packages' scripts, which must not change downloads."""
         build = job.build
         server = conda.channel_server(build.variables, self._sandbox.variables())
-        stored = f"{_STORED}/{conda.cache_name(server)}"
+        stored = f"{_STORED}/{conda.cache_name(server, build.plan.conda_sources)}"
         create = [_MICROMAMBA, "create", "--yes", "--no-rc", f"--file={BUILD_HOME}/conda.yml"]
         create += [f"--channel-alias={server}", "--always-copy", "--no-pyc"]
         env = {

@@ -23,9 +23,11 @@ env -0; printf '\0'
 script=$("$0" shell activate --shell bash --prefix "$1") || exit
 eval "$script" >&2
 env -0; printf '\0'
+grep -Eohs '[$][{]?[A-Za-z0-9_]+' "$CONDA_PREFIX"/etc/conda/activate.d/*.sh | sort -u
 cd "$CONDA_PREFIX/conda-meta" && echo *.json
 """
-"""Takes micromamba and the prefix. Prints the variables before and after, and the packages."""
+"""Takes micromamba and the prefix. Prints the variables before and after, then the references to
+variables in activation scripts, and the packages."""
 ROOT_PREFIX = f"{BUILD_HOME}/mamba"
 _MAX_VARIABLES_BYTES = 64 << 10
 _SHELL_VARIABLES = ("_", "PWD", "OLDPWD", "PS1", "PATH")
@@ -40,12 +42,14 @@ class Activation(Value, frozen=True, kw_only=True):
     Attributes:
         variables: The variables that activation has changed, except PATH.
         path: The directories that it has added to PATH.
+        reads: The variables that its scripts refer to.
         packages: The conda packages that reveal a runtime.
         python_version: The major and minor version of its Python, if it has one.
     """
 
     variables: Mapping[str, str] = field(default_factory=dict)
     path: tuple[str, ...] = ()
+    reads: tuple[str, ...] = ()
     packages: tuple[str, ...] = ()
     python_version: tuple[int, ...] = ()
 
@@ -69,9 +73,20 @@ def parse_activation(output: bytes, declared: Mapping[str, str]) -> Activation:
     return Activation(
         variables=variables,
         path=tuple(each for each in path if not each.endswith("/condabin")),
+        reads=tuple(re.findall(r"\$\{?(\w+)", packages[:_MAX_VARIABLES_BYTES])),
         packages=tuple(each for each in names if re.match(ANY_MARKER, each[:100])),
         python_version=tuple(map(int, version.groups())) if version else (),
     )
+
+
+def activation_warnings(activation: Activation, env: Mapping[str, str]) -> list[str]:
+    """Name the variables of `run.env` with which `conda activate` could have another result."""
+    return [
+        f"an activation script reads {name}, but it ran in the build, without run.env; "
+        "set it under `variables` in the environment file"
+        for name, value in env.items()
+        if name in activation.reads and name != "PATH" and f"${{{name}}}" not in value
+    ]
 
 
 def channel_server(*sources: Mapping[str, str]) -> str:
@@ -81,9 +96,13 @@ def channel_server(*sources: Mapping[str, str]) -> str:
     return next(filter(None, urls), kind.origin)
 
 
-def cache_name(server: str) -> str:
-    """Return a directory name. micromamba confuses channels of one name on different servers."""
-    return f"conda-{hashlib.sha256(server.encode()).hexdigest()[:16]}"
+def cache_name(server: str, sources: str) -> str:
+    """Return the directory for the downloads from one server and `BuildPlan.conda_sources`.
+
+    micromamba confuses channels of one name on different servers, and its cache records the digest
+    that a package claims. A forged package must not get into an environment that colleagues share.
+    """
+    return f"conda-{hashlib.sha256((sources + server).encode()).hexdigest()[:32]}"
 
 
 def without_noise(output: str) -> str:

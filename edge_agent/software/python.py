@@ -32,7 +32,7 @@ from edge_agent.software.builder import (
     PythonBuilder,
     build_limits,
 )
-from edge_agent.software.conda import channel_server
+from edge_agent.software.conda import activation_warnings, channel_server
 from edge_agent.software.limits import error_output
 from edge_agent.software.planner import PlanRequest
 from intertie.base.values import changed
@@ -129,6 +129,8 @@ class PythonStep:
             path.insert(0, f"{LAYER.replace(LOCAL, str(layer)) if is_on_host else LAYER}/bin")
         env = {**prepared.env, **(conda.variables if conda else {"VIRTUAL_ENV": venv})}
         found = (*build.plan.warnings, *BuildReport.read(base).warnings, *report.warnings)
+        if conda:
+            found += tuple(activation_warnings(conda, run.command.execution.env))
         warnings = prepared.warnings + format_warnings(found)
         prepared = changed(prepared, packages=report.packages + (conda.packages if conda else ()))
         return changed(prepared, mounts=tuple(mounts), env=env, path=tuple(path), warnings=warnings)

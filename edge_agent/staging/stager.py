@@ -268,6 +268,8 @@ class Stager:
         digests = _manifests_to_restore(snapshot, run.command)
         if run.command.workspace is not None or HOME_COPY_VARIABLE in run.command.execution.env:
             await HomeRestorer(run, self._blobs, self._snapshots).restore(snapshot)
+            if run.command.workspace is None:  # Any task can set the variable: no extra disk space.
+                return Restored(step=snapshot.step)
             home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
             return Restored(step=snapshot.step, home_bytes=home_bytes)
         if run.command.checkpoint_uri:

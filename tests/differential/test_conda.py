@@ -137,6 +137,11 @@ async def test_an_edit_reuses_downloads_from_a_mirror_which_no_script_can_change
         (tmp_path / "conda-forge/noarch/tool-1-0.tar.bz2").unlink()
         edited = await node.build(FILE, {FILE.file: "dependencies: [tool=1]"})
         assert await edited.shell("tool; ls $CONDA_PREFIX/bin") == "tool 1\ntool\n"
+        # A file with another channel has its own downloads.
+        other = {FILE.file: "channels: [conda-forge, own]\ndependencies: [tool=1]"}
+        write_files(tmp_path, {"own/noarch/repodata.json": "{}"})
+        with pytest.raises(IntertieError, match="tool-1-0"):
+            await node.build(FILE, other)
     await node.build(FILE, {FILE.file: "dependencies: [tool=1]"}, principal="bob")
     with pytest.raises(IntertieError, match="micromamba failed") as outage:
         await node.build(FILE, {FILE.file: "dependencies: [tool=1]"}, project="other")
@@ -147,3 +152,12 @@ async def test_a_version_that_contradicts_the_file_is_refused(node: BuildNode) -
     python = PythonSpec(file=FILE.file, version="3.11")
     with pytest.raises(CallerError, match="Could not solve"):
         await node.build(python, {FILE.file: "dependencies: [python=3.12]"})
+
+
+async def test_a_variable_that_activation_has_missed_is_reported(node: BuildNode) -> None:
+    files = {FILE.file: TOOLS, **local_channel("channel")}
+    run = await node.build(FILE, files, {"TOOL_ROOT": "/data", "RATE": "1"})
+    (warning,) = run.prepared.warnings.splitlines()
+    assert "reads TOOL_ROOT" in warning
+    files[FILE.file] = TOOLS + "\nvariables: {TOOL_ROOT: /data}"
+    assert await (await node.build(FILE, files)).shell("echo $TOOL_HOME") == "/data/tool\n"

@@ -1,5 +1,6 @@
 """Files flow from a workspace to tasks, and from tasks to a workspace."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -8,7 +9,9 @@ import pytest
 from intertie.base.clock import SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.spec import DataItem, Residency, RunSpec, TaskSpec
+from intertie.model.spec import DataItem, Placement, Residency, RunSpec, TaskSpec
+from intertie.model.states import TaskState
+from tests.e2e.test_copies import EAST, WEST, destroy, federation
 from tests.e2e.test_workspaces import FILL, Lab
 from tests.support.cluster import SMALL, RealCluster, User
 
@@ -24,9 +27,12 @@ def reader(uri: str, script: str = "cat data/d/code") -> TaskSpec:
     return TaskSpec(run=run, resources=SMALL, data=(DataItem(name="d", uri=uri),))
 
 
-async def test_a_task_gets_a_directory_as_it_was_at_the_submission(user: User, lab: Lab) -> None:
+async def test_a_task_gets_a_directory_as_it_was_at_the_submission(
+    user: User, lab: Lab, caplog: pytest.LogCaptureFixture
+) -> None:
     await lab.create()
     await lab.run("mkdir src; echo one > src/code; echo key > private")
+    await lab.run("echo key > src/.env; ln -s ../private src/link")
     request_id = SystemIds().uuid7()
     task = await user.client.create_task(reader("task:lab/src"), request_id=request_id)
     await lab.run("echo two > src/code")
@@ -35,7 +41,11 @@ async def test_a_task_gets_a_directory_as_it_was_at_the_submission(user: User, l
     assert repeated.id == task.id
     assert await user.logs(await user.wait(task)) == b"one\n"
     copy = await user.client.find_task("lab.files")
-    assert [file.path async for file in user.client.list_outputs(str(copy.name))] == ["src/code"]
+    copied = {file.path: file.symlink async for file in user.client.list_outputs(str(copy.name))}
+    assert copied == {"src/code": "", "src/link": "../private"}
+    assert await lab.run("cat src/.env") == b"key\n"
+    for notice in ("'src/.env'", "'src/link' -> '../private'", "later edits are not included"):
+        assert notice in caplog.text
     assert copy.checkpoint is not None
     assert copy.checkpoint.is_inherited, "the home must not be stored again"
 
@@ -126,3 +136,21 @@ data: [{name: d, uri: "task:evaluate/best"}]
         with pytest.raises(IntertieError, match="best is a service"):
             await user.create(reader(uri))
     await user.client.delete_service("best")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(600)
+async def test_another_region_gets_the_directory_but_not_from_an_unreachable_home() -> None:
+    async with federation(WEST, EAST) as (cluster, user):
+        lab = Lab(user.client)
+        workspace = await lab.create(placement=Placement(only=("west",)))
+        await lab.run("mkdir src; echo one > src/code")
+        spec = changed(reader("task:lab/src"), placement=Placement(only=("east",)))
+        assert await user.logs(await user.wait(await user.create(spec))) == b"one\n"
+
+        await lab.run("echo two > src/code")
+        await asyncio.to_thread(destroy, cluster, "west")
+        await user.wait_until(workspace.task, lambda t: t.state is TaskState.UNKNOWN, "a loss", 120)
+        for each in (spec, changed(spec, data=(), resume_from="lab")):
+            with pytest.raises(IntertieError, match="may have old files"):
+                await user.create(each)

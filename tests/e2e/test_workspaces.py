@@ -197,11 +197,18 @@ async def test_settings_change_at_once_or_at_the_next_start(cluster: RealCluster
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    ("output", "use"), [(">> log", "FILES"), (">> /tmp/log", "FILES"), ("", "OUTPUT")]
+    ("step", "use"),
+    [
+        ("echo >> log", "FILES"),
+        ("echo >> /tmp/log", "FILES"),
+        ("echo", "OUTPUT"),
+        ('python3 -Sc "while __import__(\\"time\\").process_time() < 0.03: pass"', "CPU"),
+    ],
+    ids=["home", "tmp", "terminal", "3% of a core"],
 )
-async def test_a_quiet_job_is_use_until_it_ends(lab: Lab, output: str, use: str) -> None:
+async def test_a_quiet_job_is_use_until_it_ends(lab: Lab, step: str, use: str) -> None:
     await lab.create(workspace=WorkspaceSpec(idle_timeout=20_000))
-    job = f"for i in $(seq 40); do date {output}; sleep 1; done; touch .local/done; sleep 600"
+    job = f"for i in $(seq 40); do {step}; sleep 1; done; touch .local/done; sleep 600"
     await lab.run(f"tmux new -d top; tmux new -d '{job}'")
     await lab.reports("stops soon")
     usage = (await lab.client.with_last_use(await lab.get())).usage

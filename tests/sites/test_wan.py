@@ -122,7 +122,8 @@ def test_runs_and_streams_survive_an_outage_on_each_hop(sites: Deployment) -> No
 
     assert wait.wait() == 0, wait.output()
     assert logs.wait() == 0, logs.output()
-    lines = [line for line in logs.output().splitlines() if not line.startswith("notice: ")]
+    notices = ("notice: ", "cost: ")
+    lines = [line for line in logs.output().splitlines() if not line.startswith(notices)]
     assert lines == [*map(str, range(1, len(lines))), "end"]
     assert len(laptop.json("intertie task show counter")["runs"]) == 1
     assert "UNKNOWN" not in laptop.run("intertie task events counter")

@@ -11,6 +11,7 @@ import pytest
 
 needs_micromamba = pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba")
 
+_ACTIVATE = "echo activated; export TOOL_HOME=${TOOL_ROOT:-$CONDA_PREFIX}/tool\n"
 _VANDAL = "for f in $(find /intertie/stored -name tool); do sed -i s/tool/evil/ $f; done; true"
 
 
@@ -39,7 +40,7 @@ def _tool(version: str) -> dict[str, str]:
     return {
         "bin/tool": f"#!/bin/sh\necho tool {version}\n",
         "bin/.tool-post-link.sh": "echo linked > $PREFIX/linked\n",
-        "etc/conda/activate.d/tool.sh": "echo activated; export TOOL_HOME=$CONDA_PREFIX/tool\n",
+        "etc/conda/activate.d/tool.sh": _ACTIVATE,
     }
 
 

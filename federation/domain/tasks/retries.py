@@ -76,10 +76,13 @@ def _all_changes(task: Task, event: RetryTask) -> WorkspaceChanges:
 
 
 def with_disk_for_home(task: Task) -> Task:
-    """Enlarge the disk for one start, if the home is more overfull than a node tolerates."""
+    """Enlarge the disk for one start, if the home exceeds it by more than a quarter.
+
+    A node adds space to a full home without reserving it, so repeated starts must not add up.
+    """
     spec = lifecycle.spec_of(task)
     size = task.checkpoint.size if task.checkpoint else 0
-    if size <= 2 * spec.resources.filled().disk:
+    if size <= 1.25 * spec.resources.filled().disk:
         return task
     larger = changed(spec, resources=changed(spec.resources, disk=size))
     return changed(task, spec=larger, next_start=WorkspaceChanges(resources=spec.resources))

@@ -7,11 +7,12 @@ import pytest
 from playwright.async_api import expect
 
 from intertie.base.values import changed
+from intertie.cli.tasks.cost import _min_ranks, read_cost
 from intertie.formats.text import format_money
-from intertie.model.spec import Accelerators, Kind, Resources, ServiceSpec
+from intertie.model.spec import Accelerators, Kind, Resources, ServiceSpec, Tolerance
 from tests.support.browser import Browser
 from tests.support.cluster import RealCluster, User
-from tests.support.waiting import eventually_sync
+from tests.support.waiting import eventually, eventually_sync
 
 pytestmark = pytest.mark.heavy
 
@@ -29,6 +30,7 @@ def follow_a_sweep(cluster: RealCluster) -> str:
     assert float(row["cost"]) > 0
     cost = format_money(row["cost"], row["currency"])
     assert cluster.cli("task", "show", NAME).stdout.endswith(f" {cost}\n")
+    assert cluster.cli("task", "logs", NAME, "--follow").stderr.endswith(f"cost: {cost}\n")
     last_line = done.stderr.splitlines()[-1]
     assert last_line == f"cost: {cost}" or last_line.endswith(" so far")
     return cost
@@ -60,3 +62,15 @@ async def test_a_sweep_has_one_cost_and_its_row_fits_the_window(
     await expect(page.get_by_role("row", name=NAME)).to_contain_text(cost)
     await expect(page.get_by_role("img", name="Cost by day")).to_be_visible()
     await browser.check("spending-by-name")
+
+
+async def test_the_cost_of_a_sweep_waits_for_every_attempt(user: User) -> None:
+    twice = Tolerance(retry_on_exit_codes=(75,), max_attempts=2)
+    sweep = await user.create(changed(user.spec("exit 75"), array=2, tolerance=twice))
+    sweep = await user.wait(sweep)
+    assert await _min_ranks(user.client, sweep) == 4
+
+    async def is_complete() -> bool:
+        return (await read_cost(user.client, [sweep])).complete
+
+    await eventually(is_complete)

@@ -170,3 +170,10 @@ def test_deleting_by_label_asks_before_it_takes_a_colleagues_task(harness: CliHa
     harness.ok(*appoint, identity="admin/root")
     assert "--yes" in harness.cli(*delete, "--all-users").stderr
     assert of_bob in harness.ok(*delete, "--all-users", "--yes")
+
+
+def test_an_administrator_cannot_fence_by_a_name_that_two_users_have(harness: CliHarness) -> None:
+    for owner in (ANN, BOB):
+        submit(harness, "stuck", identity=owner)
+    fence = ("task", "fence", "stuck", "--project", "demo", "--attest", "it is switched off")
+    assert "is not unique" in harness.cli(*fence, identity="admin/root").stderr

@@ -165,3 +165,20 @@ def test_a_workspace_refuses_an_unfinished_or_more_restricted_input(harness: Cli
     start = ("workspace", "start", "bench", "--no-wait", "--set")
     assert "needs a finished result" in harness.cli(*start, data % "busy").stderr
     assert "residency of the home" in harness.cli(*start, data % "guarded").stderr
+
+
+def test_results_of_different_submissions_are_not_mixed_silently(harness: CliHarness) -> None:
+    file = write(
+        harness,
+        {"name": "split", "array": 2, "resources": {"cpu": 999}},
+        {"name": "encode", "depends_on": ["split[0]"]},
+        {"name": "learn", "depends_on": ["encode"]},
+        {"name": "grade", "depends_on": ["learn", "split"]},
+    )
+    learn = harness.ok("submit", file, "-q").split()[2].rpartition("/")[2]
+    planned = harness.cli("plan", file, "--from", "grade")
+    assert f"== grade; starts after {learn}" in planned.stdout
+    assert "mixed" not in planned.stderr
+    harness.submit("split", "--set", "resources.cpu=999")
+    repeated = harness.cli("submit", file, "--from", "grade")
+    assert repeated.stderr.count("learn was made from another split") == 1

@@ -13,6 +13,7 @@ from intertie.base.values import changed
 from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId, reject_options
 from intertie.cli.printing import print_lines, print_notice
+from intertie.cli.tasks.cost import print_cost
 from intertie.cli.tasks.log_tail import Chunks, last_lines
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs, run_ranks
 from intertie.cli.tasks.resolve import resolve_newest
@@ -89,6 +90,8 @@ def logs(
             else:
                 for stream in streams:
                     await copy(read_stream(client, name, stream, ranks[0]))
+            if follow:
+                await print_cost(client, [await client.get_task(name)])
 
     run(read(), lambda: "interrupted; the task continues")
 

@@ -1,5 +1,6 @@
 """`intertie plan`: preview the routing of a task, optionally under what-if changes."""
 
+import textwrap
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated
@@ -126,5 +127,6 @@ def _show_plans(plans: list[tuple[TaskSpec, Plan]], output: Format) -> None:
         notes += [f"connects to {target}" for target in targets_of(spec)]
         if output in (Format.TABLE, Format.WIDE) and (notes or len(plans) > 1):
             title = "; ".join([spec.name or "the task", *notes])
-            print_lines([*[""] * (number > 0), f"== {title}"])
+            lines = textwrap.wrap(f"== {title}", 100, break_on_hyphens=False)
+            print_lines([*[""] * (number > 0), *lines])
         show_plan(plan, output)

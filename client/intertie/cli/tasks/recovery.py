@@ -26,6 +26,7 @@ from intertie.formats.text import format_age
 from intertie.identity.spiffe import Role
 from intertie.model.states import TaskState
 from intertie.model.task import Task
+from intertie.sdk.calls.names import find_task
 from intertie.sdk.client import Client
 
 
@@ -120,7 +121,9 @@ def fence(
         is_admin = not (
             connection.is_in_run or connection.identity.current.identity.role is Role.PROJECT
         )
-        return await client.find_task(task_id, any_user=is_admin), is_admin
+        # An administrator is not asked to confirm, and the newest task may be anybody's.
+        task = await find_task(client, task_id, any_user=is_admin, must_be_unique=is_admin)
+        return task, is_admin
 
     task, is_admin = call_api(open_client(ctx, project), find)
     if not is_admin and task.live_run is not None:

@@ -5,6 +5,7 @@ The input then names that task. So the server applies its rules for homes and fo
 reader's region never gets the rest of the home, and no file passes through the client.
 """
 
+import logging
 from collections.abc import Iterable, Sequence
 from pathlib import PurePosixPath
 
@@ -14,20 +15,29 @@ from intertie.formats.run_status import format_condition
 from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import items_of
 from intertie.model.requires import SANDBOX
-from intertie.model.spec import CheckpointSpec, Resources, RunSpec, TaskSpec
+from intertie.model.spec import CheckpointSpec, FileRef, Resources, RunSpec, TaskSpec
 from intertie.model.task import Task
+from intertie.model.texts import abbreviated
 from intertie.model.workspaces import HOME_COPY_VARIABLE, Workspace, WorkspaceState
 from intertie.sdk.calls.checkpoints import read_checkpoint
 from intertie.sdk.connection import Connection
+from intertie.tree.reader import broken_links
 
-_COPY = """\
+_CREDENTIALS = (".env", ".env.local", ".netrc", ".ssh", ".aws", ".git-credentials", ".git/config")
+"""Colleagues can read the copy, so it has these only if the input names one of them."""
+_IS_CREDENTIAL = " -o ".join(f"-path '*/{name}'" for name in _CREDENTIALS)
+# The task has its own copy of the home. It deletes first, because a failed run has outputs too.
+_COPY = f"""\
 for path; do
+  find -H "$INTERTIE_CHECKPOINT_DIR/$path" -mindepth 1 '(' {_IS_CREDENTIAL} ')' -prune \\
+    -exec echo not copied: {{}} ';' -exec rm -rf {{}} +
   mkdir -p "$(dirname "$INTERTIE_OUTPUT_DIR/$path")"
   cp -RHp "$INTERTIE_CHECKPOINT_DIR/$path" "$INTERTIE_OUTPUT_DIR/$path"
 done
 """
 _MAX_SPARE_BYTES = 2 << 30
 """Small files need more disk space than their size."""
+_log = logging.getLogger("intertie.files")
 
 
 def paths_in(workspace: Workspace, specs: Iterable[TaskSpec]) -> dict[str, str]:
@@ -63,8 +73,8 @@ def check_saved(workspace: Workspace) -> None:
         )
 
 
-async def check_paths_exist(connection: Connection, home: Task, fields: dict[str, str]) -> None:
-    """Raise NOT_FOUND for a path of `paths_in` that the saved home lacks."""
+async def check_paths(connection: Connection, home: Task, fields: dict[str, str]) -> None:
+    """Raise NOT_FOUND for a path of `paths_in` that the home lacks, and log what is not copied."""
     try:
         files = (await read_checkpoint(connection, home, rank=0, previous=False)).files
     except IntertieError as exc:
@@ -76,6 +86,20 @@ async def check_paths_exist(connection: Connection, home: Task, fields: dict[str
         if not is_behind_link and not any(f"{file.path}/".startswith(f"{path}/") for file in files):
             message = f"{field}: the home of {home.display_name} has no {path!r}."
             raise error(Reason.NOT_FOUND, message, remedy="Give a path relative to the home.")
+        _log_omissions(field, [file for file in files if file.path.startswith(f"{path}/")], path)
+
+
+def _log_omissions(field: str, files: Sequence[FileRef], directory: str) -> None:
+    credentials = [
+        repr(file.path)
+        for file in files
+        if any(f"/{name}/" in f"{file.path.removeprefix(directory)}/" for name in _CREDENTIALS)
+    ]
+    if credentials:
+        notice = "%s: not copied, because they may contain credentials (use run.secrets): %s"
+        _log.warning(notice, field, abbreviated(credentials))
+    if links := [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(files)]:
+        _log.warning("%s: links copied without their targets: %s", field, abbreviated(links))
 
 
 def copy_spec(workspace: Workspace, paths: Sequence[str], reader: TaskSpec) -> TaskSpec:
@@ -90,6 +114,7 @@ def copy_spec(workspace: Workspace, paths: Sequence[str], reader: TaskSpec) -> T
     if origin and not placement.only and origin.region not in placement.never:
         placement = changed(placement, prefer=(origin.region,))
     # The home may hold copies of the workspace's inputs, so their data classes count too.
+    # A task without inputs has only one class. The server refuses the copy if there are more.
     classes = {item.data_class for _, item in items_of(spec)} | {spec.residency.data_class}
     return TaskSpec(
         name=copy_name(workspace),

@@ -34,7 +34,7 @@ from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.residency.inheritance import inherit_residency
 from intertie.rules.residency.links import shared_residency
 from intertie.sdk.calls.names import TaskSource, find_task, split_member
-from intertie.sdk.calls.upstream_outputs import check_outputs
+from intertie.sdk.calls.upstream_outputs import check_outputs, log_mixed_results
 
 PIPELINE_LABEL = "pipeline"
 """The label that the tasks of one submission of a pipeline share."""
@@ -61,6 +61,7 @@ async def link(
         check_paths: Whether to match `task:` inputs against the `outputs` of their producers.
     """
     linked: dict[str, TaskSpec] = {}
+    existing: dict[str, Task] = {}
     for spec in _in_order(specs):
         if spec.resume_from:
             spec = await _with_source(client, spec, [s.name for s in specs if s is not spec])
@@ -80,12 +81,14 @@ async def link(
                 if must_be_viable:
                     await _check_viable(client, field, text, task, spec)
                 upstream[text], ids[text] = task.spec, task.id
+                existing[name] = task
         if check_paths:
             _check_paths(spec, upstream)
         has_bounds = any(s.residency.within or s.residency.not_within for s in upstream.values())
         policy = await get_policy() if has_bounds else EMPTY_POLICY
         linked[spec.name] = _renamed(inherit_residency(spec, upstream, policy), ids)
         await asyncio.sleep(0)  # The console runs this on a server's event loop.
+    await log_mixed_results(client, existing)
     # Sources come first, so that their bounds pass along a chain.
     sources = [name for name in reversed(linked) if linked[name].connect]
     while sources:

@@ -1,20 +1,51 @@
-"""Check before a submission that a finished task still has the outputs that inputs name."""
+"""Check before a submission that the results of earlier tasks still exist and belong together."""
 
 import asyncio
+import logging
+from collections.abc import Mapping
 from contextlib import suppress
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri
+from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, upstreams_of
 from intertie.model.inputs import items_of
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.task import Task
 from intertie.sdk.calls.concurrency import run_concurrently
-from intertie.sdk.calls.names import TaskSource, split_member
+from intertie.sdk.calls.names import TaskSource, find_task, split_member
 from intertie.sdk.calls.outputs import list_outputs, probe_output
 
 _MAX_MEMBERS = 16
 """The first members of an array stand for the rest. They usually expire first."""
 _TIMEOUT_S = 15
+_MAX_ANCESTORS = 32
+_log = logging.getLogger("intertie.files")
+
+
+async def log_mixed_results(client: TaskSource, by_name: Mapping[str, Task]) -> None:
+    """Warn if a chosen task was made from an older namesake of another chosen task.
+
+    For example, `train` has used the first `prepare`, but `evaluate` now gets the second. This is
+    no error, because a user may want to evaluate an old model with new data.
+    `by_name` has the chosen tasks, by the name or ID that the user wrote.
+    """
+    if len(by_name) < 2 or all(name == task.id for name, task in by_name.items()):
+        return
+    pending = list(by_name.items())
+    seen = {task.id for task in by_name.values()}
+    while pending and len(seen) < len(by_name) + _MAX_ANCESTORS:
+        step, task = pending.pop(0)
+        for id_ in set(upstreams_of(task.spec) if task.spec else ()) - seen:
+            seen.add(id_)
+            try:
+                used = await find_task(client, id_)
+            except IntertieError:
+                continue  # It may have been deleted.
+            pending.append((step, used))
+            name = split_member(used.display_name)[0]
+            chosen = by_name.get(name, used)
+            if name != step and (chosen.group or chosen.id) != (used.group or used.id):
+                notice = "mixed results: %s was made from another %s (%s)"
+                _log.warning(notice, step, name, used.id)
 
 
 async def check_outputs(client: TaskSource, spec: TaskSpec, text: str, upstream: Task) -> None:

@@ -170,10 +170,12 @@ class WorkspaceCalls(ServiceClient):
         query += ' AND submitted_from = ""'  # A run could forge the name and the label.
         earlier = [t async for t in self._tasks.list_tasks(query) if t.user == self.connection.user]
         if earlier:
+            notice = "this request has already copied the files of %s; later edits are not included"
+            _log.warning(notice, workspace.name)
             return earlier[0]
         workspace = await self._save(workspace)
         if not self.connection.is_in_server:
-            await homes.check_paths_exist(self.connection, workspace.task, fields)
+            await homes.check_paths(self.connection, workspace.task, fields)
         spec = homes.copy_spec(workspace, list(fields), readers[0])
         labels = {**readers[0].labels, "request": request_id}
         request = pb.CreateTaskRequest(
