@@ -16,7 +16,7 @@ ENTRYPOINTS: dict[str, list[str]] = {
 
 That of v0.11.0 is from a Dockerfile of its time (FlashInfer 0.3.1), not from the tag itself.
 """
-_OTHER_IMAGES = ("ghcr.io/acme/", "ghcr.io/team/", "python:", "redis:")
+_OTHER_IMAGES = ("debian:", "ghcr.io/acme/", "ghcr.io/team/", "python:", "redis:")
 """These are invented, or have no GPU software."""
 
 

@@ -17,12 +17,15 @@ def test_only_an_administrators_attestation_skips_the_question(
 ) -> None:
     client = AsyncMock()
     client.connection.identity.current.identity.role = role
-    client.find_task.return_value = client.fence_run.return_value = CoreHarness().run_task()
+    client.connection.is_in_run = False
+    find_task = AsyncMock()
+    find_task.return_value = client.fence_run.return_value = CoreHarness().run_task()
+    monkeypatch.setattr(recovery, "find_task", find_task)
     monkeypatch.setattr(recovery, "open_client", lambda *_: client)
 
     result = CliRunner().invoke(app, ["task", "fence", "train", "--attest", "the site is down"])
 
     is_admin = role is Role.ADMIN
-    client.find_task.assert_awaited_once_with("train", any_user=is_admin)
+    find_task.assert_awaited_once_with(client, "train", any_user=is_admin, must_be_unique=is_admin)
     assert client.fence_run.called == is_admin
     assert ("runs twice" in result.output) != is_admin
