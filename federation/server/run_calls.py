@@ -8,11 +8,12 @@ from uuid import UUID, uuid5
 from google.protobuf import message_factory
 from google.protobuf.message import DecodeError
 
-from federation.domain.tasks.descendants import task_of_run
+from federation.domain.tasks.descendants import is_visible, task_of_run
 from federation.server.policy.egress import FederationEgress
-from federation.server.task.reader import TaskReader
+from federation.server.task.reader import TaskReader, not_found
 from federation.server.task.submit import MAX_BATCH
 from intertie.api.federation.v1.debug_service_pb2 import DESCRIPTOR, DebugResponse, DebugStart
+from intertie.api.metering.v1.metering_service_pb2 import GetStatementRequest
 from intertie.errors import invalid
 from intertie.identity.identity import FOREVER_MS, Identity
 from intertie.identity.spiffe import parse
@@ -70,6 +71,8 @@ class RunCalls:
             call.request = await anext(messages, None)
         if call.request is None:
             raise invalid("request", "is missing")
+        if isinstance(call.request, GetStatementRequest):
+            await self._check_statement(call.request, identity)
         invoke = self.channel(identity).stream_stream(call.method)
         response: Any
         if rule := _CHANGES.get(method.name):
@@ -87,6 +90,15 @@ class RunCalls:
             finally:
                 local.cancel()
         yield DebugResponse(exit_code=0)
+
+    async def _check_statement(self, request: GetStatementRequest, identity: Identity) -> None:
+        """Allow only a statement of descendants. Billing does not know who submitted a task."""
+        if not 0 < len(request.groups) <= MAX_BATCH:
+            raise denied_to_run(f"read the charges of its project, or of over {MAX_BATCH} tasks")
+        for id_ in request.groups:
+            name = TaskName.parse(f"projects/{identity.project}/tasks/{id_}", "groups")
+            if not is_visible(await self.tasks.get(name), identity.run):
+                raise not_found(name)
 
     def _identity(self, run: CallingRun) -> Identity:
         """Raise IntertieError if the run has ended, or its region is no longer trusted."""

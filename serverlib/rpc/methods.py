@@ -210,6 +210,7 @@ RUN_METHODS = frozenset(
         _FEDERATION + "BlobService/UploadBlob",
         _FEDERATION + "BlobService/StatBlobs",
         _FEDERATION + "PolicyService/GetPolicy",
+        _METERING + "MeteringService/GetStatement",
     }
 )
 """All that a run may call for its user (ADR 45). Each must hide what the run has not submitted."""

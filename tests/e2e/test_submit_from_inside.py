@@ -75,6 +75,16 @@ async def test_a_task_runs_a_pipeline_that_its_user_owns(user: User) -> None:
     assert (await user.client.find_task("inner-sweep")).id == own.id
 
 
+@pytest.mark.heavy
+async def test_a_task_repeats_a_step_and_sees_its_cost(user: User) -> None:
+    repeat = "sed -i s/sum:/again:/ pipeline.yaml\n"
+    repeat += "intertie submit pipeline.yaml --from inner-sum --follow 2>&1"
+    text = await output(user, await user.create(submitter(user, PIPELINE + repeat)))
+    for expected in ("not repeating inner-sweep", "again: code-0 code-1", "cost: "):
+        assert expected in text
+    assert "cost: unknown" not in text
+
+
 async def test_without_the_flag_the_error_names_it(
     user: User, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -111,6 +121,7 @@ async def test_a_run_reaches_only_what_it_has_submitted(
                 client.get_task(name),
                 client.cancel_task(name),
                 inside.logs(task),
+                client.metering.statement(groups=[child.id, task.id]),
                 client.connection.unary(TaskServiceStub, "IssueCapability", capability),
                 create(inside, data=(DataItem(name="x", uri=f"task:{task.id}"),)),
                 create(inside, connect=(Link(task=task.id, port=8000),)),
@@ -118,6 +129,9 @@ async def test_a_run_reaches_only_what_it_has_submitted(
                 return_exceptions=True,
             )
             assert all(f"There is no {name}" in str(each) for each in results), results
+        await client.metering.statement(groups=[child.id])
+        with pytest.raises(IntertieError, match="may not read the charges"):
+            await client.metering.statement()
         digest = hashlib.sha256(request_id.encode()).hexdigest()
         with pytest.raises(IntertieError, match="has not uploaded"):
             await create(inside, data=(DataItem(name="x", uri=f"{BLOB}{digest}", size=36),))

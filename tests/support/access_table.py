@@ -85,6 +85,7 @@ RPCS = [
         name="$stopped",
         workspace={"placement": {"only": ["eu"]}},
     ),
+    *_rows("TaskService", "RetryTask", OWNER, name="$stopped", workspace={"allow_submit": True}),
     *_rows("TaskService", "FenceRun", CONTROL, "WRONG_STATE", name="$running"),
     *_rows("TaskService", "DeleteTasks", CONTROL, parent=DEMO, tasks=["$ended"]),
     *_rows("TaskService", "ShareTask", OWNER, name="$running", users=["bob", "mia"]),

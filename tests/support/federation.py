@@ -223,7 +223,13 @@ class CoreHarness:
         return reply(self.create(spec, **more), Task)
 
     def cancel(
-        self, task: Task, *, etag: str = "", project: str = PROJECT, reason: str = "enough"
+        self,
+        task: Task,
+        *,
+        etag: str = "",
+        project: str = PROJECT,
+        reason: str = "enough",
+        discard: bool = False,
     ) -> list[object]:
         self._count += 1
         return self.handle(
@@ -235,6 +241,7 @@ class CoreHarness:
                 actor="ann",
                 request_id=f"request-{self._count}",
                 request_digest="d",
+                discard=discard,
                 etag=etag,
             )
         )

@@ -10,11 +10,11 @@ from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.inputs import VOLUME, items_of
+from intertie.model.inputs import VOLUME, WRITE, items_of, volume_of
 from intertie.model.money import NANOS, Money, minor_digits
 from intertie.model.run_identity import NOT_ALLOWED, NOT_ALLOWED_REMEDY, CallingRun
 from intertie.model.secrets import secret_names
-from intertie.model.spec import Kind, Placement, Residency, TaskSpec
+from intertie.model.spec import Kind, Placement, Priority, Residency, TaskSpec
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Lineage, Task
 from intertie.rules.residency import Policy
@@ -38,10 +38,18 @@ def task_of_run(live: Mapping[str, Task], caller: CallingRun) -> Task:
             f"Run {caller.n} of {caller.task} has ended or moved, and its identity ended with it.",
             remedy="Call from the task's current run, or from your own machine.",
         )
-    is_withdrawn = task.next_start is not None and task.next_start.allow_submit is False
-    if is_withdrawn or not spec_of(task).allow_submit:
+    if not _allows_submit(task):
         raise error(Reason.PERMISSION_DENIED, NOT_ALLOWED, remedy=NOT_ALLOWED_REMEDY)
+    root = live.get(task.lineage.root) if task.lineage else None
+    if root is not None and not _allows_submit(root):
+        message = f"This task descends from {root.id}, whose allow_submit was turned off."
+        raise error(Reason.PERMISSION_DENIED, message, remedy="Call from your own machine.")
     return task
+
+
+def _allows_submit(task: Task) -> bool:
+    is_withdrawn = task.next_start is not None and task.next_start.allow_submit is False
+    return spec_of(task).allow_submit and not is_withdrawn
 
 
 def is_visible(task: Task, caller: CallingRun | None) -> bool:
@@ -104,14 +112,10 @@ def child_spec(spec: TaskSpec, parent: TaskSpec, policy: Policy) -> TaskSpec:
         raise _refusal("submit_limit", "shares its limit with all its descendants")
     if not set(spec.accept_writers) <= set(parent.accept_writers):
         raise _refusal("accept_writers", "cannot consent for its user")
-    lacking = set(spec.run.secrets) - set(parent.run.secrets)
-    if lacking := lacking or set(secret_names(spec.run)) - set(secret_names(parent.run)):
-        raise _refusal("run.secrets", f"does not have the secret {min(lacking)}")
-    # The federation does not know which part of a volume a payload names.
-    held = () if parent.payload else tuple(f"{i.uri.rstrip('/')}/" for _, i in items_of(parent))
-    for field, item in items_of(spec):
-        if item.uri.startswith(VOLUME) and ("$" in item.uri or not f"{item.uri}/".startswith(held)):
-            raise _refusal(f"{field}.uri", f"is not known to have {item.uri[:200]}")
+    if spec.priority is Priority.GUARANTEED and parent.priority is not Priority.GUARANTEED:
+        raise _refusal("priority", "is not guaranteed itself")
+    _check_secrets(spec, parent)
+    _check_volumes(spec, parent)
     run = changed(spec.run, secret_scope=parent.run.secret_scope if secret_names(spec.run) else "")
     if parent.run.network == "none":
         if run.network not in ("", "none"):
@@ -120,6 +124,38 @@ def child_spec(spec: TaskSpec, parent: TaskSpec, policy: Policy) -> TaskSpec:
     placement = _placement(spec.placement, parent.placement)
     spec = changed(spec, run=run, placement=placement, accept_writers=parent.accept_writers)
     return with_run_residency(spec, _residency(parent), policy)
+
+
+def _check_secrets(spec: TaskSpec, parent: TaskSpec) -> None:
+    if lacking := set(spec.run.secrets) - set(parent.run.secrets):
+        raise _refusal("run.secrets", f"does not have the secret {min(lacking)}")
+    login = spec.run.image_pull_secret
+    if not login or login in parent.run.secrets:
+        return
+    if login != parent.run.image_pull_secret:
+        raise _refusal("run.image_pull_secret", f"does not have the secret {login}")
+    # The run cannot read this password, but a node would send it to any registry that it names.
+    if spec.payload or parent.payload or not _images(spec) <= _images(parent):
+        problem = f"needs {login} in its own run.secrets to use it for this image"
+        raise _refusal("run.image_pull_secret", problem)
+
+
+def _images(spec: TaskSpec) -> set[str]:
+    return {spec.run.image, *(variant.image for variant in spec.run.variants)} - {""}
+
+
+def _check_volumes(spec: TaskSpec, parent: TaskSpec) -> None:
+    """Paths do not matter, because a node mounts the whole volume."""
+    mounted = [item for _, item in items_of(parent) if item.uri.startswith(VOLUME)]
+    for field, item in items_of(spec):
+        if not item.uri.startswith(VOLUME):
+            continue
+        name, _ = volume_of(item)
+        modes = [each.mode for each in mounted if volume_of(each)[0] == name]
+        if not modes:
+            raise _refusal(f"{field}.uri", f"does not have the volume {name}")
+        if item.mode == WRITE and WRITE not in modes:
+            raise _refusal(f"{field}.mode", f"cannot write to the volume {name}")
 
 
 def _placement(own: Placement, parent: Placement) -> Placement:

@@ -106,6 +106,8 @@ class ManualRecovery:
             await self._ownership.check(AccessKind.HOME, task)  # It chooses who gets the home.
         if event.accept_writers:  # It lets their code into the run, with the owner's secrets.
             await self._ownership.check(AccessKind.ENTER, task)
+        if event.workspace.allow_submit and not Workspace(task).next_spec.allow_submit:
+            await self._ownership.check(AccessKind.ENTER, task)  # The run then acts for its owner.
         event = changed(event, upstream=await self._check_inputs(task, event.workspace))
         task = await self._retry(event)
         await self._retry_dependents(task, event)

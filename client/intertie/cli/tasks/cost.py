@@ -42,14 +42,13 @@ async def read_cost(client: Client, tasks: Sequence[Task]) -> TaskCost:
     """Return the total of tasks or arrays of one project. A failure is part of the result."""
     from intertie.sdk.projects import ProjectClient  # slow to import
 
-    if client.connection.is_in_run:
-        return TaskCost(error="see `intertie task show` on your own machine")
+    connection = client.connection
     project = tasks[0].project
     payer = ""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
-            if client.connection.identity.current.identity.project is None:
-                payer = (await ProjectClient(client.connection).get(project)).payer or project
+            if not connection.is_in_run and connection.identity.current.identity.project is None:
+                payer = (await ProjectClient(connection).get(project)).payer or project
             min_ranks = [await _min_ranks(client, task) for task in tasks if task.is_final]
             signed = await client.metering.statement(payer, groups=[task.id for task in tasks])
     except IntertieError as exc:

@@ -109,14 +109,12 @@ def _choice(task: Task, others: list[Task]) -> str:
 
 async def _matches(client: TaskSource, text: str, allow_prefix: bool) -> list[Task]:
     """Return the task that a name means, followed by some others that match it."""
-    own = f"user = {quoted(client.connection.user)}"
-    matches = await _find_by_name(client, text, own)
-    if any(task.submitted_from != client.connection.own_task for task in matches):
-        # The operator of a node can submit in the name of a run, and must not redirect a name.
-        direct = f"submitted_from = {quoted(client.connection.own_task)}"
-        matches = await _find_by_name(client, text, own, direct) or matches
+    matches = await _find_direct_first(client, text, f"user = {quoted(client.connection.user)}")
     if not matches:
-        matches = await _find_by_name(client, text)
+        matches = await _find_direct_first(client, text)
+    elif matches[0].submitted_from != client.connection.own_task:
+        services = await _find_by_name(client, text, "kind = service", "finished = false")
+        matches = services or matches
     elif all(task.spec and task.spec.kind is Kind.SERVICE for task in matches):
         # The revisions of a service share its name, whoever deployed them.
         matches = await _find_by_name(client, text, "kind = service")
@@ -129,6 +127,16 @@ async def _matches(client: TaskSource, text: str, allow_prefix: bool) -> list[Ta
             remedy="List the tasks: intertie task list.",
         )
     return matches
+
+
+async def _find_direct_first(client: TaskSource, name: str, *comparisons: str) -> list[Task]:
+    """The operator of a node can submit in the name of a run, and must not redirect a name."""
+    own_task = client.connection.own_task
+    matches = await _find_by_name(client, name, *comparisons)
+    if all(task.submitted_from == own_task for task in matches):
+        return matches
+    direct = f"submitted_from = {quoted(own_task)}"
+    return await _find_by_name(client, name, *comparisons, direct) or matches
 
 
 async def _find_by_name(client: TaskSource, name: str, *comparisons: str) -> list[Task]:

@@ -147,6 +147,8 @@ class Spent(Value, frozen=True):
     nanos: int
     submitters: int = 0
     """How many descendants have had `allow_submit`."""
+    submit_limit: Money | None = None
+    """The root's latest limit, which still applies after the root has ended."""
 
 
 class Shortfall(Value, frozen=True):
@@ -165,7 +167,7 @@ class _Account:
     hourly: int = 0
     submitters: int = 0
     submit_limit: Money | None = None
-    """That of a live root. It replaces the older ones that its descendants carry."""
+    """The root's latest limit. It replaces the older ones that its descendants carry."""
     tasks: set[str] = field(default_factory=set)
     waiting: dict[str, None] = field(default_factory=dict)
 
@@ -195,8 +197,10 @@ class ReservationLedger:
     def load(self, row: RunTimeReservation | Spent) -> None:
         """Load a stored row."""
         if isinstance(row, Spent):
-            self._account(row.account).spent = row.nanos
-            self._account(row.account).submitters = row.submitters
+            account = self._account(row.account)
+            account.spent = row.nanos
+            account.submitters = row.submitters
+            account.submit_limit = account.submit_limit or row.submit_limit
         elif not row.ended_ms:
             self._add(row)
 
@@ -209,6 +213,8 @@ class ReservationLedger:
                 elif after.state is TaskState.CANCELLING:
                     self._note_cancel(after, region)
         self._track(after)
+        if before is not None and after.submit_limit not in (None, before.submit_limit):
+            self._write_spent(_account_of(after) + _DESCENDANTS)
 
     def _note_cancel(self, task: Task, region: str) -> None:
         run = task.run_at(region)
@@ -278,7 +284,7 @@ class ReservationLedger:
 
     def _write_spent(self, name: str) -> None:
         account = self._account(name)
-        spent = Spent(name, account.spent, account.submitters)
+        spent = Spent(name, account.spent, account.submitters, account.submit_limit)
         self._effects.write_with_task(name.removesuffix(_DESCENDANTS), SPENT, name, spent)
 
     def purge(self, tasks: Iterable[str]) -> None:
@@ -288,7 +294,7 @@ class ReservationLedger:
                 account = self._accounts.get(name)
                 if account is not None and not account.tasks and not account.reserved:
                     del self._accounts[name]
-                    if account.spent or account.submitters:
+                    if account.spent or account.submitters or account.submit_limit:
                         self._effects.erase_with_task(task_id, SPENT, name)
 
     def find(self, region: str, task: str, epoch: Epoch) -> RunTimeReservation | None:

@@ -17,10 +17,14 @@ from intertie.model.spec import (
     Budget,
     DataItem,
     Kind,
+    PayloadRef,
     Placement,
+    Priority,
     Residency,
     RunSpec,
     TransferBasis,
+    Variant,
+    When,
     WorkspaceSpec,
 )
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
@@ -93,10 +97,36 @@ def test_descendants_share_the_default_limit_across_restarts(harness: CoreHarnes
     harness.check_invariants()
 
 
-def test_a_new_limit_of_a_workspace_applies_to_earlier_descendants(harness: CoreHarness) -> None:
+def run_workspace(harness: CoreHarness, limit_eur: int) -> Task:
     spec = changed(SUBMITTER, name="lab", kind=Kind.WORKSPACE, workspace=WorkspaceSpec())
     harness.connect(classes=(make_node_class(tags={"task_isolation": "sandbox"}),))
-    lab = harness.run_task(changed(spec, submit_limit=Money("EUR", 0)))
+    return harness.run_task(changed(spec, submit_limit=Money("EUR", limit_eur)))
+
+
+def test_a_lowered_limit_outlasts_its_workspace(harness: CoreHarness) -> None:
+    lab = run_workspace(harness, 500)
+    child = harness.submit(run=run_of(lab))
+    harness.retry(lab, workspace=WorkspaceChanges(submit_limit=Money("EUR", 40)))
+    harness.cancel(lab)
+    harness.end(lab)
+    harness.cancel(lab, discard=True)
+    assert harness.task(lab).is_final
+    harness.restart()
+    harness.connect()
+    assert spend(harness, child, 1) == 40
+
+
+def test_descendants_lose_their_identity_with_their_workspace(harness: CoreHarness) -> None:
+    lab = run_workspace(harness, 500)
+    child = harness.submit(SUBMITTER, run=run_of(lab))
+    harness.place()
+    harness.submit(run=run_of(child))
+    harness.retry(lab, workspace=WorkspaceChanges(allow_submit=False))
+    assert "turned off" in refusal(harness.create(run=run_of(child)))
+
+
+def test_a_new_limit_of_a_workspace_applies_to_earlier_descendants(harness: CoreHarness) -> None:
+    lab = run_workspace(harness, 0)
     child = harness.submit(run=run_of(lab))
     assert not harness.place()
     dollars = WorkspaceChanges(submit_limit=Money("USD", 50))
@@ -166,6 +196,28 @@ def test_a_child_inherits_the_limits_of_its_parent() -> None:
     assert (child.run.network, child.run.secret_scope) == ("none", "a" * 32)
 
 
+def test_a_restricted_parent_passes_on_its_volume() -> None:
+    volume = DataItem(name="all", uri="volume:clinic", mode="write")
+    parent = changed(SUBMITTER, data=(volume,), payload=PayloadRef(sha256="a" * 64))
+    for item in (volume, changed(volume, mode="")):
+        assert child_spec(changed(SUBMITTER, data=(item,)), parent, EMPTY_POLICY).data == (item,)
+
+
+def test_a_registry_password_is_only_for_the_images_of_the_parent() -> None:
+    run = RunSpec(image="registry.example/app:1", image_pull_secret="LOGIN")
+    parent = changed(SUBMITTER, run=run)
+    assert child_spec(parent, parent, EMPTY_POLICY).run == run
+    elsewhere = changed(parent, run=changed(run, image="thief.example/app:1"))
+    variant = Variant(when=When(), image="thief.example/app:1")
+    in_variant = changed(parent, run=changed(run, variants=(variant,)))
+    hidden = changed(parent, run=changed(run, image="withheld"), payload=PayloadRef())
+    for child, above in ((elsewhere, parent), (in_variant, parent), (hidden, hidden)):
+        with pytest.raises(IntertieError, match="image_pull_secret"):
+            child_spec(child, above, EMPTY_POLICY)
+    reader = changed(parent, run=changed(run, secrets=("LOGIN",)))
+    assert child_spec(elsewhere, reader, EMPTY_POLICY).run == elsewhere.run
+
+
 @pytest.mark.parametrize(
     "fields",
     [
@@ -176,8 +228,9 @@ def test_a_child_inherits_the_limits_of_its_parent() -> None:
         {"run": RunSpec(secrets=("OTHER",))},
         {"run": RunSpec(image_pull_secret="OTHER")},
         {"run": RunSpec(network="filtered")},
-        {"data": (DataItem(name="all", uri="volume:clinic"),)},
-        {"model_weights": (DataItem(name="near", uri="volume:clinic/scans2"),)},
+        {"data": (DataItem(name="rw", uri="volume:clinic/scans", mode="write"),)},
+        {"model_weights": (DataItem(name="near", uri="volume:clinic2/scans"),)},
+        {"priority": Priority.GUARANTEED},
         {"placement": Placement(only=("oslo",))},
         {"placement": Placement(never=("eu", "paris"))},
         {"residency": Residency(within=("US",))},
