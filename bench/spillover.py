@@ -289,9 +289,10 @@ async def measure_cold_bursts(
     spec = spec_of("clumps", "1", {EDGE: 1, CORE: CORE_REPLICAS}, campus=True)
     other = spec_of("other", "1", {EDGE: 1, CORE: 1}, campus=True)
 
-    async def clump(state: str, when: str) -> float:
+    async def clump(state: str, when: str, repeats: int = 1) -> float:
         before = await handshakes(gateways)
-        answers = await replay(caller, times, SHORT_MS)
+        rounds = [await replay(caller, times, SHORT_MS) for _ in range(repeats)]
+        answers = sorted(rounds, key=p99)[repeats // 2]
         count = await handshakes(gateways) - before
         against = (
             f"{when}; handler {SHORT_MS} ms; {count} TLS handshakes at the gateways, "
@@ -316,7 +317,8 @@ async def measure_cold_bursts(
             # The client's own handshakes would otherwise compete with the measured requests.
             await caller.connect(CLUMP)
             cold = [await clump("cold", "after the start")]
-            warm = await clump("warm", "right after another clump")
+            # One slow sample would make every cold clump look good.
+            warm = await clump("warm", "the median of nine clumps in a row", repeats=9)
             await asyncio.sleep(idle_s)
             cold.append(await clump("idle", f"after {idle_s:g} s without requests"))
 
