@@ -178,7 +178,8 @@ def _watch(launcher: int, group: RunCgroup | None, limits: Limits, idle: IdleHel
         if usage.memory_bytes is None and time.monotonic() >= sample_at:
             before_s = time.process_time()
             processes = members.members(ANY_RUN, [])
-            if memory.used_bytes(processes, memory_bytes, linux.boot_ns()) > memory_bytes:
+            sizes = memory.sample(processes, memory_bytes, linux.boot_ns())
+            if sum(sizes.values()) > memory_bytes:
                 return OUT_OF_MEMORY
             sample_at = time.monotonic() + (time.process_time() - before_s) * _REST_FACTOR
 

@@ -427,9 +427,11 @@ class Children:
             if limit is not None and child_run.is_sampled:
                 with self.contained(child_run.key):
                     procs = members.members(child_run.identity, self._others(child_run))
-                    used = memory.used_bytes(procs, limit, now)
+                    sizes = memory.sample(procs, limit, now)
+                    used = sum(sizes.values())
                     if used > limit and child_run.spec.limits.survives_oom:
-                        largest = max(procs, key=lambda proc: proc.rss_pages)
+                        # Not by `rss_pages`, which is older and includes mapped files.
+                        largest = max(sizes, key=sizes.__getitem__)
                         procfs.send(largest, signal.SIGKILL)
                         child_run.oom_victims.add(largest.pid)
                         used = limit

@@ -13,19 +13,22 @@ _RSS: Final = re.compile(rb"^Rss(?:Anon|Shmem):\s+(\d+) kB", re.MULTILINE)
 _PSS: Final = re.compile(rb"^Pss_(?:Anon|Shmem):\s+(\d+) kB", re.MULTILINE)
 
 
-def used_bytes(processes: list[procfs.Proc], limit_bytes: int, now_ns: int) -> int:
-    """Return the memory that the processes use; a result within the limit may be an overestimate.
+def sample(processes: list[procfs.Proc], limit_bytes: int, now_ns: int) -> dict[procfs.Proc, int]:
+    """Return the bytes that each process uses; a sum within the limit may be an overestimate.
 
     Forked workers share most of their pages. Counting those once takes a walk of the page tables,
     so it is done only when the plain sum exceeds the limit.
     """
     # Until it calls exec, a child of vfork(2) reports all of its parent's memory as its own.
     recent = (now_ns - 500_000_000) * procfs.TICKS_PER_SECOND // 1_000_000_000
-    pids = [proc.pid for proc in processes if proc.executed or proc.ticks < recent]
-    total = sum(map(_rss_bytes, pids))
-    if total <= limit_bytes:
-        return total
-    return sum(_sum_bytes(_PSS, f"/proc/{pid}/smaps_rollup") or _rss_bytes(pid) for pid in pids)
+    counted = [proc for proc in processes if proc.executed or proc.ticks < recent]
+    sizes = {proc: _rss_bytes(proc.pid) for proc in counted}
+    if sum(sizes.values()) <= limit_bytes:
+        return sizes
+    return {
+        proc: _sum_bytes(_PSS, f"/proc/{proc.pid}/smaps_rollup") or _rss_bytes(proc.pid)
+        for proc in counted
+    }
 
 
 def _rss_bytes(pid: int) -> int:

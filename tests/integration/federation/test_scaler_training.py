@@ -7,6 +7,7 @@ from intertie.model.services import ScalingReason, ScalingRule
 from tests.support.scaling import ScaledService
 
 
+@pytest.mark.timeout(600)  # The trainer has a low priority, so other tests can starve it.
 async def test_a_failed_training_is_shown_and_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     service = ScaledService()
     service.run_sparse()
