@@ -276,7 +276,8 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             for i, plan in enumerate((*submission.plans, *explained)):
                 step = created[i].display_name if len(submission.specs) > 1 else ""
                 is_many = submission.count > 1 or created[i].members is not None
-                print_price(plan, f"each {step or 'task'}" if is_many else step)
+                each = f"each task of {step}" if step else "each task"
+                print_price(plan, each if is_many else step)
                 warn_about(plan, step)
     if not submission.wait:
         _print_submitted(created, submission, output)
