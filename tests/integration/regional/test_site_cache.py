@@ -40,7 +40,7 @@ class Site:
         self.cache = site_cache.SiteCacheServicer(
             commit_loop,
             lambda task, _run: [
-                Mock(node=self.node.name, project=task, request=Mock(principal=self.user))
+                Mock(node=self.node.name, project=task, request=Mock(cache_owner=self.user))
             ],
             self.access,
             SystemClock(),
