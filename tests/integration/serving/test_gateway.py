@@ -422,7 +422,8 @@ async def test_a_node_or_region_cannot_pose_as_another(campus: Campus) -> None:
     await far.load(edge, sources=("edge",))
     off_campus = await far.add_replica()
     near.address = far.address
-    await edge.load(near, peers=("near",), request_timeout_ms=200)
+    # The failing TLS handshakes count towards this timeout.
+    await edge.load(near, peers=("near",), request_timeout_ms=3_000)
     impostor = await edge.add_replica()
     edge.servers = {key: text.replace("n1.node", "n2.node") for key, text in edge.servers.items()}
     await edge.load(near)
