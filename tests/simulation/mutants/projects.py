@@ -11,7 +11,7 @@ MUTANTS = (
         ("I17",),
         (
             Cut(
-                f"{_TASKS}.billing.ledger:ReservationLedger._affordable_ms",
+                f"{_TASKS}.billing.ledger:_left_ms",
                 " - account.reserved",
                 "",
             ),
