@@ -207,8 +207,9 @@ async def test_settings_change_at_once_or_at_the_next_start(cluster: RealCluster
     ids=["home", "tmp", "terminal", "3% of a core"],
 )
 async def test_a_quiet_job_is_use_until_it_ends(lab: Lab, step: str, use: str) -> None:
-    await lab.create(workspace=WorkspaceSpec(idle_timeout=20_000))
-    job = f"for i in $(seq 40); do {step}; sleep 1; done; touch .local/done; sleep 600"
+    # The agent looks four times per timeout, and Linux updates a terminal's times only every 8 s.
+    await lab.create(workspace=WorkspaceSpec(idle_timeout=36_000))
+    job = f"for i in $(seq 50); do {step}; sleep 1; done; touch .local/done; sleep 600"
     await lab.run(f"tmux new -d top; tmux new -d '{job}'")
     await lab.reports("stops soon")
     usage = (await lab.client.with_last_use(await lab.get())).usage
