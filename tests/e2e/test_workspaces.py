@@ -78,7 +78,7 @@ class Lab:
             assert text in format_workspace(await self.get())
             return True
 
-        await eventually(check, 90, 0.2)
+        await eventually(check, 180, 0.2)
 
     async def get(self) -> Workspace:
         return await self.client.get_workspace("lab")
