@@ -124,7 +124,7 @@ class Submissions:
         check_against(self._ingress.policy(), spec)
 
     def with_project_residency(self, project: str, spec: TaskSpec) -> TaskSpec:
-        """Apply the limits of the project, and of a run that calls, because a client may not."""
+        """Apply the limits of the project and of the submitting run. A client could omit them."""
         if run := call.calling_run():
             parent = task_of_run(self._tasks.core.tasks.live, run)
             spec = child_spec(spec, spec_of(parent), self._ingress.policy())

@@ -452,7 +452,7 @@ def _mark(is_sampled: bool) -> str:
 
 
 def print_submit_limit(task: Task) -> None:
-    """Print what the tasks that are submitted from inside a task may cost, if it allows any."""
+    """Print the spending limit of a task that has `allow_submit`."""
     if (limit := task.submit_limit) is not None:
         print_notice(
             f"tasks submitted from inside {task.display_name or 'it'} may cost {limit} in total "
