@@ -54,7 +54,7 @@ from regional.domain.settings import Timing as RegionTiming
 from serverlib.runtime.effects import Fail, Reply, Request, Tick
 from serverlib.runtime.runtime import LoadedRow, Runtime
 from tests.simulation.scripted_node import ScriptedNode
-from twin.loop import MS
+from tests.simulator.engine.loop import MS
 
 START_MS = 1_800_000_000_000
 

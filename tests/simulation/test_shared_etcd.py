@@ -5,12 +5,12 @@ import pytest
 from serverlib.etcd.interface import Resync, WatchEvent, WriteKey
 from tests.simulator.engine.clock import HostClock
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import MS
 from tests.simulator.replicas.etcd import ETCD, Etcd, EtcdClient
 from tests.simulator.replicas.future import run_coroutine
 from tests.simulator.replicas.keyspace import Keyspace
 from tests.simulator.replicas.registration import Registration
 from tests.support.realtime_twin import RealTimeSimulation
-from twin.loop import MS
 
 TTL_S = 5
 REGIONS = 50

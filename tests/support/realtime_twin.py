@@ -23,10 +23,10 @@ from serverlib.etcd.interface import (
 from tests.simulator.engine.clock import HostClock
 from tests.simulator.engine.disk import Disk
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import Loop
 from tests.simulator.engine.network import Network
 from tests.simulator.replicas.etcd import ETCD, Etcd, EtcdClient
 from tests.simulator.replicas.future import run_coroutine
-from twin.loop import Loop
 
 T = TypeVar("T")
 POLL_S = 0.001

@@ -5,7 +5,7 @@ docs/internals/guarantees.md). The wall clock may be wrong and may jump.
 """
 
 from intertie.base.interfaces import Now
-from twin.loop import MS, Loop
+from tests.simulator.engine.loop import MS, Loop
 
 UTC_MS = 1_800_000_000_000
 """Time of a correct wall clock at the start of the simulation."""

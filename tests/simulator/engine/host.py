@@ -17,8 +17,8 @@ from serverlib.runtime.ownership import AcquireShards, ReadRows, ShardOwnership
 from serverlib.runtime.runtime import Core, LoadedRow, Runtime
 from tests.simulator.engine.clock import HostClock
 from tests.simulator.engine.disk import Disk, wrap_body
+from tests.simulator.engine.loop import MS, Loop
 from tests.simulator.engine.storage import DiskState, LocalStorage, Storage
-from twin.loop import MS, Loop
 
 EventFactory = Callable[[int], object]
 """Creates a request event from a correlation ID."""

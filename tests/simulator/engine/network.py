@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from tests.simulator.engine.host import Host
-from twin.loop import MS, Loop
+from tests.simulator.engine.loop import MS, Loop
 
 FROZEN_POLL_MS = 500
 """Polling interval of the idle check while a host is frozen."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from tests.simulator.engine.disk import Rows
 from tests.simulator.engine.history import Committed, Entry
-from twin.loop import Loop
+from tests.simulator.engine.loop import Loop
 
 
 class Recorder:

@@ -25,9 +25,9 @@ from intertie.base.interfaces import (
 from serverlib.runtime.runtime import LoadedRow
 from tests.simulator.engine.disk import Disk
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import Loop
 from tests.simulator.engine.network import Network
 from tests.simulator.engine.storage import DiskState, OnAcquired, OnCommitted, OnLoaded
-from twin.loop import Loop
 
 STORE = "store"
 """Host name of the database in the simulated network."""

@@ -28,10 +28,10 @@ from serverlib.etcd.interface import (
 )
 from tests.simulator.engine.clock import HostClock
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import MS, Loop
 from tests.simulator.engine.network import Network
 from tests.simulator.replicas.future import Future
 from tests.simulator.replicas.keyspace import Keyspace
-from twin.loop import MS, Loop
 
 ETCD = "etcd"
 """Host name of etcd in the simulated network."""

@@ -11,8 +11,8 @@ from serverlib.etcd import lease_session
 from serverlib.etcd.interface import Membership
 from serverlib.etcd.lease_effects import StepExecutor
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import MS
 from tests.simulator.replicas.future import run_coroutine
-from twin.loop import MS
 
 FINAL_STATES = frozenset({lease_session.State.REFUSED, lease_session.State.CLOSED})
 

@@ -8,12 +8,12 @@ from tests.simulator.engine.clock import HostClock
 from tests.simulator.engine.disk import Disk
 from tests.simulator.engine.history import ShardAccessed
 from tests.simulator.engine.host import EventFactory, Host, IdempotencyKey, OnResponse
+from tests.simulator.engine.loop import Loop
 from tests.simulator.engine.network import Network
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.replicas.database import Database
 from tests.simulator.replicas.etcd import ETCD, Etcd
 from tests.simulator.replicas.replica import ReplicaService
-from twin.loop import Loop
 
 
 class ReplicaSet:

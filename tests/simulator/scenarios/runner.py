@@ -71,6 +71,7 @@ from tests.simulator.engine.history import (
     ShardAccessed,
     TaskAcknowledged,
 )
+from tests.simulator.engine.loop import MS
 from tests.simulator.scenarios.admin_events import quarantine_event, region_event, return_event
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.services.workload import Behaviour
@@ -80,7 +81,6 @@ from tests.simulator.swarm.faults import ALL_KINDS
 from tests.simulator.swarm.generate import SITES
 from tests.simulator.swarm.plan import PROJECT, ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from tests.simulator.swarm.projects import WEIGHTS
-from twin.loop import MS
 
 Options = dict[str, str]
 SETTLE_MS = 150_000

@@ -8,9 +8,9 @@ from intertie.model.agent_session import StartRun
 from intertie.model.token import Token
 from tests.simulator.engine.history import ProcessEvent
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import MS, Callback
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.services.workload import Behaviour
-from twin.loop import MS, Callback
 
 SIGKILL, SIGTERM = 9, 15
 MAX_EXIT_MS = 50.0

@@ -73,12 +73,12 @@ from regional.domain.settings import Site, Timing
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import BreakerEvent, MessageSent
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import MS
 from tests.simulator.engine.network import Endpoint, Network, Stream
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.services.copies import SimulatedHolder
 from tests.simulator.services.federation import FederationService
 from tests.simulator.services.messages import VerifiedAssignment
-from twin.loop import MS
 
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 1_000
 RENEWALS = 6

@@ -59,8 +59,8 @@ from edge_agent.supervisor.spec import Limits, read_stop
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from tests.simulator.engine.host import Host
+from tests.simulator.engine.loop import MS
 from tests.simulator.services.processes import Kernel, TaskProcess
-from twin.loop import MS
 
 SPAWN_MS = 20.0
 MESSAGE_MS = 1.0

@@ -16,6 +16,7 @@ from tests.simulator.engine.clock import HostClock
 from tests.simulator.engine.disk import Disk
 from tests.simulator.engine.history import Entry, InternalError, NodeJoined
 from tests.simulator.engine.host import EventFactory, Host, IdempotencyKey, OnResponse
+from tests.simulator.engine.loop import Loop
 from tests.simulator.engine.network import Network
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.replicas.replica_set import ReplicaSet
@@ -26,7 +27,6 @@ from tests.simulator.services.region import RegionService
 from tests.simulator.services.supervisor import Supervisor
 from tests.simulator.services.workload import Behaviour, sample_behaviour
 from tests.simulator.swarm.plan import DEVICE_MODELS, NodePlan, Plan, RegionPlan, request_number
-from twin.loop import Loop
 
 KILL_MS, DELTA_MS, AGENT_LEASE_MS = 2_000, 1_000, 6_000
 FEDERATION_TIMING = FederationTiming(

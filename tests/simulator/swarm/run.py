@@ -10,12 +10,12 @@ from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
 from tests.simulator.checkers.transitions import Transition, TransitionCoverage
 from tests.simulator.engine.history import ClusterHealed, Entry
+from tests.simulator.engine.loop import MS
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.swarm.clients import Clients
 from tests.simulator.swarm.cluster import KILL_MS, Cluster
 from tests.simulator.swarm.faults import KINDS, Injector
 from tests.simulator.swarm.plan import Fault, Plan
-from twin.loop import MS
 
 TAIL = 60
 POLL_MS = 2_000
