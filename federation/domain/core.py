@@ -465,7 +465,7 @@ class FederationCore:
             self.ledger,
         )
         self.trust = TrustController(effects, tasks, router, self._resync.blocks)
-        self._blob_owners = BlobOwners(effects, tasks, self.blob_usage, self.quotas)
+        self._blob_owners = BlobOwners(effects, self.blob_usage, self.quotas)
         self._tariffs = Tariffs(
             effects,
             tasks,

@@ -27,7 +27,6 @@ TRIP_FRACTION = 0.4
 """Fraction of the members that must become unreachable within one lease."""
 RELEASE_RATE_PER_S = 0.01
 """Fraction of the held runs released per second while draining."""
-S = 1_000_000_000
 
 
 class Trip(Value, frozen=True, kw_only=True):

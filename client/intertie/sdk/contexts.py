@@ -27,8 +27,8 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from intertie.errors import IntertieError, Reason, error
-from intertie.identity.files import make_private_directory, write_private
+from intertie.errors import Reason, error
+from intertie.identity.files import file_error, make_private_directory, write_private
 from intertie.identity.load import CREDENTIAL_VARIABLE
 from intertie.identity.spiffe import (
     check_trust_domain,
@@ -113,13 +113,13 @@ class Contexts:
         """
         selected = name or self.current
         if not selected:
-            raise _config_error(
+            raise file_error(
                 self.path, "has no current context", "Run intertie auth context use NAME."
             )
         context = self.by_name.get(selected)
         if context is None:
             known = ", ".join(sorted(self.by_name)) or "none"
-            raise _config_error(
+            raise file_error(
                 self.path,
                 f"has no context {selected!r} (available: {known})",
                 "Run intertie auth context add.",
@@ -160,21 +160,19 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
     except FileNotFoundError:
         if missing_ok or os.environ.get(CREDENTIAL_VARIABLE):
             return Contexts(path)
-        raise _config_error(
+        raise file_error(
             path,
             "does not exist",
             "Run intertie login, intertie join, intertie dev up, or intertie auth context add.",
         ) from None
     except OSError as exc:
-        raise _config_error(
-            path, f"cannot be read: {exc.strerror}", "Run chmod 600 on it."
-        ) from None
+        raise file_error(path, f"cannot be read: {exc.strerror}", "Run chmod 600 on it.") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as exc:
-        raise _config_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
+        raise file_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
     contexts = data.pop("contexts", {})
     current = data.pop("current", "")
     if data or not isinstance(contexts, dict) or not isinstance(current, str):
-        raise _config_error(
+        raise file_error(
             path, "may contain only `current` and `[contexts.NAME]`", "Remove the other keys."
         )
     by_name = {name: _context(path, name, body) for name, body in contexts.items()}
@@ -190,7 +188,7 @@ def _context(path: Path, name: str, body: object) -> Context:
     region = values.pop("region", None)
     beacons = _table(path, f"{where}.beacons", values.pop("beacons", {}))
     if not all(isinstance(address, str) for address in beacons.values()):
-        raise _config_error(
+        raise file_error(
             path, f"has a value in {where}.beacons that is not a string", "Write eu = HOST:PORT."
         )
     context = replace(_from_table(path, where, Context, {**values, "name": name}), beacons=beacons)
@@ -205,7 +203,7 @@ def _context(path: Path, name: str, body: object) -> Context:
 
 def _table(path: Path, where: str, body: object) -> dict[str, Any]:
     if not isinstance(body, dict):
-        raise _config_error(
+        raise file_error(
             path, f"has a value at {where} that is not a table", "Write it as [contexts.NAME]."
         )
     return dict(body)
@@ -215,9 +213,9 @@ def _from_table(path: Path, where: str, model: type[T], values: Mapping[str, Any
     known = {f.name for f in fields(model)}
     for key, value in values.items():
         if key not in known:
-            raise _config_error(path, f"has an unknown key {where}.{key}", "Remove it.")
+            raise file_error(path, f"has an unknown key {where}.{key}", "Remove it.")
         if not isinstance(value, str):
-            raise _config_error(
+            raise file_error(
                 path, f"has a value at {where}.{key} that is not a string", "Put it in quotes."
             )
     try:
@@ -225,7 +223,7 @@ def _from_table(path: Path, where: str, model: type[T], values: Mapping[str, Any
     except TypeError:
         needed = [name for name in ("id", "endpoint", "identity") if name in known]
         missing = ", ".join(name for name in needed if name not in values)
-        raise _config_error(path, f"is missing {missing} in {where}", "Add it.") from None
+        raise file_error(path, f"is missing {missing} in {where}", "Add it.") from None
 
 
 def _to_toml(contexts: Contexts) -> dict[str, Any]:
@@ -234,7 +232,3 @@ def _to_toml(contexts: Contexts) -> dict[str, Any]:
         for name, context in sorted(contexts.by_name.items())
     }
     return {"current": contexts.current, "contexts": tables}
-
-
-def _config_error(path: Path, problem: str, remedy: str) -> IntertieError:
-    return error(Reason.CONFIG_INVALID, f"{path} {problem}.", remedy=remedy)

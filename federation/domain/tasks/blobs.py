@@ -12,7 +12,6 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.events import PurgeBlob, RetainBlob
 from federation.domain.tasks.billing.quotas import QuotaTracker
 from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.store import TaskStore
 from intertie.base.values import Value
 from intertie.model.inputs import (
     class_of,
@@ -158,12 +157,9 @@ def _regions_of(task: Task | None) -> tuple[str, ...]:
 class BlobOwners:
     """Writes and deletes the rows that record which projects have uploaded a blob."""
 
-    def __init__(
-        self, effects: EffectBuffer, tasks: TaskStore, usage: BlobUsage, quotas: QuotaTracker
-    ) -> None:
+    def __init__(self, effects: EffectBuffer, usage: BlobUsage, quotas: QuotaTracker) -> None:
         self._quotas = quotas
         self._effects = effects
-        self._tasks = tasks
         self._usage = usage
 
     def retain(self, event: RetainBlob) -> None:

@@ -113,7 +113,7 @@ class Dependencies:
                 _with_producer(task, upstream), task.state, now_ms, queued_ms=now_ms
             )
             self._tasks.update(task, after, "UPSTREAM_SUCCEEDED")
-            detail = _name(upstream)
+            detail = name_of(upstream)
             if upstream.members is not None and upstream.state is not TaskState.SUCCEEDED:
                 detail += f" ({format_summary(upstream.members, upstream.state)})"
             self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", detail)
@@ -130,7 +130,7 @@ class Dependencies:
 def dependency_wait(task: Task, live: Mapping[str, Task]) -> Wait:
     """Describe the upstream tasks that a task waits for."""
     upstream = [other for id_ in task.waits_for if (other := find_live(live, id_))]
-    names = [f"{_name(other)} ({_progress(other)})" for other in upstream]
+    names = [f"{name_of(other)} ({_progress(other)})" for other in upstream]
     held = [other.id for other in upstream if other.state is TaskState.HELD]
     return Wait(
         reason=WaitReason.DEPENDENCY,
@@ -163,13 +163,14 @@ def _progress(task: Task) -> str:
     return format_summary(task.members, task.state) if task.members else task.state
 
 
-def _name(task: Task) -> str:
+def name_of(task: Task) -> str:
+    """Return how messages name a task."""
     return task.display_name or task.id
 
 
 def _failure(upstream: Task) -> tuple[str, str]:
     """Return why an upstream task did not succeed, and the ID of the task to retry, if any."""
-    subject = f"its upstream task {_name(upstream)}"
+    subject = f"its upstream task {name_of(upstream)}"
     if upstream.state is TaskState.CANCELLED:
         return f"{subject} was cancelled", ""
     if upstream.failure_class is FailureClass.UPSTREAM:

@@ -8,8 +8,9 @@ from collections.abc import Callable
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
+from federation.domain.tasks.dependencies import name_of
 from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.links import TaskLinks, has_run, is_up, name_of
+from federation.domain.tasks.links import TaskLinks, has_run, is_up
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed

@@ -12,7 +12,7 @@ from federation.domain.ownership import shared_users
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.links import LinkPeer, failed_latency, failed_residency
 from federation.domain.routing.router import Router
-from federation.domain.tasks.dependencies import find_live
+from federation.domain.tasks.dependencies import find_live, name_of
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
@@ -206,8 +206,3 @@ def is_up(task: Task) -> bool:
 def has_run(task: Task) -> bool:
     """Return whether the program of a task, or of any member of an array, has started."""
     return task.state is TaskState.RUNNING or any(run.started_ms for run in task.runs)
-
-
-def name_of(task: Task) -> str:
-    """Return how messages name a task."""
-    return task.display_name or task.id

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from intertie.base.logs import logger
 from intertie.identity.authority import is_address
+from intertie.transport.proxy import join_host_port
 
 REFRESH_S = 10.0
 WAIT_S = 0.2
@@ -33,7 +34,7 @@ class Addresses:
     async def refresh(self, name: str, host: str, port: int) -> None:
         """Resolve `host` if it has changed or the last result is old. Waits at most `WAIT_S`."""
         if is_address(host):
-            self.known[name] = _join(host, port)
+            self.known[name] = join_host_port(host, port)
             return
         now_s, last = asyncio.get_running_loop().time(), self._lookups.get(name)
         is_due = last is None or last.target != (host, port) or last.expires_s <= now_s
@@ -50,8 +51,4 @@ class Addresses:
             return
         # The lowest address keeps the choice stable.
         _, ip = min((family, str(address[0])) for family, *_, address in found)
-        self.known[name] = _join(ip, port)
-
-
-def _join(ip: str, port: int) -> str:
-    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+        self.known[name] = join_host_port(ip, port)
