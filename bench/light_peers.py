@@ -272,7 +272,6 @@ class LightRegion(FakeRegion):
             _clock,
             SystemIds(),
             batch_delay_ms=200,
-            batch_size=1_000,
             heartbeat_ms=LOG_HEARTBEAT_MS,
             on_append=self._publisher.on_append,
             alarm=print,

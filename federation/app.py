@@ -251,7 +251,6 @@ class Application(BaseApplication):
             origins.keys,
             on_fork=lambda: self._alarm("log_fork"),
             on_corruption=lambda: self._alarm("log_changed"),
-            max_uncosigned=config.mirror.max_uncosigned,
             archive=self._archive,
         )
         await mirror.start()

@@ -45,8 +45,6 @@ _MIN_BLOB_RETENTION_MS = 600_000
 _ANY_HOST = ("0.0.0.0:", "[::]:")
 ROLE_PATTERN = r"^(admin|billing|project/[a-z][a-z0-9-]{0,61}[a-z0-9])$"
 _GROUP_ROLE_PATTERN = ROLE_PATTERN.replace("project", "(project|manager)")
-MAX_PUSH = 10_000
-"""Maximum number of log entries in one push. The mirror must be able to accept a full push."""
 RENEWALS = 6
 """Number of times that a region renews its lease per lease period.
 
@@ -342,19 +340,6 @@ class RetentionSection(Section):
         return self
 
 
-class MirrorSection(Section):
-    """The mirror of the regions' metering logs."""
-
-    max_uncosigned: int = Field(
-        default=100_000,
-        ge=MAX_PUSH,
-        description=(
-            "Maximum number of entries per region that the mirror accepts beyond the last cosigned "
-            "checkpoint. The region can push more after its next checkpoint is cosigned."
-        ),
-    )
-
-
 class NotificationsSection(Section):
     """Where users may have their notifications sent (docs/tasks/notifications.md)."""
 
@@ -582,7 +567,6 @@ class Config(ServiceSettings):
     router: RouterSection = RouterSection()
     blob: BlobSection = BlobSection()
     retention: RetentionSection = RetentionSection()
-    mirror: MirrorSection = MirrorSection()
     archive: ArchiveSection = ArchiveSection()
     notifications: NotificationsSection = NotificationsSection()
     price_ceiling: PriceCeilingSection = PriceCeilingSection()

@@ -394,7 +394,6 @@ class Application(BaseApplication):
             self._clock,
             self._ids,
             batch_delay_ms=config.log.batch_delay,
-            batch_size=config.log.batch_size,
             heartbeat_ms=config.log.heartbeat,
             on_append=self._on_append,
             log_keys=lambda: keys.log.history,

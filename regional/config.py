@@ -457,9 +457,6 @@ class LogSection(Section):
         ge=0,
         description="How long records are batched for one log checkpoint.",
     )
-    batch_size: int = Field(
-        default=1_000, ge=1, le=1_000, description="Maximum records per transaction."
-    )
     heartbeat: Millis = Field(
         default=millis("60s"),
         ge=1_000,

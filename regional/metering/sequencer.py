@@ -30,6 +30,7 @@ from intertie.billing.metering.sequence import (
 )
 from regional.metering.store import LogStore, Pending
 
+MAX_BATCH_RECORDS = 1_000
 SALT_BYTES = 16
 RETRY_S = 0.5
 _RUN_PARTS = 3
@@ -60,7 +61,7 @@ class Sequencer:
         ids: IdSource,
         *,
         batch_delay_ms: int,
-        batch_size: int,
+        batch_size: int = MAX_BATCH_RECORDS,
         heartbeat_ms: int,
         on_append: Callable[[LogState], None],
         alarm: Callable[[str], None],

@@ -50,7 +50,7 @@ from serverlib.blobs.archive import Archive
 
 PAGE = 500
 MAX_UNCOSIGNED = 100_000
-"""Default limit on entries beyond the last cosigned checkpoint."""
+"""Limit on entries beyond the last cosigned checkpoint. It must allow for a full push."""
 RETRY_MS = 1_000
 BAD_PROOF = 422
 

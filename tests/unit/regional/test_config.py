@@ -85,7 +85,6 @@ def test_flags_override_the_environment() -> None:
         ({"timing__heartbeat": "5"}, "timing.heartbeat"),
         ({"max_nodes": "0"}, "max_nodes"),
         ({"listenn": "x"}, "listenn"),
-        ({"log__batch_size": "0"}, "log.batch_size"),
     ],
 )
 def test_invalid_value_is_rejected_with_its_key(changes: dict[str, str], field: str) -> None:
