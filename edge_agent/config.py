@@ -504,7 +504,9 @@ class Config(Settings):
         le=65_535,
         description="Port of /metrics and /healthz. 0 picks a free port.",
     )
-    log_level: str = Field(default="INFO", pattern="^(DEBUG|INFO|WARNING|ERROR)$")
+    log_level: str = Field(
+        default="INFO", pattern="^(DEBUG|INFO|WARNING|ERROR)$", description="Minimum log level."
+    )
     task_path: str = Field(
         default="",
         description=(

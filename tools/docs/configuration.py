@@ -9,6 +9,7 @@ from typing import Any, get_args
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
+from intertie.model.units import format_bytes
 from regional.provider_config import ProviderSection
 
 SERVICES = {"Federation": "federation", "Region": "regional", "Agent": "edge_agent"}
@@ -16,8 +17,12 @@ _POLICY = (
     *("audit.keep", "backup.", "capacity.", "grid.pue", "oidc.", "providers.", "quotas."),
     *("price_ceiling.", "retention.", "telemetry.coolant_limit"),
     *("cache", "directory_cache", "max_nodes", "timing.max_outage", "timing.notice", "uid_"),
+    *("blob.retention", "enrollment.max_offline", "gateway.", "images.", "python.", "task."),
+    "timing.staging_allowance",
 )
 """Prefixes of the numbers that an operator chooses. Other numbers with a default are for tuning."""
+_OTHER_TUNING = ("queue.backfill", "queue.levels", "telemetry.probe_cache")
+"""Tuning settings that are not numbers."""
 
 
 def main() -> None:
@@ -51,7 +56,9 @@ def main() -> None:
 
 
 def _is_tuning(key: str, default: str) -> bool:
-    is_number = re.fullmatch(r"`\d+(\.\d+)?[a-z]*`", default) is not None
+    if key in _OTHER_TUNING:
+        return True
+    is_number = re.fullmatch(r"`\d+(\.\d+)?[A-Za-z]*`", default) is not None
     return is_number and default != "`0`" and not key.startswith(_POLICY)
 
 
@@ -93,21 +100,23 @@ def _default(field: FieldInfo) -> str:
     if field.is_required():
         return "required"
     value: Any = field.get_default(call_default_factory=True, validated_data={})
-    if _is_duration(field) and isinstance(value, int):
+    if _is_parsed_by(field, "parse_millis") and isinstance(value, int):
         return f"`{_duration(value)}`"
+    if value and _is_parsed_by(field, "parse_bytes"):
+        return f"`{format_bytes(value)}`"
     if value and isinstance(value, tuple):
         return f"`{json.dumps(value, default=str)}`"
     return "-" if value in (None, "", ()) else f"`{value}`"
 
 
-def _is_duration(field: FieldInfo) -> bool:
-    return any(_reads_millis(marker) for marker in field.metadata)
+def _is_parsed_by(field: FieldInfo, parser: str) -> bool:
+    return any(_calls(marker, parser) for marker in field.metadata)
 
 
-def _reads_millis(marker: object) -> bool:
+def _calls(marker: object, parser: str) -> bool:
     function = getattr(marker, "func", None)
     cells = getattr(function, "__closure__", None) or ()
-    return any(getattr(cell.cell_contents, "__name__", "") == "parse_millis" for cell in cells)
+    return any(getattr(cell.cell_contents, "__name__", "") == parser for cell in cells)
 
 
 def _duration(millis: int) -> str:
