@@ -18,15 +18,25 @@ from intertie.base.interfaces import Now
 from intertie.billing.metering.grant import resources_of
 from intertie.billing.pricing.prices import MAX_QUOTE_NANOS, PriceList
 from intertie.model.meters import CPU_METER, CU_METER, DEVICE_METER
-from intertie.model.money import Money, minor_digits
+from intertie.model.money import NANOS, Money, minor_digits
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.states import RegionState
 
 USUAL_FACTOR = 5
 LONE_REGION_FACTOR = 100
 """Limits a region that has no competitor. It is wide, because the reference price is rough."""
-_MARKET_MINOR_UNITS = {CPU_METER: 10, "mem.held_mib_ms": 1, DEVICE_METER: 500}
-"""About what public clouds ask per hour, in cents. Most other minor units are worth less."""
+_MARKET_CENTS = {CPU_METER: 10, "mem.held_mib_ms": 1, DEVICE_METER: 500}
+"""About what public clouds ask per hour, in US cents."""
+_UNITS_PER_DOLLAR = {
+    10: "AED BOB BRL BWP CNY CZK DKK ERN GHS GTQ HKD HNL ILS LSL LYD MAD MDL MOP MVR MXN MYR NAD "
+    "NOK PEN PGK PLN QAR RON SAR SBD SCR SEK SLE SZL TJS TMT TTD TWD ZAR ZMW ZWG",
+    100: "AFN ALL BDT BTN CUP CVE DJF DOP DZD EGP ETB GMD GYD HTG INR ISK JMD JPY KES KGS LKR LRD "
+    "MKD MRU MUR MZN NIO NPR PHP PKR RSD RUB SRD THB TRY UAH UYU VES VUV XPF YER",
+    1_000: "AMD AOA ARS BIF CDF CLP CRC HUF IQD KMF KRW KZT MMK MWK NGN RWF SDG SOS TZS XAF XOF",
+    10_000: "COP GNF IDR KHR LAK MGA MNT PYG SSP UGX UZS VND",
+    100_000: "IRR LBP",
+}
+"""Exchange rates to the nearest power of ten, which is close enough for a limit. Others have 1."""
 _MAX_CACHED = 10_000
 
 
@@ -93,8 +103,9 @@ def _has_price(request: ResourceRequest, tariff: PriceList) -> bool:
 def _market_nanos(request: ResourceRequest, tariff: PriceList) -> int:
     """Return a rough hourly price in the currency of `tariff`, for want of a default tariff."""
     digits = minor_digits(tariff.currency)
+    scale = next((n for n, codes in _UNITS_PER_DOLLAR.items() if tariff.currency in codes), 1)
     rates = {
-        meter: Money.of_nanos(tariff.currency, units * 10 ** (9 - digits))
-        for meter, units in _MARKET_MINOR_UNITS.items()
+        meter: Money.of_nanos(tariff.currency, cents * scale * NANOS // 100)
+        for meter, cents in _MARKET_CENTS.items()
     }
     return PriceList("market", tariff.currency, digits, rates).hourly_nanos(resources_of(request))

@@ -4,7 +4,7 @@ A tariff that raises any price applies to earlier tasks only after `HOLD_MS`. A 
 gains nothing by evicting a run, and an operator is not bound forever by a long-lived service.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -122,8 +122,10 @@ class Tariffs:
         """Record an event for each live task whose price has changed, and store the new prices."""
         old, new = self._announced, self._with_held(self._router.prices)
         if (new.common, new.by_region) != (old.common, old.by_region):
+            first = new.by_region.keys() - old.by_region.keys()
             for task in self._tasks.live.values():
-                if message := describe_change(spec_of(task), old, new):
+                regions = {*old.by_region, *(r for r in first if self._relied_on_default(task, r))}
+                if message := describe_change(spec_of(task), old, new, regions):
                     self._tasks.record_event(task, task, "PRICE_CHANGED", message)
         if new != old:
             row = AnnouncedPrices(new.common, new.by_region, new.epoch, new.held)
@@ -157,6 +159,11 @@ class Tariffs:
     def _was_quoted(self, region: str) -> bool:
         """Return whether a region has ever held a lease, and so may have quoted a price."""
         return region in self._regions and self._regions[region].lease_ms > 0
+
+    def _relied_on_default(self, task: Task, region: str) -> bool:
+        """Return whether a region's first tariff concerns a task, which ran or may start there."""
+        has_run_there = any(run.region == region for run in task.runs)
+        return has_run_there or (not task.region and self._was_quoted(region))
 
     def _after_change(
         self, entries: tuple[HeldPrices, ...], before: PriceList, after: PriceList
@@ -193,10 +200,10 @@ def _highest_price(spec: TaskSpec, request: ResourceRequest, prices: PriceList) 
     return Money.of_nanos(prices.currency, prices.hourly_nanos(resources, terms))
 
 
-def describe_change(spec: TaskSpec, old: Prices, new: Prices) -> str:
-    """Return the message of a PRICE_CHANGED event, or "" if the task costs the same everywhere."""
+def describe_change(spec: TaskSpec, old: Prices, new: Prices, regions: Iterable[str]) -> str:
+    """Return the message of a PRICE_CHANGED event, or "" if the task costs the same as before."""
     changes: dict[str, None] = {}
-    for region in ("", *sorted({*old.by_region, *new.by_region})):
+    for region in ("", *sorted(regions)):
         lists = old.by_region.get(region, old.common), new.by_region.get(region, new.common)
         for request in resource_requests(spec):
             before, after = (_highest_price(spec, request, prices) for prices in lists)

@@ -19,10 +19,10 @@ from intertie.model.spec import Budget, TaskSpec
 from tests.support.federation import CoreHarness, make_gpu_class, make_node_class, make_spec
 
 
-def tariff(**prices: float) -> PriceList:
+def tariff(currency: str = "EUR", /, **prices: float) -> PriceList:
     document: dict[str, Any] = {
         "version": "-".join(f"{meter}{price}" for meter, price in prices.items()),
-        "currency": "EUR",
+        "currency": currency,
         "rates": [{"meter": meter, "price": price} for meter, price in prices.items()],
         "max_egress_gib_per_hour": 100 if "egress" in prices else 0,
     }
@@ -140,3 +140,16 @@ def test_a_task_waits_and_says_how_to_pay_more(capsys: pytest.CaptureFixture[str
 )
 def test_a_large_change_is_recognized(after: PriceList, is_large: bool) -> None:
     assert bool(large_change(tariff(cpu=0.04, device=2), after)) is is_large
+
+
+@pytest.mark.parametrize(
+    ("currency", "per_eur"),
+    [("KWD", 0.33), ("CNY", 8), ("JPY", 160), ("HUF", 400), ("IDR", 18_000), ("VND", 28_000)],
+)
+def test_the_built_in_reference_follows_the_value_of_the_currency(
+    currency: str, per_eur: float
+) -> None:
+    free, usual, absurd = (tariff(currency, cpu=round(eur * per_eur, 3)) for eur in (0, 0.08, 100))
+    assert accepted(federation(usual), make_spec()) == "a"
+    assert accepted(federation(free, usual), make_spec()) == "ab"
+    assert accepted(federation(absurd), make_spec()) == ""

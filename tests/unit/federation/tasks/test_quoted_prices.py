@@ -132,6 +132,25 @@ def test_only_a_tariff_that_raises_nothing_applies_at_once(
     assert versions(harness.place()) == [version]
 
 
+@pytest.mark.parametrize("has_quoted", [False, True])
+def test_a_first_tariff_is_announced_only_to_tasks_that_relied_on_the_default(
+    harness: CoreHarness, has_quoted: bool
+) -> None:
+    tasks = harness.run_task(), harness.submit()
+
+    def announcements() -> list[int]:
+        return [sum(e.reason == "PRICE_CHANGED" for e in harness.events(task)) for task in tasks]
+
+    harness.connect("us")
+    if has_quoted:
+        harness.renew("us")
+    publish(harness, tariff("us", 2), "us")
+    assert announcements() == [0, has_quoted]
+    publish(harness, tariff("eu", 2), "eu")
+    publish(harness, tariff("us-raised", 3), "us")
+    assert announcements() == [2, 2 + has_quoted]
+
+
 def test_a_region_that_has_just_joined_gets_its_own_price(harness: CoreHarness) -> None:
     harness.disconnect()
     harness.submit()
