@@ -842,6 +842,7 @@ class FederationCore:
         self.queue.release_due(self.effects.now.boot_ns)
         self._inventory.tick()
         self._unreachable.tick()
+        self._expire_fenced_runs()
         self.copies.tick()
         self.drains.tick()
         self.region_states.tick()
@@ -851,6 +852,12 @@ class FederationCore:
         self.preparations.tick()
         self.offers.tick()
         self._history_writer.tick()
+
+    def _expire_fenced_runs(self) -> None:
+        # This needs no timer: while any region could take a task, its inventory causes ticks.
+        now_ns = self.effects.now.boot_ns
+        if self.ledger.expire_fenced(lambda region: self.fleet.is_lost(region, now_ns)):
+            self.queue.wake(now_ns)
 
     def _on_session_open(self, hello: protocol.RegionHello) -> None:
         self._unreachable.remove(hello.region)

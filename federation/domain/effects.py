@@ -12,8 +12,8 @@ from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import Assignment, FromFederation, HighWater, LastSeenRun
 from intertie.model.names import shard_of_id
 from intertie.model.queueing import QueueInfo
-from intertie.model.states import Party
-from intertie.model.task import Task
+from intertie.model.states import Outcome, Party
+from intertie.model.task import Run, Task
 from intertie.model.token import Epoch
 from serverlib.runtime.effects import CheckOwnership, Durable, Erase, Fail, Reply, Write
 
@@ -83,6 +83,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             checkpoint_origin=task.checkpoint_origin if task.checkpoint else None,
             has_other_copy=self.has_other_copy,
             follows_reclaim=_follows_reclaim(task),
+            uncounted_runs=sum(map(_is_uncounted, task.runs[:-1])),
             fenced_runs=tuple(each.n for each in task.runs if each.may_be_alive),
             places=self.places,
             relays=task.relays,
@@ -96,9 +97,18 @@ class SendAssignment(Value, frozen=True, kw_only=True):
 def _follows_reclaim(task: Task) -> bool:
     """Return whether an owner ended the last run that had a node, after that node staged it."""
     last = next((run for run in reversed(task.runs[:-1]) if run.placements), None)
-    if last is None or last.cause is not Party.OWNER:
-        return False
-    return bool(last.started_ms or last.staging_ms)
+    return last is not None and _was_taken_back(last)
+
+
+def _was_taken_back(run: Run) -> bool:
+    return run.cause is Party.OWNER and bool(run.started_ms or run.staging_ms)
+
+
+def _is_uncounted(run: Run) -> bool:
+    """Return whether a run leaves its task's allowances for staging and credits unused."""
+    if run.placements:
+        return _was_taken_back(run)
+    return run.outcome in (Outcome.REJECTED, Outcome.EVICTED)
 
 
 class ReadGrant(Value, frozen=True, kw_only=True):

@@ -361,6 +361,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     checkpoint_origin: CheckpointOrigin | None = None
     has_other_copy: bool = False
     follows_reclaim: bool = False
+    uncounted_runs: int = 0
     submit_user: str = ""
     cache_scope: str = ""
     fenced_runs: tuple[int, ...] = ()

@@ -239,6 +239,8 @@ class Run(Value, frozen=True, kw_only=True):
     """The regions that got a copy of the logs and outputs, because another task reads them."""
     may_be_alive: bool = False
     """Whether a user has fenced the run. Nobody has then verified that it stopped."""
+    seen_ms: int = 0
+    """The time of the last evidence of a run whose region cannot report it, otherwise 0."""
     move_to: str = ""
     """The cheaper or greener region for which the federation has asked to stop the run."""
     move_reason: str = ""
@@ -268,7 +270,8 @@ class Run(Value, frozen=True, kw_only=True):
         """The duration of an ended run, as metered. Timestamps come from different clocks."""
         if metered_ms := self.useful_ms + self.lost_ms + self.billed_staging_ms:
             return metered_ms
-        return max(0, self.ended_ms - self.started_ms) if self.started_ms else 0
+        until_ms = self.seen_ms or self.ended_ms
+        return max(0, until_ms - self.started_ms) if self.started_ms else 0
 
     @property
     def node_names(self) -> str:

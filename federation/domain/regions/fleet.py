@@ -183,6 +183,10 @@ class Fleet:
             return self.started_ns + self._timing.lease_wait_ms(self._timing.lease_ms) * NS_PER_MS
         return expiry_ns
 
+    def is_lost(self, region: str, now_ns: int) -> bool:
+        """Return whether a region has no session, and all of its leases have expired."""
+        return not self.session_of(region) and self.lease_expiry_ns(region) <= now_ns
+
     def _record_lease(self, region: str, at_ns: int, lease_ms: int) -> None:
         expiry_ns = at_ns + self._timing.lease_wait_ms(lease_ms) * NS_PER_MS
         self._lease_expiry[region] = max(expiry_ns, self.lease_expiry_ns(region))

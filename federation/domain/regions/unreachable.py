@@ -132,7 +132,7 @@ class UnreachableRegions:
     def _check_task(self, task: Task) -> None:
         now = self._effects.now
         if task.state in _ACTIVE:
-            after = lifecycle.transition(task, TaskState.UNKNOWN, now.utc_ms)
+            after = lifecycle.mark_unreachable(task, self._seen_ms(task.region), now.utc_ms)
             message = f"{task.region} is unreachable"
             if disconnect_policy(lifecycle.spec_of(task)) is OnDisconnect.STAY:
                 message += f". The task waits for it. {fence_advice(task)}."
@@ -142,6 +142,14 @@ class UnreachableRegions:
         if self._is_move_due(task) and self._may_reschedule(now.boot_ns):
             message = f"{task.region} was unreachable until its lease expired"
             self._tasks.update(task, lifecycle.lose_run(task, now.utc_ms, message), "LOST")
+
+    def _seen_ms(self, region: str) -> int:
+        """Return the UTC time of a region's last message, or 0 if this replica has had none."""
+        member = self._fleet.members.get(region)
+        if member is None:
+            return 0
+        now = self._effects.now
+        return now.utc_ms - (now.boot_ns - member.last_seen_ns) // NS_PER_MS
 
     def _is_move_due(self, task: Task) -> bool:
         now_ns = self._effects.now.boot_ns

@@ -77,8 +77,8 @@ class Explainer:
         is_limited = wait.reason in (WaitReason.BUDGET, WaitReason.QUOTA)
         if is_limited and any(run.may_be_alive for run in task.runs):
             notes.append(
-                "a fenced run counts until its end is reported, so raise the limit (for a budget: "
-                "`intertie task retry --set`), or ask an administrator to fence the task too"
+                "a fenced run counts while it may still be running, so wait, or raise the limit "
+                "(for a budget: `intertie task retry --set`)"
             )
         if (variant := required_variant(task)) is not None:
             notes.append(

@@ -6,7 +6,8 @@ rejected while the region is connected, because it stops or fences its runs itse
 is the exception: it never runs again, and its region may be ignoring the cancellation.
 
 A user can fence a run whose region or node is unreachable. That proves nothing, so the run keeps
-its money and its part of the device quota until its end is reported or attested.
+its money and its part of the device quota until its end is reported or attested. If its region
+stays unreachable until its lease expires, `ReservationLedger.expire_fenced` releases them.
 """
 
 from collections.abc import Callable

@@ -212,10 +212,20 @@ def with_decision(task: Task, decision: str) -> Task:
     return changed(task, runs=(*task.runs[:-1], changed(_primary_run(task), decision=decision)))
 
 
+def mark_unreachable(task: Task, region_seen_ms: int, now_ms: int) -> Task:
+    """Make a task UNKNOWN. `region_seen_ms` is the time of its region's last message, or 0."""
+    run = _primary_run(task)
+    saved_ms = run.checkpoint.committed_ms if run.checkpoint is not None else 0
+    seen_ms = max(region_seen_ms, run.assigned_ms, run.started_ms, saved_ms)
+    runs = (*task.runs[:-1], changed(run, seen_ms=min(seen_ms, now_ms)))
+    return transition(task, TaskState.UNKNOWN, now_ms, runs=runs)
+
+
 def confirm_run(task: Task, state: RunState, now_ms: int) -> Task:
     """Resolve an UNKNOWN task whose run appears as live in its region's inventory."""
     assert task.state is TaskState.UNKNOWN, "the task is not UNKNOWN"
-    return transition(task, LIVE_STATE[state], now_ms)
+    runs = (*task.runs[:-1], changed(_primary_run(task), seen_ms=0))
+    return transition(task, LIVE_STATE[state], now_ms, runs=runs)
 
 
 def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
@@ -276,9 +286,12 @@ def lose_run(task: Task, now_ms: int, message: str, attestation: Attestation | N
     failure = Failure(
         node=before.node, outcome=Outcome.LOST, message=message, region=before.region, run=before.n
     )
-    last_seen_ms = task.updated_ms if task.state is TaskState.UNKNOWN else now_ms
+    seen_ms = before.seen_ms or (now_ms if task.state is TaskState.RUNNING else task.updated_ms)
+    if before.wait is not None and before.wait.reason is WaitReason.STALE:
+        seen_ms = min(seen_ms, before.wait.since_ms or seen_ms)
     run = changed(
-        _with_estimated_times(before, last_seen_ms),
+        _with_estimated_times(before, seen_ms),
+        seen_ms=seen_ms,
         state=RunState.ENDED,
         outcome=Outcome.LOST,
         ended_ms=now_ms,
@@ -379,6 +392,7 @@ def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: i
     if update.state is RunState.ENDED:
         run = changed(
             run,
+            seen_ms=0,
             useful_ms=update.useful_ms,
             lost_ms=update.lost_ms,
             staging_ms=update.staging_ms,
@@ -574,6 +588,7 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         placements=update.placements,
         started_ms=update.started_ms,
         ended_ms=update.ended_ms,
+        seen_ms=0,
         exit_code=update.exit_code,
         signal=update.signal,
         failure_class=update.failure_class,

@@ -229,6 +229,7 @@ class Assignments:
                 checkpoint_origin=assignment.checkpoint_origin,
                 has_other_copy=assignment.has_other_copy,
                 follows_reclaim=assignment.follows_reclaim,
+                uncounted_runs=assignment.uncounted_runs,
                 queue=assignment.queue,
             ),
             checkpoint=assignment.checkpoint,

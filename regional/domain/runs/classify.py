@@ -14,7 +14,7 @@ from intertie.model.gateway import WITHHELD
 from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.telemetry import DiskProblem
 from intertie.rules.failure.diagnosis import LIMITS, Observations, diagnose
-from regional.domain.runs.credits import RUNS_WITH_ALLOWANCE, UNPROVEN_FAULT_PERCENT
+from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.run import StopIntent
 
 MAX_EVIDENCE = 2_000
@@ -211,7 +211,7 @@ def _measured_cause(
         evidence=detail,
         at_ms=update.ended_ms,
     )
-    percent = UNPROVEN_FAULT_PERCENT if update.token.epoch.n <= RUNS_WITH_ALLOWANCE else 0
+    percent = UNPROVEN_FAULT_PERCENT
     return Cause(Outcome.FAILED, found.failure_class, Party.REGION, summary, found, percent, detail)
 
 

@@ -33,6 +33,7 @@ from regional.domain.runs.classify import Cause, classify, stop_cause, with_outp
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.credits import (
     UNPROVEN_FAULT_PERCENT,
+    has_allowance,
     site_outage_percent,
     with_fault_credit,
     with_mismatch_credit,
@@ -86,7 +87,7 @@ class RunCompletion:
         if Evidence.NODE_DISK in update.evidence and run.stop is None:
             # The rest of the time includes builds, which are never credited.
             percent = cause.credit_percent * min(update.boot_ms, run_ms) // max(1, run_ms)
-            cause = changed(cause, credit_percent=percent)
+            cause = changed(cause, credit_percent=percent if has_allowance(run) else 0)
         observed = run.with_placement(
             started_ms=run.placement.started_ms or update.started_ms,
             run_ms=max(run.placement.run_ms, run_ms),

@@ -24,6 +24,11 @@ A task that has written a checkpoint in the second half of its run still gets al
 """
 
 
+def has_allowance(run: RegionRun) -> bool:
+    """Return whether a run is among the first of its task, apart from those that owners ended."""
+    return run.token.epoch.n - run.request.uncounted_runs <= RUNS_WITH_ALLOWANCE
+
+
 def with_fault_credit(run: RegionRun, percent: int) -> RegionRun:
     """Credit the time that a fault of the region cost the current placement."""
     billing = run.billing
@@ -43,7 +48,7 @@ def site_outage_percent(run: RegionRun, build_ms: str, process_ms: int) -> int:
     """
     billed_ms = run.placement.run_ms
     is_valid = build_ms.isdecimal() and len(build_ms) < 16
-    if run.token.epoch.n > RUNS_WITH_ALLOWANCE or not (billed_ms and is_valid):
+    if not (has_allowance(run) and billed_ms and is_valid):
         return 0
     if process_ms:
         limit_ms = max(FREE_OUTAGE_MS, process_ms * UNPROVEN_FAULT_PERCENT // 100)
@@ -57,7 +62,7 @@ def with_mismatch_credit(run: RegionRun) -> RegionRun:
     The first mismatch sets the task's runtime, so retries do not renew the credit.
     """
     is_first = not run.variant_spec.resources.accelerators.runtime
-    if run.placement.started_ms or not (is_first or run.token.epoch.n <= RUNS_WITH_ALLOWANCE):
+    if run.placement.started_ms or not (is_first or has_allowance(run)):
         return run
     billing = run.billing
     uncredited_ms = billing.lost_ms - billing.hardware_ms - billing.reclaimed_ms

@@ -20,7 +20,11 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs import usage
-from regional.domain.runs.credits import RUNS_WITH_ALLOWANCE, RUNS_WITH_RECLAIM_ALLOWANCE
+from regional.domain.runs.credits import (
+    RUNS_WITH_ALLOWANCE,
+    RUNS_WITH_RECLAIM_ALLOWANCE,
+    has_allowance,
+)
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
@@ -98,7 +102,7 @@ class OverheadMeter:
     def _allowance_ms(self, run: RegionRun) -> int:
         if run.billing.overhead_intervals:
             return 0
-        if run.token.epoch.n > RUNS_WITH_ALLOWANCE and not _has_renewed_allowance(run):
+        if not (has_allowance(run) or _has_renewed_allowance(run)):
             return min(_START_MS, self.timing.staging_allowance_ms)
         return self.timing.staging_allowance_ms
 

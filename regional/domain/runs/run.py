@@ -97,6 +97,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """Whether the federation can try another region if that checkpoint is damaged."""
     follows_reclaim: bool = False
     """Whether an owner took back the node of the task's previous run."""
+    uncounted_runs: int = 0
+    """How many earlier runs of the task an owner ended, or never had a node."""
     queue: QueueInfo = QueueInfo()
     """The inputs of the queue order, as of `queued_ms`."""
     offline: bool = False

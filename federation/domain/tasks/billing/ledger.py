@@ -6,14 +6,14 @@ the bill within it. All runs of a task, and all members of an array, share one a
 A task that a run has submitted also pays from the account of all descendants of its root (ADR 45).
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.billing.funds import Funds, Hold
 from federation.domain.tasks.billing.quotas import QuotaTracker, device_millis_of
 from federation.domain.tasks.descendants import check_submitters
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.lifecycle import is_movable, spec_of
 from federation.domain.timing import MAX_GRANT_MS, Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value, changed
@@ -52,6 +52,7 @@ class FencedDevices(Value, frozen=True):
     project: str
     millis: int
     user: str = ""
+    stops_with_lease: bool = False
 
 
 class RunTimeReservation(Value, frozen=True, kw_only=True):
@@ -193,6 +194,8 @@ class ReservationLedger:
         self._open: dict[str, dict[tuple[str, Epoch], RunTimeReservation]] = {}
         self._accounts: dict[str, _Account] = {}
         self._woken: list[str] = []
+        self._fenced: dict[str, RunTimeReservation] = {}
+        """The open reservations of fenced runs, by grant digest."""
 
     def load(self, row: RunTimeReservation | Spent) -> None:
         """Load a stored row."""
@@ -245,7 +248,9 @@ class ReservationLedger:
             if reservation is None:
                 continue
             if run.may_be_alive:
-                fenced = FencedDevices(task.project, device_millis_of(task, run), task.user)
+                fenced = FencedDevices(
+                    task.project, device_millis_of(task, run), task.user, is_movable(task)
+                )
                 self._remove(reservation)
                 self._write(changed(reservation, fenced=reservation.fenced or fenced))
             elif run.outcome is Outcome.REJECTED and not run.placements:
@@ -259,6 +264,27 @@ class ReservationLedger:
         for reservation in fenced:
             self.settle(reservation, self._effects.now, run_ms=None, retroactive=False)
         return bool(fenced)
+
+    def expire_fenced(self, is_lost: Callable[[str], bool]) -> bool:
+        """Release what fenced runs hold in regions whose lease has expired (`is_lost`).
+
+        A run that its lease or its grant has stopped is settled. Any other may still compute, so
+        it stays billable and releases only its devices. Return whether anything was released.
+        """
+        now = self._effects.now
+        has_released = False
+        for reservation in [each for each in self._fenced.values() if is_lost(each.region)]:
+            fenced = reservation.fenced
+            assert fenced is not None, "the index has only fenced runs"
+            is_used_up = reservation.elapsed_ms(now) >= reservation.granted_ms
+            if fenced.stops_with_lease or (reservation.limited and is_used_up):
+                self.settle(reservation, now, run_ms=None, retroactive=False)
+                has_released = True
+            elif fenced.millis:
+                self._remove(reservation)
+                self._write(changed(reservation, fenced=changed(fenced, millis=0)))
+                has_released = True
+        return has_released
 
     def _track(self, task: Task) -> None:
         if (limit := task.submit_limit) is not None:
@@ -540,10 +566,13 @@ class ReservationLedger:
     def _add(self, reservation: RunTimeReservation) -> None:
         at_region = self._open.setdefault(reservation.region, {})
         at_region[reservation.task, reservation.epoch] = reservation
+        if reservation.fenced is not None:
+            self._fenced[reservation.grant_sha256] = reservation
         self._count(reservation, 1)
 
     def _remove(self, reservation: RunTimeReservation) -> None:
         del self._open[reservation.region][reservation.task, reservation.epoch]
+        self._fenced.pop(reservation.grant_sha256, None)
         self._count(reservation, -1)
 
     def _count(self, reservation: RunTimeReservation, sign: int) -> None:

@@ -29,6 +29,8 @@ from intertie.model.task import Run, Task
 DIFFERENCES = columns_of(text="reason region payer task detail")
 IN_FLIGHT_MS = 60_000
 """The usage of a run that ended this recently may not be cosigned yet."""
+_UNSENT_MS = 60_000 + IN_FLIGHT_MS
+"""The usage that a lost region can take along: the current minute, and what was in flight."""
 _BILLABLE = frozenset(name for name, meter in METERS.items() if meter.billable)
 _TASK_PAGE = 200
 
@@ -189,11 +191,20 @@ class Reconciler:
             if state.misdated:
                 detail = f"{state.misdated} records of run {run.n} are dated outside the run"
                 rows.append(["misdated_usage", run.region, "", task.id, detail])
-            if abs(metered_ms - run.ran_ms) > STEP_MS:
+            if not _matches_duration(run, metered_ms):
                 reason = "missing_usage" if metered_ms < run.ran_ms else "excess_usage"
-                detail = f"run {run.n} of {task.project} ({run.outcome}) lasted {run.ran_ms} ms"
+                lasted = "was seen for" if run.seen_ms else "lasted"
+                detail = f"run {run.n} of {task.project} ({run.outcome}) {lasted} {run.ran_ms} ms"
                 rows.append([reason, run.region, "", task.id, f"{detail}; {metered_ms} ms metered"])
         return rows
+
+
+def _matches_duration(run: Run, metered_ms: int) -> bool:
+    """Return whether the metered time agrees with what the federation knows of a run."""
+    if run.seen_ms:
+        # It may have continued unseen. The rater refuses usage beyond its signed observation.
+        return metered_ms >= run.ran_ms - _UNSENT_MS
+    return abs(metered_ms - run.ran_ms) <= STEP_MS
 
 
 def _refusal(charge: Charge) -> Row:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,6 +16,8 @@ from intertie.billing.metering.records import Body
 from intertie.billing.pricing import skus
 from intertie.billing.pricing.prices import PriceList, Sku
 from intertie.errors import Reason
+from intertie.model.states import Outcome
+from intertie.model.task import Run
 from tests.support.billed_month import BILLING, BilledMonth, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
 from tests.support.federation_harness import reason_of
@@ -53,6 +56,26 @@ def test_dropped_replayed_and_inflated_records(tmp_path: Path, background: Backg
             ("eu", "missing_usage", task[0]),
             ("eu", "missing_usage", task[8]),
             ("us", "duplicate_rid", task[1]),
+            ("asia", "over_grant", task[2]),
+        }
+
+
+def test_a_lost_run_may_lack_only_its_last_usage(
+    tmp_path: Path, background: BackgroundLoop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lost_run(**fields: Any) -> Run:
+        """The federation saw six of its seven minutes."""
+        fields |= {"outcome": Outcome.LOST, "useful_ms": 360_000}
+        return Run(**fields, seen_ms=fields["ended_ms"] - 60_000)
+
+    monkeypatch.setattr("tests.support.billed_month.Run", lost_run)
+    # Of their last runs, `eu` has sent five minutes, `us` three, and the others all.
+    month = month_with({"eu": lambda b: b[:-5], "us": lambda b: b[:-9], "asia": inflate})
+    task = [month.observation(n).grant.task for n in range(12)]
+    with billed_month(month, tmp_path, background) as billed:
+        billed.close_month()
+        assert differences(billed) == {
+            ("us", "missing_usage", task[9]),
             ("asia", "over_grant", task[2]),
         }
 

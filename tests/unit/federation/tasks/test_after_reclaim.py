@@ -14,7 +14,9 @@ def test_the_assignment_says_whether_an_owner_ended_the_last_run(
     task = harness.run_task(make_spec(), "west")
     harness.connect("east")
     harness.end(task, Outcome.EVICTED, region="west", cause=cause, placements=1, staging_ms=5)
-    assert at_east(harness).to_assignment(b"").follows_reclaim == (cause is Party.OWNER)
+    assignment = at_east(harness).to_assignment(b"")
+    assert assignment.follows_reclaim == (cause is Party.OWNER)
+    assert assignment.uncounted_runs == (1 if cause is Party.OWNER else 0)
 
 
 @pytest.mark.parametrize("outcome", [Outcome.RECLAIMED, Outcome.EVICTED])

@@ -223,13 +223,28 @@ def test_waiting_for_an_unreachable_input_is_not_billed(connected: Region, spec:
 
 
 @pytest.mark.parametrize(
-    ("number", "follows_reclaim", "expected_s"),
-    [(3, True, 0), (4, False, 49), (4, True, 20), (100, True, 20), (101, True, 49)],
+    ("number", "uncounted", "follows_reclaim", "expected_s"),
+    [
+        (3, 2, True, 0),
+        (4, 0, False, 49),
+        (4, 2, False, 0),
+        (6, 2, False, 49),
+        (4, 3, True, 20),
+        (100, 31, True, 20),
+        (101, 31, True, 49),
+    ],
 )
 def test_a_reclaim_renews_the_allowance_but_not_for_builds_or_forever(
-    connected: Region, spec: TaskSpec, number: int, follows_reclaim: bool, expected_s: int
+    connected: Region,
+    spec: TaskSpec,
+    number: int,
+    uncounted: int,
+    follows_reclaim: bool,
+    expected_s: int,
 ) -> None:
-    _, out = connected.assign(spec, epoch=Epoch(1, number), follows_reclaim=follows_reclaim)
+    _, out = connected.assign(
+        spec, epoch=Epoch(1, number), follows_reclaim=follows_reclaim, uncounted_runs=uncounted
+    )
     (start,) = sent(out, StartRun)
     staging = AgentRunUpdate(task=start.task, token=start.token, state=RunState.STAGING)
     for step, seconds in ((ProgressStep.BUILDING, 20), (ProgressStep.DOWNLOADING, 30)):
