@@ -12,6 +12,7 @@ from edge_agent.run_files.directories import INSIDE, RunDirectories
 from edge_agent.run_files.steps import Image, Prepared
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import ImageError, resolve
+from edge_agent.software.conda import RUN_SCRIPTS
 from edge_agent.software.driver_check import SETUP_CHECK_SCRIPT, SETUP_CHECK_VARIABLE
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
@@ -32,7 +33,7 @@ PORTS = 20_000
 _SETUP = (
     # In a subshell, because the shell would remember the path of this python3 for the command.
     # The environment of a workspace exists already, with links to the Python of another node.
-    f'(PATH="${{PATH#{SETUP_VENV}/bin:}}"; '
+    f'(PATH="${{PATH#*{SETUP_VENV}/bin:}}"; '
     f"[ -f {SETUP_SCRIPT} ] && command -v python3 >/dev/null && "
     f"python3 -I {SETUP_SCRIPT} {SETUP_VENV}); "
     f"check() (if [ -f {SETUP_CHECK_SCRIPT} ] && command -v python3 >/dev/null; then "
@@ -65,6 +66,19 @@ def task_argv(execution: RunSpec, image: Image | None = None, venv: str = "") ->
         raise ImageError("the image has no command; set run.command")
     setup = _SETUP.replace(SETUP_VENV, venv)
     return (shell_of(image), "-c", setup, shell_of(image), execution.setup, *argv) if venv else argv
+
+
+def with_activation(
+    argv: Sequence[str], prepared: Prepared, *, quiet: bool = False
+) -> tuple[str, ...]:
+    """Run conda's activation scripts before a program. `quiet` discards what they print."""
+    if not prepared.has_activation_scripts:
+        return tuple(argv)
+    shell = shell_of(prepared.image)
+    # Bash would read ~/.bashrc if its input is a socket.
+    options = ("--norc", "-c") if shell.endswith("/bash") else ("-c",)
+    redirection = " >/dev/null 2>&1" if quiet else ""
+    return (shell, *options, f'{RUN_SCRIPTS}{redirection}; exec "$@"', shell, *argv)
 
 
 def entrypoint_of(execution: RunSpec, image: Image | None) -> tuple[str, ...]:

@@ -34,6 +34,7 @@ from edge_agent.drivers.environment import (
     shell_of,
     task_argv,
     task_environment,
+    with_activation,
     with_host_port,
 )
 from edge_agent.drivers.peers import rank_addresses, rank_aliases, with_launcher
@@ -155,10 +156,11 @@ class StartSpecBuilder:
             env["PYTHONPATH"] = f"{env.get('PYTHONPATH', '')}:{paths.client}".removeprefix(":")
         libraries = exposure.library_directories(command.devices)
         execution = with_launcher(command, self._bin_directory(container))
+        argv = task_argv(execution, prepared.image, setup_venv_of(command))
         return StartSpec(
             run=translate.run_name(command.task, command.run),
             token=translate.supervisor_token(command.token),
-            argv=task_argv(execution, prepared.image, setup_venv_of(command)),
+            argv=with_activation(argv, prepared),
             env=device_access.with_libraries(env, libraries),
             masked=tuple(request.secrets.values()),
             cwd=cwd,

@@ -70,6 +70,8 @@ class Prepared(Value, frozen=True, kw_only=True):
     path: tuple[str, ...] = ()
     packages: tuple[str, ...] = ()
     """The packages of `run.python` that reveal a runtime, as `NAME-VERSION`."""
+    has_activation_scripts: bool = False
+    """Whether its conda environment has scripts that must run before each command."""
     warnings: str = ""
     """Lines that start the run's standard error."""
 

@@ -1,7 +1,7 @@
 """The commands that create and activate a conda environment, and their results. No I/O.
 
-Activation runs once, in the build. Its variables then reach every process of a run, also those of
-`task exec`, and a run starts without micromamba.
+The build records the variables that micromamba sets, so a run starts without it. The activation
+scripts of packages can read any variable, so they run again for each run and each `task exec`.
 """
 
 import hashlib
@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from edge_agent.domain.runtimes import ANY_MARKER
 from edge_agent.software.build_plan import BUILD_HOME
-from intertie.base.values import Value, field
+from intertie.base.values import Value, changed, field
 from intertie.errors import invalid
 from intertie.model.pool import NodeCapability
 from intertie.model.runtimes import CUDA
@@ -21,13 +21,20 @@ from intertie.rules.capability.runtimes import runtime_tags
 ACTIVATE = r"""
 env -0; printf '\0'
 script=$("$0" shell activate --shell bash --prefix "$1") || exit
+(eval "$(printf '%s\n' "$script" | grep -v '^[.] ')" >&2; env -0); printf '\0'
 eval "$script" >&2
 env -0; printf '\0'
-grep -Eohs '[$][{]?[A-Za-z0-9_]+' "$CONDA_PREFIX"/etc/conda/activate.d/*.sh | sort -u
+ls "$CONDA_PREFIX"/etc/conda/activate.d/*.sh 2>/dev/null
 cd "$CONDA_PREFIX/conda-meta" && echo *.json
 """
-"""Takes micromamba and the prefix. Prints the variables before and after, then the references to
-variables in activation scripts, and the packages."""
+"""Takes micromamba and the prefix. Prints the variables before activation, before its scripts and
+after them. Then it lists the scripts and the packages."""
+RUN_SCRIPTS = """
+intertie_activate() {
+    for intertie_script in "$CONDA_PREFIX"/etc/conda/activate.d/*.sh; do . "$intertie_script"; done
+}
+intertie_activate </dev/null"""
+"""In a function, so that a script cannot change the shell's arguments."""
 ROOT_PREFIX = f"{BUILD_HOME}/mamba"
 _MAX_VARIABLES_BYTES = 64 << 10
 _SHELL_VARIABLES = ("_", "PWD", "OLDPWD", "PS1", "PATH")
@@ -42,14 +49,14 @@ class Activation(Value, frozen=True, kw_only=True):
     Attributes:
         variables: The variables that activation has changed, except PATH.
         path: The directories that it has added to PATH.
-        reads: The variables that its scripts refer to.
+        before_scripts: The variables and the path without its activation scripts, if it has any.
         packages: The conda packages that reveal a runtime.
         python_version: The major and minor version of its Python, if it has one.
     """
 
     variables: Mapping[str, str] = field(default_factory=dict)
     path: tuple[str, ...] = ()
-    reads: tuple[str, ...] = ()
+    before_scripts: "Activation | None" = None
     packages: tuple[str, ...] = ()
     python_version: tuple[int, ...] = ()
 
@@ -57,9 +64,22 @@ class Activation(Value, frozen=True, kw_only=True):
 def parse_activation(output: bytes, declared: Mapping[str, str]) -> Activation:
     """Parse the output of `ACTIVATE`, which ran with the file's variables. Raises CallerError."""
     *listings, packages = output.decode(errors="replace").split("\0\0")
-    if len(listings) != 2 or len(listings[1]) > _MAX_VARIABLES_BYTES:
+    if len(listings) != 3 or max(map(len, listings)) > _MAX_VARIABLES_BYTES:
         raise invalid("run.python", "an activation script has exited, or has set over 64 KiB")
-    before, after = (dict(re.findall(r"(?:^|\0)(\w+)=([^\0]*)", each)) for each in listings)
+    before, plain, after = (dict(re.findall(r"(?:^|\0)(\w+)=([^\0]*)", each)) for each in listings)
+    version = re.search(r"(?<!\S)python-(\d)\.(\d{1,2})\.", packages)
+    names = [each.removesuffix(".json") for each in packages.split()]
+    return changed(
+        _changes(before, after, declared),
+        before_scripts=_changes(before, plain, declared) if "/activate.d/" in packages else None,
+        packages=tuple(each for each in names if re.match(ANY_MARKER, each[:100])),
+        python_version=tuple(map(int, version.groups())) if version else (),
+    )
+
+
+def _changes(
+    before: Mapping[str, str], after: Mapping[str, str], declared: Mapping[str, str]
+) -> Activation:
     variables = {
         name: value
         for name, value in after.items()
@@ -68,25 +88,8 @@ def parse_activation(output: bytes, declared: Mapping[str, str]) -> Activation:
     }
     known = set(before.get("PATH", "").split(":"))
     path = [each for each in after.get("PATH", "").split(":") if each not in known]
-    version = re.search(r"(?<!\S)python-(\d)\.(\d{1,2})\.", packages)
-    names = [each.removesuffix(".json") for each in packages.split()]
-    return Activation(
-        variables=variables,
-        path=tuple(each for each in path if not each.endswith("/condabin")),
-        reads=tuple(re.findall(r"\$\{?(\w+)", packages[:_MAX_VARIABLES_BYTES])),
-        packages=tuple(each for each in names if re.match(ANY_MARKER, each[:100])),
-        python_version=tuple(map(int, version.groups())) if version else (),
-    )
-
-
-def activation_warnings(activation: Activation, env: Mapping[str, str]) -> list[str]:
-    """Name the variables of `run.env` with which `conda activate` could have another result."""
-    return [
-        f"an activation script reads {name}, but it ran in the build, without run.env; "
-        "set it under `variables` in the environment file"
-        for name, value in env.items()
-        if name in activation.reads and name != "PATH" and f"${{{name}}}" not in value
-    ]
+    path = [each for each in path if not each.endswith("/condabin")]
+    return Activation(variables=variables, path=tuple(path))
 
 
 def channel_server(*sources: Mapping[str, str]) -> str:

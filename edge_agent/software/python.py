@@ -32,7 +32,7 @@ from edge_agent.software.builder import (
     PythonBuilder,
     build_limits,
 )
-from edge_agent.software.conda import activation_warnings, channel_server
+from edge_agent.software.conda import channel_server
 from edge_agent.software.limits import error_output
 from edge_agent.software.planner import PlanRequest
 from intertie.base.values import changed
@@ -123,16 +123,17 @@ class PythonStep:
         venv = f"{base}/venv" if is_on_host else VENV
         mounts = [*prepared.mounts, Mount(source=str(base), target=ROOT)]
         conda = report.activation
+        prepared = changed(prepared, packages=report.packages + (conda.packages if conda else ()))
+        if conda and conda.before_scripts:
+            conda = conda.before_scripts
+            prepared = changed(prepared, has_activation_scripts=True)
         path = [*(conda.path if conda else [f"{venv}/bin"]), *prepared.path]
         if report.local:
             mounts.append(Mount(source=str(layer), target=LOCAL))
             path.insert(0, f"{LAYER.replace(LOCAL, str(layer)) if is_on_host else LAYER}/bin")
         env = {**prepared.env, **(conda.variables if conda else {"VIRTUAL_ENV": venv})}
         found = (*build.plan.warnings, *BuildReport.read(base).warnings, *report.warnings)
-        if conda:
-            found += tuple(activation_warnings(conda, run.command.execution.env))
         warnings = prepared.warnings + format_warnings(found)
-        prepared = changed(prepared, packages=report.packages + (conda.packages if conda else ()))
         return changed(prepared, mounts=tuple(mounts), env=env, path=tuple(path), warnings=warnings)
 
     async def _find_or_build(self, build: PythonBuild, identity: list[str]) -> tuple[Path, Path]:

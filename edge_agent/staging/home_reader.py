@@ -10,6 +10,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from edge_agent.run_files.sources import Bytes
+from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.values import changed
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import Manifest, encode_manifest
@@ -38,7 +39,8 @@ class HomeReader:
 
     Attributes:
         problems: A message for each such entry.
-        size: The bytes of the files so far, counting hard-linked files once.
+        size: The disk space of the entries so far, in bytes. The next start reserves it, so each
+            entry takes whole blocks. The content of a hard-linked file counts once.
         has_vanished: Whether an entry was removed during the pass. It may have been renamed.
     """
 
@@ -144,6 +146,7 @@ class HomeReader:
     def _describe(self, parent: int, name: str, path: str, status: os.stat_result) -> FileRef:
         if problem := self._tree.problem(path, status):
             raise RefusedError(problem)
+        self.size += ENTRY_BYTES
         if stat.S_ISLNK(status.st_mode):
             return FileRef(path=path, symlink=portable_name(os.readlink(name, dir_fd=parent)))
         mtime_ns = min(max(status.st_mtime_ns, 1), 2**63 - 1)
@@ -157,7 +160,8 @@ class HomeReader:
             raise RefusedError(f"{path!r} is too large for resources.disk")
         first = self._inodes.setdefault(status.st_ino, path) if status.st_nlink > 1 else ""
         if first in ("", path):
-            self.size += size
+            further_blocks = max(size - 1, 0) // ENTRY_BYTES
+            self.size += further_blocks * ENTRY_BYTES
         if first in ("", path) or size <= CHUNK_BYTES:
             self._bytes_left -= size
         return changed(ref, size=size, hardlink=first)

@@ -102,7 +102,8 @@ class RunCalls:
 
     def _identity(self, run: CallingRun) -> Identity:
         """Raise IntertieError if the run has ended, or its region is no longer trusted."""
-        task = task_of_run(self.tasks.core.tasks.live, run)
+        core = self.tasks.core
+        task = task_of_run(core.tasks.live, run, core.ledger.is_submit_withdrawn)
         self.tasks.check_trusted(task.project, run.region)
         user = f"spiffe://{self.trust_domain}/project/{task.project}/{task.user}"
         identity = Identity.of(

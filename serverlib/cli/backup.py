@@ -160,8 +160,11 @@ def _print_step(step: str) -> None:
 def _read(backup: str, key: Path | None) -> tuple[str, BackupManifest]:
     from serverlib.store.backup.restore import open_backup
 
-    with open_backup(backup, key, Path(tempfile.gettempdir()), _print_step) as (location, tar):
-        return location, read_backup(tar, location)
+    with (
+        open_backup(backup, key, Path(tempfile.gettempdir()), _print_step) as (location, tar),
+        tar.open("rb") as opened,
+    ):
+        return location, read_backup(opened, location)
 
 
 def _refuse_other_server(backup: str, key: Path | None, config: Path) -> None:

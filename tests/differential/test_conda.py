@@ -123,8 +123,7 @@ async def test_same_environment(
     run = await node.build(FILE, files)
     write_files(tmp_path / "work", files)
     expected = await asyncio.to_thread(with_micromamba, tmp_path / "work", FILE.file, index, script)
-    # What an activation script prints stays in the build.
-    assert await run.shell(script) == expected.removeprefix("activated\n")
+    assert await run.shell(script) == expected
 
 
 async def test_an_edit_reuses_downloads_from_a_mirror_which_no_script_can_change(
@@ -136,7 +135,7 @@ async def test_an_edit_reuses_downloads_from_a_mirror_which_no_script_can_change
         await node.build(FILE, {FILE.file: "dependencies: [tool=1, vandal]"})
         (tmp_path / "conda-forge/noarch/tool-1-0.tar.bz2").unlink()
         edited = await node.build(FILE, {FILE.file: "dependencies: [tool=1]"})
-        assert await edited.shell("tool; ls $CONDA_PREFIX/bin") == "tool 1\ntool\n"
+        assert await edited.shell("tool; ls $CONDA_PREFIX/bin") == "activated\ntool 1\ntool\n"
         # A file with another channel has its own downloads.
         other = {FILE.file: "channels: [conda-forge, own]\ndependencies: [tool=1]"}
         write_files(tmp_path, {"own/noarch/repodata.json": "{}"})
@@ -154,10 +153,12 @@ async def test_a_version_that_contradicts_the_file_is_refused(node: BuildNode) -
         await node.build(python, {FILE.file: "dependencies: [python=3.12]"})
 
 
-async def test_a_variable_that_activation_has_missed_is_reported(node: BuildNode) -> None:
+async def test_activation_scripts_see_the_variables_of_each_run(node: BuildNode) -> None:
     files = {FILE.file: TOOLS, **local_channel("channel")}
-    run = await node.build(FILE, files, {"TOOL_ROOT": "/data", "RATE": "1"})
-    (warning,) = run.prepared.warnings.splitlines()
-    assert "reads TOOL_ROOT" in warning
+    for root in ("/first", "/second"):
+        run = await node.build(FILE, files, {"TOOL_ROOT": root})
+        assert "TOOL_HOME" not in run.prepared.env, "a script must not apply twice"
+        assert await run.shell("echo $TOOL_HOME", TOOL_ROOT=root) == f"activated\n{root}/tool\n"
     files[FILE.file] = TOOLS + "\nvariables: {TOOL_ROOT: /data}"
-    assert await (await node.build(FILE, files)).shell("echo $TOOL_HOME") == "/data/tool\n"
+    run = await node.build(FILE, files)
+    assert await run.shell("echo $TOOL_HOME") == "activated\n/data/tool\n"

@@ -323,7 +323,7 @@ async def test_a_workspace_keeps_the_home_of_an_images_user_and_outlives_jupyter
 
 CONDA = (
     f"files: {[{'path': path} for path in local_channel('channel')]}, "
-    "python: environment.yml, env: {RATE: own}"
+    "python: environment.yml, env: {RATE: own, TOOL_ROOT: /own}"
 )
 CONDA_FILE = "channels: [./channel]\nvariables: {RATE: file, MODE: it's}\ndependencies: "
 
@@ -343,9 +343,9 @@ async def test_conda_in_a_task_a_workspace_and_a_service(
         site.registry.push("glibc", *layers, Env=env)
         run += f", image: {site.registry.address}/glibc"
     script = "echo $(tool) $RATE $MODE $TOOL_HOME"
-    expected = "tool 2 own it's /intertie/python/venv/tool\n"  # Version 2 needs CUDA.
+    expected = "tool 2 own it's /own/tool\n"  # Version 2 needs CUDA.
     task = await submit(user, f"run: {{{run}, command: [sh, -c, '{script}']}}", tmp_path)
-    assert await output(user, task) == expected
+    assert await output(user, task) == f"activated\n{expected}"
 
     client = user.client
     text = "name: lab\nkind: workspace\nresources: {cpu: 0.5, memory: 256MiB, disk: 64MiB}"

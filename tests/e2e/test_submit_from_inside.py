@@ -23,9 +23,10 @@ from intertie.base.clock import SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.inputs import BLOB
-from intertie.model.spec import DataItem, Link, TaskSpec
+from intertie.model.spec import DataItem, Link, PayloadRef, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
+from intertie.rules.residency.payload import without_payload
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Connection
 from intertie.sdk.contexts import load_contexts
@@ -140,6 +141,29 @@ async def test_a_run_reaches_only_what_it_has_submitted(
             await client.connection.unary(TaskServiceStub, "IssueCapability", capability)
         await client.cancel_task(str(child.name))
         assert (await inside.wait(child)).state is TaskState.CANCELLED
+
+
+async def test_a_run_cannot_name_the_payload_of_another_task(
+    cluster: RealCluster, user: User
+) -> None:
+    parent = await user.submit("sleep 600", allow_submit=True)
+    await user.wait_running(parent)
+    regions = (await user.client.get_task(str(parent.name))).regions
+
+    def request(digest: str) -> CreateTaskRequest:
+        spec = without_payload(user.spec("true"))
+        return CreateTaskRequest(
+            parent=f"projects/{parent.project}",
+            spec=spec_to_pb(changed(spec, payload=PayloadRef(sha256=digest, regions=regions))),
+            request_id=SystemIds().uuid7(),
+        )
+
+    await user.client.connection.unary(TaskServiceStub, "CreateTask", request("a" * 64))
+    async with client_of_run(cluster, parent) as client:
+        for _ in range(2):  # The tasks of a batch can share a payload.
+            await client.connection.unary(TaskServiceStub, "CreateTask", request("b" * 64))
+        with pytest.raises(IntertieError, match="payload of another task"):
+            await client.connection.unary(TaskServiceStub, "CreateTask", request("a" * 64))
 
 
 async def create(user: User, **fields: Any) -> None:

@@ -16,6 +16,7 @@ from packaging.requirements import Requirement
 from edge_agent.config import PythonSection, SandboxSection
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.container import link_mounts
+from edge_agent.drivers.environment import with_activation
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Mount, Prepared, StagingContext
@@ -99,10 +100,11 @@ class BuiltRun:
     directories: RunDirectories
     prepared: Prepared
 
-    async def shell(self, script: str) -> str:
+    async def shell(self, script: str, **variables: str) -> str:
         """Run a script in the work directory, and return its output."""
-        argv = ("/bin/sh", "-ec", script)
+        argv = with_activation(("/bin/sh", "-ec", script), self.prepared)
         env = {**self.prepared.env, "PATH": ":".join((*self.prepared.path, SYSTEM_PATH))}
+        env |= variables
         work = self.directories.work
         if self.sandbox.unavailable:
             link_mounts(self.directories, self.prepared)

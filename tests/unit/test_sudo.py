@@ -1,6 +1,7 @@
 """A service's user cannot direct a command that runs with sudo at other files."""
 
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,9 @@ import pytest
 from intertie.errors import IntertieError
 from intertie.identity.files import make_private_directory
 from serverlib.cli.uninstall import uninstall
+from serverlib.store.backup.restore import restore
 from serverlib.store.lock import LOCK_NAME, StateDirLock
+from tests.support.server_files import ServerFiles
 
 USER = 4321
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
@@ -77,3 +80,26 @@ def test_uninstall_keeps_a_directory_that_no_agent_has_used(config: Path, victim
     uninstall(config, yes=True)
     assert victim.exists()
     assert not config.exists()
+
+
+@needs_root
+def test_a_restore_writes_only_where_the_directorys_owner_can(tmp_path: Path) -> None:
+    backup = ServerFiles.create(tmp_path / "old").save(tmp_path / "fed.tar")["location"]
+    with tempfile.TemporaryDirectory() as parent:
+        Path(parent).chmod(0o755)
+        home = Path(parent, "home")
+        target = Path(parent, "target")
+        for path in (home, target):
+            path.mkdir(mode=0o755)
+        (home / "link").symlink_to(target)
+        for path in (home, home / "link"):
+            os.lchown(path, USER, USER)
+
+        for directory in (home / "link", home / "link" / "fed"):
+            with pytest.raises(IntertieError, match=f"user with ID {USER}"):
+                restore(backup, directory)
+        assert not list(target.iterdir())
+
+        restore(backup, home / "fed")  # Only root can read the backup.
+        assert (home / "fed" / "config.toml").exists()
+        assert {path.lstat().st_uid for path in home.rglob("*")} == {USER}

@@ -284,7 +284,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
 
     The first `created` members exist as tasks, and so do those with an index in `skipped`, which
     were cancelled before their turn. `pending` includes the members that are still to be created.
-    `regions` and `output_bytes` describe the outputs of the members that succeeded.
+    `regions`, `writers` and `output_bytes` describe the outputs of the members that succeeded.
     `image_digests` has the first digest that a member reported for each variant (as text,
     because stored mappings need string keys).
     """
@@ -299,6 +299,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     failed: int = 0
     cancelled: int = 0
     regions: tuple[str, ...] = ()
+    writers: tuple[str, ...] = ()
     output_bytes: int = 0
     image_digests: Mapping[str, str] = field(default_factory=dict)
 
@@ -320,6 +321,8 @@ class Producer(Value, frozen=True, kw_only=True):
     size: int = 0
     succeeded: int = 0
     ended_ms: int = 0
+    writers: tuple[str, ...] = ()
+    """The regions that have written its outputs, or anything that they were made from."""
 
 
 class WorkspaceInputs(Value, frozen=True, kw_only=True):

@@ -11,10 +11,12 @@ from edge_agent.diagnosis.activity import ActivityMonitor
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.idle import InputDetector
 from edge_agent.domain.run import NodeRun, Phase
+from edge_agent.drivers.environment import with_activation
 from edge_agent.drivers.exec import STDOUT, ExecProcess
 from edge_agent.drivers.stats import StatsReader
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.steps import Prepared
 from edge_agent.sandbox import toolbox
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.staging.bulkhead import Bulkhead
@@ -173,13 +175,16 @@ class DebugSessions:
                 raise invalid("port", "must be between 1 and 65535")
             connected = await connect_to_port(self._sandbox, directories.sandbox, start.port)
             return relay_socket(connected, requests)
+        prepared = await asyncio.to_thread(Prepared.read, directories)
         if start.command[0] in toolbox.SCRIPTS:
             tool = await self._tool_command(command, *start.command)
-            argv = self._sandbox.enter_command(directories.sandbox, tool)
+            program = with_activation(tool, prepared, quiet=True)
+            argv = self._sandbox.enter_command(directories.sandbox, program)
             return self._exec(argv, requests, is_tool=True)
         secrets = list((await self._secrets.get(command)).values())
         size = (start.terminal.rows, start.terminal.columns) if start.HasField("terminal") else None
-        argv = self._sandbox.enter_command(directories.sandbox, start.command, tty=bool(size))
+        program = with_activation(start.command, prepared, quiet=True)
+        argv = self._sandbox.enter_command(directories.sandbox, program, tty=bool(size))
         return self._exec(argv, requests, size, secrets)
 
     async def _tool_command(self, command: StartRun, name: str, *arguments: str) -> list[str]:

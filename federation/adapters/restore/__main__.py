@@ -9,6 +9,7 @@ from pathlib import Path
 from federation.adapters.restore.new_generation import restore
 from federation.config import Config
 from intertie.errors import IntertieError
+from intertie.identity.sudo import acting_as, service_user
 from serverlib.config import load
 
 
@@ -20,7 +21,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     try:
         config = load(Config, file=options.config, flags=[])
-        generation = asyncio.run(restore(config, options.reason))
+        with acting_as(service_user(config.state_dir)):
+            generation = asyncio.run(restore(config, options.reason))
     except IntertieError as exc:
         sys.stderr.write(f"{exc}\n")
         return exc.entry.exit

@@ -29,7 +29,8 @@ from intertie.formats.specfile import parse_pipeline
 from intertie.formats.specwriter import format_spec
 from intertie.model.arrays import indexes_of
 from intertie.model.inputs import BLOB, LOCAL, items_of
-from intertie.model.spec import DataItem, FileRef, TaskSpec
+from intertie.model.spec import Budget, DataItem, FileRef, TaskSpec
+from intertie.model.task import Lineage
 from intertie.sdk.calls.latency import needs_measuring
 from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender
@@ -79,15 +80,19 @@ class _Form:
 async def show_form(visit: Visit) -> Response:
     """Show the form with an example, or with the task file of the task `from`."""
     text, project = EXAMPLE, _project(visit)
+    lineage = None
     if source := visit.query("from"):
         client = Client(visit.connection, project=project)
-        spec = (await client.get_task(f"projects/{project}/tasks/{source}")).spec
+        task = await client.get_task(f"projects/{project}/tasks/{source}")
+        spec = task.spec
         if spec is None or spec.payload is not None:
             message = "Only regions have the command and files of this task."
             raise error(Reason.RESIDENCY_VIOLATION, message, remedy=_USE_CLI)
         labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
         array = 0 if spec.indexes or spec.matrix else spec.array
         spec = changed(spec, project="", labels=labels, array=array)
+        if lineage := task.lineage:
+            spec = await _with_limit_of_root(client, spec, lineage)
         if len(encode_spec(spec)) > MAX_TEXT_BYTES:
             raise error(Reason.TOO_LARGE, "The task is too large for the form.", remedy=_USE_CLI)
         async with _turn(project):
@@ -96,9 +101,26 @@ async def show_form(visit: Visit) -> Response:
         "tasks/submit.html",
         project=project,
         text=text,
+        is_descendant=lineage is not None,
         request_id=SystemIds().uuid7(),
         max_bytes=MAX_UPLOAD_BYTES,
     )
+
+
+async def _with_limit_of_root(client: Client, spec: TaskSpec, lineage: Lineage) -> TaskSpec:
+    """Write a descendant's spending limit into its spec, because a copy of it is no descendant."""
+    limit = lineage.limit
+    try:
+        root = await client.get_task(f"projects/{client.project}/tasks/{lineage.root}")
+        limit = root.submit_limit or limit
+    except IntertieError as exc:
+        if exc.reason is not Reason.NOT_FOUND:
+            raise
+    assert limit is not None, "every root gets a limit"
+    budget = spec.budget or Budget()
+    if budget.total is None or budget.total.total_nanos > limit.total_nanos:
+        budget = changed(budget, total=limit)
+    return changed(spec, budget=budget, submit_limit=limit if spec.allow_submit else None)
 
 
 async def submit(visit: Visit) -> Response:

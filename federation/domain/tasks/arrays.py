@@ -13,6 +13,7 @@ from itertools import islice
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.deadlines import is_past_deadline
+from federation.domain.tasks.provenance import output_writers
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
@@ -322,6 +323,7 @@ def _with_result(status: ArrayStatus, member: Task) -> ArrayStatus:
         status,
         succeeded=status.succeeded + 1,
         regions=tuple(sorted({*status.regions, member.region})),
+        writers=tuple(sorted({*status.writers, *output_writers(member)})),
         output_bytes=min(status.output_bytes + output_bytes(member), 1 << 50),
     )
 

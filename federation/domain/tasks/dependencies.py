@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.arrays import output_bytes
+from federation.domain.tasks.provenance import output_writers
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
@@ -155,6 +156,7 @@ def _with_producer(task: Task, upstream: Task) -> Task:
             producer = changed(producer, succeeded=status.succeeded, ended_ms=upstream.ended_ms)
     else:
         producer = Producer(task=upstream.id, regions=upstream.regions, size=output_bytes(upstream))
+    producer = changed(producer, writers=output_writers(upstream))
     waits_for = tuple(id_ for id_ in task.waits_for if id_ != upstream.id)
     return changed(task, waits_for=waits_for, producers=(*task.producers, producer))
 

@@ -4,7 +4,7 @@ The operator of the run's node can make any call that the run can. So a descenda
 the run lacks.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.tasks.lifecycle import spec_of
@@ -28,8 +28,13 @@ MAX_SUBMITTERS = 100
 _FROM_OUTSIDE = "submit the task from your own machine"
 
 
-def task_of_run(live: Mapping[str, Task], caller: CallingRun) -> Task:
-    """Return the task of a run. Raises PERMISSION_DENIED unless the run has an identity now."""
+def task_of_run(
+    live: Mapping[str, Task], caller: CallingRun, is_withdrawn: Callable[[str], bool]
+) -> Task:
+    """Return the task of a run. Raises PERMISSION_DENIED unless the run has an identity now.
+
+    `is_withdrawn` takes the ID of a root, and returns whether its `allow_submit` was turned off.
+    """
     task = live.get(caller.task)
     run = task.run_at(caller.region) if task else None
     if task is None or run is None or run.n != caller.n or run.state is RunState.ENDED:
@@ -38,16 +43,16 @@ def task_of_run(live: Mapping[str, Task], caller: CallingRun) -> Task:
             f"Run {caller.n} of {caller.task} has ended or moved, and its identity ended with it.",
             remedy="Call from the task's current run, or from your own machine.",
         )
-    if not _allows_submit(task):
+    if not allows_submit(task):
         raise error(Reason.PERMISSION_DENIED, NOT_ALLOWED, remedy=NOT_ALLOWED_REMEDY)
-    root = live.get(task.lineage.root) if task.lineage else None
-    if root is not None and not _allows_submit(root):
-        message = f"This task descends from {root.id}, whose allow_submit was turned off."
+    if task.lineage is not None and is_withdrawn(task.lineage.root):
+        message = f"This task descends from {task.lineage.root}, whose allow_submit was turned off."
         raise error(Reason.PERMISSION_DENIED, message, remedy="Call from your own machine.")
     return task
 
 
-def _allows_submit(task: Task) -> bool:
+def allows_submit(task: Task) -> bool:
+    """Return whether a task has `allow_submit`. A workspace loses it before its next start."""
     is_withdrawn = task.next_start is not None and task.next_start.allow_submit is False
     return spec_of(task).allow_submit and not is_withdrawn
 
@@ -73,9 +78,8 @@ def with_submit_limit(task: Task, prices: Prices) -> Task:
     return changed(task, spec=changed(spec, submit_limit=limit))
 
 
-def child_lineage(live: Mapping[str, Task], caller: CallingRun) -> Lineage:
+def child_lineage(parent: Task, caller: CallingRun) -> Lineage:
     """Return the lineage of a task that a run submits. Raises IntertieError if it may not."""
-    parent = task_of_run(live, caller)
     if parent.state is TaskState.CANCELLING:
         raise error(Reason.WRONG_STATE, f"{parent.name} is being stopped, so it cannot submit.")
     run = parent.run_at(caller.region)

@@ -1,4 +1,4 @@
-"""Require the user's consent to resume a checkpoint that a less trusted region has written.
+"""Require the user's consent for a checkpoint or an input that a less trusted region has written.
 
 A checkpoint or a home can hold code, such as a pickle or a `.pth` file. Each region that has
 written it therefore controls all later runs, and can read their secrets (docs/tasks/trust.md).
@@ -10,6 +10,8 @@ from functools import partial
 from federation.domain.routing.router import Router
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.dependencies import input_tasks
+from intertie.model.outputs import runs_with_outputs
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Lineage, Task
 
@@ -20,6 +22,8 @@ def consent_error(
     refusal: Callable[[str], str],
     task_id: str = "",
     lineage: Lineage | None = None,
+    *,
+    is_input: bool = False,
 ) -> IntertieError | None:
     """Return CONSENT_REQUIRED if `refusal` objects to a writer that the spec does not accept.
 
@@ -36,22 +40,54 @@ def consent_error(
     elif spec.workspace is not None:
         remedy = f"run `intertie workspace start {spec.name} {options}`"
     else:
-        remedy = f"run `intertie task retry {task_id} {options}`. Otherwise, use --from-start"
+        otherwise = "cancel it" if is_input else "use --from-start"
+        remedy = f"run `intertie task retry {task_id} {options}`. Otherwise, {otherwise}"
     what = "checkpoint" if spec.workspace is None else "home"
-    if lineage is not None and refused.keys() & lineage.writers:
+    if is_input:
+        what = "input"
+    elif lineage is not None and refused.keys() & lineage.writers:
         what = "task"
         remedy = f"run `intertie task retry {task_id} {options}`. Otherwise, cancel it"
     return error(
         Reason.CONSENT_REQUIRED,
         f"The {what} was written in {regions}, and may contain code from there, but "
         f"{' and '.join(refused.values())}.",
-        remedy=f"To resume it anyway, {remedy}.",
+        remedy=f"To {'read' if is_input else 'resume'} it anyway, {remedy}.",
     )
 
 
 def untrusted_writer_error(task: Task, router: Router) -> IntertieError | None:
-    """Return CONSENT_REQUIRED if a region that is not trusted has written a task's checkpoint."""
+    """Return CONSENT_REQUIRED if an untrusted region has written a task's checkpoint or input."""
+    if not task.waits_for and (problem := untrusted_input_error(task, router)):
+        return problem
     if task.checkpoint is None and task.lineage is None:
         return None
     refusal = partial(router.refusal, task.project)
     return consent_error(spec_of(task), task.writers, refusal, task.id, task.lineage)
+
+
+def untrusted_input_error(
+    task: Task, router: Router, *, is_new: bool = False
+) -> IntertieError | None:
+    """Return CONSENT_REQUIRED if an untrusted region has written one of the `task:` inputs."""
+    if not task.producers:
+        return None
+    spec = spec_of(task)
+    refusal = partial(router.refusal, task.project)
+    task_id = "" if is_new or spec.service else task.id
+    return consent_error(spec, _input_writers(task), refusal, task_id, is_input=True)
+
+
+def output_writers(task: Task) -> tuple[str, ...]:
+    """Return the regions that have written a task's outputs, or its code, checkpoints or inputs."""
+    if task.members is not None:
+        return task.members.writers
+    writers = set(_input_writers(task))
+    for run in filter(None, (task.run, *runs_with_outputs(task.runs))):
+        writers.update((run.region, *run.inherited_writers))
+    return tuple(sorted(writers))
+
+
+def _input_writers(task: Task) -> list[str]:
+    read = input_tasks(spec_of(task))
+    return sorted({w for each in task.producers if each.task in read for w in each.writers})

@@ -23,9 +23,9 @@ from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
 from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
-from federation.domain.tasks.descendants import child_lineage, with_submit_limit
+from federation.domain.tasks.descendants import child_lineage, task_of_run, with_submit_limit
 from federation.domain.tasks.fence import RunFences
-from federation.domain.tasks.provenance import untrusted_writer_error
+from federation.domain.tasks.provenance import untrusted_input_error, untrusted_writer_error
 from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import (
     apply_retry,
@@ -86,6 +86,8 @@ class TaskRequests:
                 raise refusal
             task = with_submit_limit(self._new_task(event), self._router.prices)
             task = self._dependencies.link(task, event.upstream)
+            if problem := untrusted_input_error(task, self._router, is_new=True):
+                raise problem
             if task.lineage is not None and spec.allow_submit:
                 self._ledger.add_submitters(task.lineage.root, spec.array or 1)
         except IntertieError as rejection:
@@ -93,6 +95,8 @@ class TaskRequests:
             return None
         if event.source is not None:
             task = resume_from(task, event.source, self._router, self._effects.now)
+            if task.is_workspace:
+                task = with_disk_for_home(task)
         if task.members is not None:
             task = self._tasks.share_spec(task)
         self._tasks.add(task, event.actor)
@@ -178,14 +182,14 @@ class TaskRequests:
         if is_started and event.workspace != WorkspaceChanges():
             return self._change_workspace(task, event)
         after = apply_retry(task, event, self._effects.now.utc_ms)
-        if problem := untrusted_writer_error(after, self._router):
-            raise problem
         if task.is_workspace:
             if task.state is TaskState.HELD:
                 after = with_disk_for_home(after)
             after = with_submit_limit(after, self._router.prices)
             self._admission.check_start(after)
             after = self._dependencies.relink(after, event.upstream)
+        if problem := untrusted_writer_error(after, self._router):
+            raise problem
         if task.is_final:
             self._admission.check_reopen(after)
             after = self._dependencies.link(after, event.upstream, must_not_fail=True)
@@ -273,6 +277,10 @@ class TaskRequests:
     def _new_task(self, event: CreateTask) -> Task:
         size, now_ms = event.spec.array, self._effects.now.utc_ms
         has_members = bool(size) or event.spec.service is not None
+        lineage = None
+        if event.run is not None:
+            parent = task_of_run(self._tasks.live, event.run, self._ledger.is_submit_withdrawn)
+            lineage = child_lineage(parent, event.run)
         return Task(
             epoch=self._generations.first_epoch,
             project=event.project,
@@ -284,7 +292,7 @@ class TaskRequests:
             user=event.actor.rpartition("/")[2],  # The name ends a SPIFFE ID.
             resumes_home=event.source is not None and event.source.has_home,
             relays=event.relays,
-            lineage=child_lineage(self._tasks.live, event.run) if event.run else None,
+            lineage=lineage,
             price_epoch=self._router.prices.epoch,
             request_id=event.request_id,
             created_ms=now_ms,

@@ -15,7 +15,7 @@ from federation.domain.events import CancelTask, CreateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import blobs_of, digests_of
-from federation.domain.tasks.descendants import child_spec, task_of_run
+from federation.domain.tasks.descendants import child_spec, is_visible, task_of_run
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.server.ownership import (
@@ -52,6 +52,7 @@ from intertie.wire.canonical import (
 )
 from intertie.wire.tasks import requested_spec
 from serverlib.rpc import call
+from serverlib.rpc.layers.authorization import denied_to_run
 from serverlib.rpc.shares import is_limited, wait_for_credit
 from serverlib.rpc.slices import Slices
 from serverlib.runtime.commit_loop import CommitLoop, EventFactory, RequestKey
@@ -126,7 +127,8 @@ class Submissions:
     def with_project_residency(self, project: str, spec: TaskSpec) -> TaskSpec:
         """Apply the limits of the project and of the submitting run. A client could omit them."""
         if run := call.calling_run():
-            parent = task_of_run(self._tasks.core.tasks.live, run)
+            core = self._tasks.core
+            parent = task_of_run(core.tasks.live, run, core.ledger.is_submit_withdrawn)
             spec = child_spec(spec, spec_of(parent), self._ingress.policy())
         trust = self._tasks.core.projects.trust(project)
         return with_project_residency(spec, trust, self._ingress.policy())
@@ -153,6 +155,8 @@ class Submissions:
             await store_blobs()
         pending = request.pending_uploads
         (spec,) = await self._check_uploads(project, [request.request_id], [requested], pending)
+        if not request.validate_only:
+            (spec,) = await self._check_payloads(project, [spec])
         if isinstance(spec, IntertieError):
             raise spec
         spec = await self._with_secrets(project, request.request_id, spec)
@@ -212,6 +216,7 @@ class Submissions:
         slices = Slices()
         specs = await self._read_specs(items, project, slices)
         specs = await self._check_uploads(project, [item.request_id for item in items], specs)
+        specs = await self._check_payloads(project, specs)
         read = []
         for item, spec in zip(items, specs, strict=True):
             read.append(await self._batch_item(item, spec, project, actor, principal))
@@ -301,6 +306,24 @@ class Submissions:
             else _not_uploaded(project, spec, missing) or spec
             for request_id, spec in zip(request_ids, specs, strict=True)
         ]
+
+    async def _check_payloads(
+        self, project: str, specs: Sequence[TaskSpec | IntertieError]
+    ) -> Sequence[TaskSpec | IntertieError]:
+        """If a run submits, replace each spec with an error whose payload it may not read.
+
+        Its region knows the digests of other tasks, and gateways serve a payload by its digest.
+        """
+        run = call.calling_run()
+        if run is None or not any(map(_payload_digest, specs)):
+            return specs
+        hidden = {
+            spec.payload.sha256
+            async for task, spec in self._tasks.specs(project)
+            if spec.payload is not None and not is_visible(task, run)
+        }
+        refusal = denied_to_run("use the payload of another task")
+        return [refusal if _payload_digest(spec) in hidden else spec for spec in specs]
 
     async def _read_specs(
         self, items: Sequence[pb.BatchCreateTasksItem], project: str, slices: Slices
@@ -516,6 +539,10 @@ def _digest(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem, spec: TaskS
         return request_digest(request)
     metadata = encode_spec(changed(spec, payload=None))
     return request_digest(pb.BatchCreateTasksItem(canonical_spec=metadata))
+
+
+def _payload_digest(spec: TaskSpec | IntertieError) -> str:
+    return spec.payload.sha256 if isinstance(spec, TaskSpec) and spec.payload else ""
 
 
 def _not_uploaded(project: str, spec: TaskSpec, missing: AbstractSet[str]) -> IntertieError | None:

@@ -130,14 +130,16 @@ class BackupManifest:
         return sum(shard.last_seq for shard in self.shards)
 
 
-def read_backup(path: Path, location: str, on_file: FileHandler | None = None) -> BackupManifest:
+def read_backup(
+    tar: IO[bytes], location: str, on_file: FileHandler | None = None
+) -> BackupManifest:
     """Read and verify a tar file, passing each file to `on_file`. `location` names it in errors.
 
     Raises:
         IntertieError: DIGEST_MISMATCH if the backup is corrupt. In that case, discard the files
             already received.
     """
-    with _open_archive(path, location) as archive:
+    with _open_archive(tar, location) as archive:
         members = iter(archive)
         manifest = _read_manifest(archive, next(members, None))
         for file in manifest.files:
@@ -158,7 +160,7 @@ def read_backup(path: Path, location: str, on_file: FileHandler | None = None) -
 
 def peek_manifest(path: Path, location: str) -> BackupManifest:
     """Read only the manifest of a tar file. Raises DIGEST_MISMATCH."""
-    with _open_archive(path, location) as archive:
+    with path.open("rb") as tar, _open_archive(tar, location) as archive:
         return _read_manifest(archive, archive.next())
 
 
@@ -172,9 +174,9 @@ def digest(file: IO[bytes]) -> tuple[int, str]:
 
 
 @contextmanager
-def _open_archive(path: Path, location: str) -> Iterator[tarfile.TarFile]:
+def _open_archive(tar: IO[bytes], location: str) -> Iterator[tarfile.TarFile]:
     try:
-        with tarfile.open(path, "r:") as archive:
+        with tarfile.open(fileobj=tar, mode="r:") as archive:
             yield archive
     except (tarfile.TarError, EOFError) as exc:
         raise corrupt_backup_error(location, f"it is truncated or damaged ({exc})") from None

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import tempfile
 import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -10,6 +11,7 @@ from pathlib import Path
 from intertie.errors import Reason, error, invalid
 from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.identity.files import PRIVATE, make_private_directory, write_private
+from intertie.identity.sudo import acting_as, service_user
 from serverlib.store.backup.archive import (
     CONFIG,
     RESTORED,
@@ -116,13 +118,21 @@ def restore(
             remedy="Choose a new directory, or stop the server and move the existing one away.",
         )
     directory = directory.absolute()
+    user = service_user(directory)
     existed = directory.exists()
-    make_private_directory(directory)
+    with acting_as(user):
+        make_private_directory(directory)
+    # Only root may be able to read the backup and its key, so it opens them in its own directory.
+    scratch = Path(tempfile.gettempdir()) if user else directory
     try:
-        with workspace(directory) as work:
+        with (
+            open_backup(backup, key_file, scratch, on_step) as (location, tar),
+            tar.open("rb") as opened,
+            acting_as(user),
+            workspace(directory) as work,
+        ):
             root = work / "files"
-            with open_backup(backup, key_file, work, on_step) as (location, tar):
-                manifest = read_backup(tar, location, lambda *each: _write(root, *each))
+            manifest = read_backup(opened, location, lambda *each: _write(root, *each))
             url = _configure(root, directory, manifest, store)
             if keep_store and not url:
                 raise invalid("--keep-store", "needs a store in PostgreSQL")
@@ -131,7 +141,7 @@ def restore(
             _install(root, directory, manifest, url, keep_store=keep_store)
     except BaseException:
         if not existed:
-            with suppress(OSError):
+            with acting_as(user), suppress(OSError):
                 directory.rmdir()
         raise
     return location, manifest
@@ -160,11 +170,6 @@ def _install(
         if url:
             for path in state.glob(f"{STORE}*"):
                 path.unlink()
-        owner = directory.stat()
-        if os.geteuid() == 0 and owner.st_uid != 0:  # It was prepared for the service's user.
-            for _, directories, files, parent in os.fwalk(root, topdown=False):
-                for name in (*directories, *files):
-                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
         # Without its configuration, an incomplete directory cannot be started.
         for path in sorted(root.iterdir(), key=lambda path: path.name == CONFIG):
             path.rename(directory / path.name)

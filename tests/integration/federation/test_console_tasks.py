@@ -22,12 +22,15 @@ from intertie.base.values import changed
 from intertie.model.debug import DeviceStats, RankStats
 from intertie.model.federation_session import ReadBytes
 from intertie.model.gateway import Gateway
-from intertie.model.spec import TaskSpec
+from intertie.model.money import Money
+from intertie.model.spec import Budget, TaskSpec
+from intertie.model.task import Lineage, Task
 from intertie.sdk.client import Client
 from intertie.wire.tasks import task_from_pb
 from tests.integration.federation.test_console import HTML, new_link
 from tests.integration.federation.test_metering import Granted, Log, cosign, push
 from tests.support.fakes.region_client import FakeRegion
+from tests.support.federation import make_spec
 from tests.support.federation_harness import (
     PARENT,
     FederationHarness,
@@ -101,6 +104,20 @@ data: [{{name: table, uri: "file:table"}}]
     assert HTML not in form + (await web.get(url)).text
     await send(web, html.unescape(re.findall(r"<textarea[^>]*>([^<]*)", form)[0]), n=2)
     assert await stored(tasks) == [spec, spec]
+
+
+async def test_a_descendant_is_submitted_again_with_its_limit(
+    web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec = make_spec(allow_submit=True, submit_limit=Money("EUR", 40))
+    root = Task(
+        project="p", id="lab", spec=spec, principal="", request_id="", created_ms=1, updated_ms=1
+    )
+    lineage = Lineage(ancestors=("lab",), root="lab", limit=Money("EUR", 100))
+    for own, expected in ((None, 40), (Money("EUR", 900), 40), (Money("EUR", 7), 7)):
+        child = changed(root, spec=make_spec(budget=Budget(total=own)), lineage=lineage)
+        monkeypatch.setattr(Client, "get_task", AsyncMock(side_effect=[child, root]))
+        assert f"total: {expected}" in (await web.get("/tasks/submit?from=child")).text
 
 
 async def test_a_task_file_cannot_reach_the_servers_files_or_network(

@@ -3,6 +3,9 @@
 import json
 import os
 import shutil
+import subprocess
+import sys
+import tempfile
 from pathlib import Path
 from unittest.mock import ANY
 
@@ -44,15 +47,38 @@ def test_region_that_lost_its_ca_rejoins_with_its_log_key(
     harness.stop_region(region)
     (tmp_path / "eu" / "ca" / "ca-key.pem").unlink()
     shutil.rmtree(tmp_path / "eu" / "identity")
-    user = os.geteuid() or 4321  # With sudo, the region's files belong to another user.
-    for path in (tmp_path / "eu", *(tmp_path / "eu").rglob("*")):
-        os.chown(path, user, -1)
     wider = rejoin(harness, tmp_path / "eu", expect=6, host="gw.bank.example")
     assert "was not approved for gw.bank.example" in wider, "a rejoin must not add hosts"
     assert "has a new CA certificate" in rejoin(harness, tmp_path / "eu")
-    assert {path.stat().st_uid for path in (tmp_path / "eu").rglob("*")} == {user}
     harness.serve_region(tmp_path / "eu")
     eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
+def test_rejoin_with_sudo_has_only_the_rights_of_the_regions_user(harness: JoinHarness) -> None:
+    with tempfile.TemporaryDirectory() as parent:
+        Path(parent).chmod(0o755)
+        directory = Path(parent, "eu")
+        victim = Path(parent, "victim")
+        victim.mkdir(mode=0o755)
+        harness.stop_region(attached(harness, directory))
+        (directory / "ca" / "ca-key.pem").unlink()
+        shutil.rmtree(directory / "identity")
+        for path in (directory, *directory.rglob("*")):
+            os.chown(path, 4321, 4321)
+        # In its own process, because the change of user would also apply to the federation.
+        argv = [sys.executable, "-m", "intertie.cli", "server", "rejoin", "--host=localhost"]
+        argv += [f"--endpoint={harness.endpoint}", f"--dir={directory}"]
+
+        (directory / "identity").symlink_to(victim)
+        refused = subprocess.run(argv, capture_output=True, text=True, check=False)
+        assert not list(victim.iterdir())
+        assert "user with ID 4321" in refused.stderr
+
+        (directory / "identity").unlink()
+        subprocess.run(argv, check=True)
+        assert {path.stat().st_uid for path in directory.rglob("*")} == {4321}
 
 
 def test_join_and_rejoin_print_only_json_to_stdout(harness: JoinHarness, tmp_path: Path) -> None:

@@ -46,7 +46,8 @@ def test_activation_keeps_only_its_own_changes() -> None:
     before = "PATH=/bin\0https_proxy=secret\0RATE=1"
     after = f"{before}\0PATH=/env/bin:/bin\0NEW=a\nb\0INTERTIE_RUN=9"
     packages = "ipython-9.1.0-0.json python-3.12.1-0.json cuda-cudart-13.0.1-0.json"
-    found = parse_activation(f"{before}\0\0{after}\0\0{packages}".encode(), {"RATE": "1"})
+    output = "\0\0".join((before, after, after, packages))
+    found = parse_activation(output.encode(), {"RATE": "1"})
     assert found.variables == {"RATE": "1", "NEW": "a\nb"}
     assert (found.path, found.python_version) == (("/env/bin",), (3, 12))
     assert found.packages == ("cuda-cudart-13.0.1-0",)

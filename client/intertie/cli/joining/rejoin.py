@@ -18,6 +18,7 @@ from intertie.identity.issue import create_csr
 from intertie.identity.proof import prove
 from intertie.identity.public_keys import key_digest
 from intertie.identity.rotation import check_retirable
+from intertie.identity.sudo import acting_as, service_user
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca
 from intertie.sdk.membership.join_client import JoinClient
@@ -50,15 +51,21 @@ def rejoin(
 
     Example: intertie server rejoin --endpoint fed.example.net:7444 --dir ./region
     """
-    config = _config(directory / "config.toml")
-    region = str(config["region"])
-    host_names = tuple(hosts or current_hosts(directory, config.get("trust_domain", "")))
-    root = x509.load_pem_x509_certificate(read_public(directory / "ca" / ROOT_CERT))
-    seed = _seed(Path(str(config["state_dir"])) / "keys" / "log.key")
-    if not force and (anchors := directory / "ca" / OLD_ANCHORS).exists() and read_public(anchors):
-        rotated = x509.load_pem_x509_certificate(read_public(directory / "ca" / CA_CERT))
-        check_retirable(rotated, SystemClock().now())
-    key, _ = load_or_create_ca_key(directory / "ca")
+    user = service_user(directory)
+    with acting_as(user):
+        config = _config(directory / "config.toml")
+        region = str(config["region"])
+        host_names = tuple(hosts or current_hosts(directory, config.get("trust_domain", "")))
+        root = x509.load_pem_x509_certificate(read_public(directory / "ca" / ROOT_CERT))
+        seed = _seed(Path(str(config["state_dir"])) / "keys" / "log.key")
+        if (
+            not force
+            and (anchors := directory / "ca" / OLD_ANCHORS).exists()
+            and read_public(anchors)
+        ):
+            rotated = x509.load_pem_x509_certificate(read_public(directory / "ca" / CA_CERT))
+            check_retirable(rotated, SystemClock().now())
+        key, _ = load_or_create_ca_key(directory / "ca")
 
     async def call() -> None:
         async with await JoinClient.open_pinned(endpoint, root_pin(root)) as joiner:
@@ -74,8 +81,9 @@ def rejoin(
                     Reason.INTERNAL,
                     "The federation accepted the proof but returned no certificate.",
                 )
-            ca = write_ca(directory / "ca", key, join.credentials, joiner, region)
-            issue_identities(directory, ca, host_names)
+            with acting_as(user):
+                ca = write_ca(directory / "ca", key, join.credentials, joiner, region)
+                issue_identities(directory, ca, host_names)
 
     run(call())
     print_result(

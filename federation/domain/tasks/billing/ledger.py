@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.billing.funds import Funds, Hold
 from federation.domain.tasks.billing.quotas import QuotaTracker, device_millis_of
-from federation.domain.tasks.descendants import check_submitters
+from federation.domain.tasks.descendants import allows_submit, check_submitters
 from federation.domain.tasks.lifecycle import is_movable, spec_of
 from federation.domain.timing import MAX_GRANT_MS, Timing
 from intertie.base.interfaces import NS_PER_MS, Now
@@ -150,6 +150,8 @@ class Spent(Value, frozen=True):
     """How many descendants have had `allow_submit`."""
     submit_limit: Money | None = None
     """The root's latest limit, which still applies after the root has ended."""
+    is_submit_withdrawn: bool = False
+    """Whether the root's `allow_submit` was turned off, which also outlasts it."""
 
 
 class Shortfall(Value, frozen=True):
@@ -169,6 +171,7 @@ class _Account:
     submitters: int = 0
     submit_limit: Money | None = None
     """The root's latest limit. It replaces the older ones that its descendants carry."""
+    is_submit_withdrawn: bool = False
     tasks: set[str] = field(default_factory=set)
     waiting: dict[str, None] = field(default_factory=dict)
 
@@ -203,6 +206,7 @@ class ReservationLedger:
             account = self._account(row.account)
             account.spent = row.nanos
             account.submitters = row.submitters
+            account.is_submit_withdrawn = row.is_submit_withdrawn
             account.submit_limit = account.submit_limit or row.submit_limit
         elif not row.ended_ms:
             self._add(row)
@@ -216,8 +220,19 @@ class ReservationLedger:
                 elif after.state is TaskState.CANCELLING:
                     self._note_cancel(after, region)
         self._track(after)
-        if before is not None and after.submit_limit not in (None, before.submit_limit):
-            self._write_spent(_account_of(after) + _DESCENDANTS)
+        if before is None or not after.is_workspace:
+            return
+        name = _account_of(after) + _DESCENDANTS
+        if allows_submit(after) != allows_submit(before):
+            self._account(name).is_submit_withdrawn = not allows_submit(after)
+            self._write_spent(name)
+        elif after.submit_limit not in (None, before.submit_limit):
+            self._write_spent(name)
+
+    def is_submit_withdrawn(self, root: str) -> bool:
+        """Return whether `allow_submit` was turned off for a workspace, even a deleted one."""
+        account = self._accounts.get(root + _DESCENDANTS)
+        return account is not None and account.is_submit_withdrawn
 
     def _note_cancel(self, task: Task, region: str) -> None:
         run = task.run_at(region)
@@ -310,7 +325,13 @@ class ReservationLedger:
 
     def _write_spent(self, name: str) -> None:
         account = self._account(name)
-        spent = Spent(name, account.spent, account.submitters, account.submit_limit)
+        spent = Spent(
+            name,
+            account.spent,
+            account.submitters,
+            account.submit_limit,
+            account.is_submit_withdrawn,
+        )
         self._effects.write_with_task(name.removesuffix(_DESCENDANTS), SPENT, name, spent)
 
     def purge(self, tasks: Iterable[str]) -> None:

@@ -123,6 +123,14 @@ def test_descendants_lose_their_identity_with_their_workspace(harness: CoreHarne
     harness.submit(run=run_of(child))
     harness.retry(lab, workspace=WorkspaceChanges(allow_submit=False))
     assert "turned off" in refusal(harness.create(run=run_of(child)))
+    harness.retry(lab, workspace=WorkspaceChanges(allow_submit=True))
+    harness.submit(run=run_of(child))
+    harness.retry(lab, workspace=WorkspaceChanges(allow_submit=False))
+    harness.cancel(lab)
+    harness.end(lab)
+    harness.cancel(lab, discard=True)
+    harness.restart()
+    assert "turned off" in refusal(harness.create(run=run_of(child)))
 
 
 def test_a_new_limit_of_a_workspace_applies_to_earlier_descendants(harness: CoreHarness) -> None:
