@@ -120,6 +120,7 @@ def summary_of(number: int, revision: int, rng: random.Random) -> Summary:
                 max_devices=8,
                 device_memory=memory << 30,
                 free_cpu=rng.randrange(96_000 * nodes),
+                free_disk=nodes << 40,
                 free_memory=rng.randrange((768 << 30) * nodes),
                 free_blocks=blocks,
                 software={"cuda": "12.4", "python": "3.11"},

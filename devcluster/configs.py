@@ -27,8 +27,9 @@ Table = Mapping[str, Value]
 PRICES = PricesPlan(device_hour="1.20", core_hour="0.04", gib_hour="0.005")
 """The federation's default prices."""
 AGENT_CPU = "2"
-AGENT_MEMORY = "2GiB"
-AGENT_DISK = "4GiB"
+AGENT_MEMORY = "4GiB"
+AGENT_DISK = "8GiB"
+"""A default workspace takes half of a node, so the tasks that it submits fit beside it."""
 FIRST_UID = 61_000
 UIDS_PER_AGENT = 500
 

@@ -90,6 +90,7 @@ def make_node_class(**changes: Any) -> NodeClass:
         "max_disk": 100 << 30,
         "free_cpu": 16_000,
         "free_memory": 32 << 30,
+        "free_disk": 100 << 40,
     }
     return NodeClass(**(fields | changes))
 

@@ -115,7 +115,9 @@ def _free_and_capacity(spec: TaskSpec, region: Region, variant: int) -> tuple[fl
         if not _node_fits(spec, variant, c):
             continue
         units = min(
-            c.free_cpu // resources.filled().cpu, c.free_memory // resources.filled().memory
+            c.free_cpu // resources.filled().cpu,
+            c.free_memory // resources.filled().memory,
+            c.free_disk // resources.filled().disk,
         )
         per_node = min(
             c.max_cpu // resources.filled().cpu, c.max_memory // resources.filled().memory

@@ -180,6 +180,7 @@ class NodeClass(Value, frozen=True, kw_only=True):
     device_memory: int = 0
     free_cpu: int = 0
     free_memory: int = 0
+    free_disk: int = 0
     free_blocks: Mapping[int, int] = field(default_factory=dict)
     software: Mapping[str, str] = field(default_factory=dict)
     tags: Mapping[str, str] = field(default_factory=dict)

@@ -4,6 +4,9 @@ from intertie.base.values import Value
 from intertie.model.pool import ResourceRequest
 from intertie.model.spec import Priority
 
+UNKNOWN_WAIT_MS = 365 * 86_400_000
+"""The expected wait behind a workspace or a service. It ranks after any real estimate."""
+
 
 class QueueInfo(Value, frozen=True, kw_only=True):
     """What decides a task's place in a queue.
@@ -35,7 +38,7 @@ class QueueInfo(Value, frozen=True, kw_only=True):
 
 
 class QueuedRun(Value, frozen=True, kw_only=True):
-    """A run in a region's queue. `next_ms` is its estimated start, in UTC milliseconds."""
+    """A run in a region's queue. `next_ms` is its estimated start (UTC ms), or 0 if unknown."""
 
     task: str
     position: int

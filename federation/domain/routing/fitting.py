@@ -105,6 +105,8 @@ def free_units(request: ResourceRequest, classes: Iterable[NodeClass]) -> float:
 def _free(request: ResourceRequest, c: NodeClass) -> int:
     assert request.cpu > 0 < request.memory, "a request needs CPU and memory"
     bounds = [c.free_cpu // request.cpu, c.free_memory // _host_memory(request, c)]
+    if request.disk:
+        bounds.append(c.free_disk // request.disk)
     if request.devices:
         whole = sum(n * (block // request.devices) for block, n in c.free_blocks.items())
         share = device_share(request, c.device_memory, c.partition)

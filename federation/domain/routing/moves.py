@@ -19,6 +19,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import CancelRun
+from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 
@@ -148,6 +149,8 @@ def _keeps_fetching(task: Task, to: str) -> bool:
 def _starts_sooner(part: OfferPart, run: Run, now_ms: int) -> bool:
     """Return whether an offer is worth the move of a queued run."""
     wait_ms = (run.wait.next_ms if run.wait is not None else 0) - now_ms
+    if run.wait is not None and run.wait.position and not run.wait.next_ms:
+        wait_ms = UNKNOWN_WAIT_MS
     if part.wait_ms and not part.preempts:
         # The offer is only an estimate, such as the start of a pilot, so it must be far better.
         return part.wait_ms <= REROUTE_MS and wait_ms > part.wait_ms + _TRUST_ESTIMATE_MS

@@ -38,6 +38,7 @@ from intertie.base.values import changed
 from intertie.model.decision import Decision, OfferPart
 from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
+from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.spec import Objective, Priority
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
@@ -427,7 +428,10 @@ class OfferRounds:
         detail = refusals or "no region has free resources now"
         if waits := [(o.expected_wait_ms, r) for r, o in round_.offers.items() if o.position]:
             wait_ms, region = min(waits)
-            detail += f"; {region} expects to start it in {format_millis(round(wait_ms + 499, -3))}"
+            when = f"in {format_millis(round(wait_ms + 499, -3))}"
+            if wait_ms >= UNKNOWN_WAIT_MS:
+                when = "when a workspace or service stops"
+            detail += f"; {region} expects to start it {when}"
         if round_.sample.deferred:
             detail += f"; {round_.sample.deferred} more are deferred because runs often fail there"
         if overpriced := self._router.count_overpriced(queue.scheduling_class, self._effects.now):

@@ -33,6 +33,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, invalid
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import Offer, OfferRequest
+from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
@@ -267,8 +268,9 @@ def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
     v = changed(v, position=offer.position, preempts=offer.preempts)
     v = changed(v, saturated=offer.saturated or v.saturated)
     v = changed(v, staging_allowance_ms=offer.staging_allowance_ms)
+    wait_ms = offer.expected_wait_ms if offer.expected_wait_ms < UNKNOWN_WAIT_MS else None
     if offer.refusal and offer.variant >= 0:  # It fits, but the region is full or lends no more.
-        return changed(v, units_now=0, expected_wait_ms=offer.expected_wait_ms or None)
+        return changed(v, units_now=0, expected_wait_ms=wait_ms or None)
     if offer.refusal:
         return changed(
             v,
@@ -277,9 +279,7 @@ def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
             reason=WaitReason.NO_MATCHING_REGION,
             checks=(*v.checks, Check("offer", "an offer", offer.refusal, False)),
         )
-    return changed(
-        v, units_now=offer.units_now, expected_wait_ms=offer.expected_wait_ms, variant=offer.variant
-    )
+    return changed(v, units_now=offer.units_now, expected_wait_ms=wait_ms, variant=offer.variant)
 
 
 def _assumed_offer(v: Verdict) -> Offer:

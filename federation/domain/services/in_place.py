@@ -2,7 +2,8 @@
 
 The update first tries its regions in turn. Then it queues in a region with old replicas, says what
 will stop, and stops it after `NOTICE_MS`. If the revision fails, the old replicas start again.
-Nothing reserves their resources, so the last ready replica stays while other tasks wait for them.
+The region reserves their resources for the new replica, but not for their own return. The last
+ready replica therefore stays while other tasks wait for them.
 """
 
 from collections import Counter
@@ -56,7 +57,7 @@ class InPlaceUpdate:
         count: The result of `replicas_to_stop`.
         since_ms: When the current step began.
         region: The only region that the new replica may use, once it is chosen.
-        has_stopped: Whether the old replicas were told to stop.
+        has_stopped: Whether the old replicas have been cancelled.
         notice: What this means for the user.
         notice_ms: When the notice last changed.
     """

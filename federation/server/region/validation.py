@@ -283,7 +283,7 @@ def _check_summary(summary: Summary) -> None:
     for c in summary.classes:
         numbers = (
             *(c.nodes, c.max_cpu, c.max_memory, c.max_disk, c.max_devices, c.device_memory),
-            *(c.free_cpu, c.free_memory, c.saturated, c.startable),
+            *(c.free_cpu, c.free_memory, c.free_disk, c.saturated, c.startable),
             *(c.partition, c.max_linked, c.link_bandwidth),
             *(c.cpu_per_device, c.memory_per_device, c.disk_per_device),
             *(number for item in c.free_shares.items() for number in item),

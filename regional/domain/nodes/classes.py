@@ -23,6 +23,7 @@ class _Totals:
     saturated: int = 0
     free_cpu: int = 0
     free_memory: int = 0
+    free_disk: int = 0
     sizes: tuple[Counter[int], ...] = field(
         default_factory=lambda: tuple(Counter() for _ in range(5))
     )
@@ -61,6 +62,7 @@ class NodeClasses:
             else:
                 totals.free_cpu += sign * max(0, node.cpu)
                 totals.free_memory += sign * max(0, node.memory)
+                totals.free_disk += sign * max(0, node.disk)
                 if free.whole:
                     _add(totals.blocks, len(free.whole), sign)
                 for device in free.shared:
@@ -125,6 +127,7 @@ def _node_class(kind: NodeType, totals: _Totals) -> NodeClass:
         link_bandwidth=kind.link_bandwidth,
         free_cpu=totals.free_cpu,
         free_memory=totals.free_memory,
+        free_disk=totals.free_disk,
         free_blocks=dict(totals.blocks),
         free_shares=dict(totals.shares),
         locations=tuple(NodesAt(*item) for item in sorted(totals.locations.items())),

@@ -79,6 +79,7 @@ class StartableCapacity:
                     startable=count,
                     free_cpu=each.max_cpu * free,
                     free_memory=each.max_memory * free,
+                    free_disk=each.max_disk * free,
                     free_blocks=dict.fromkeys(each.free_blocks if free else (), free),
                 )
 

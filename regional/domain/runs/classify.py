@@ -13,9 +13,10 @@ from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.gateway import WITHHELD
 from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.telemetry import DiskProblem
+from intertie.model.units import format_millis
 from intertie.rules.failure.diagnosis import LIMITS, Observations, diagnose
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
-from regional.domain.runs.run import StopIntent
+from regional.domain.runs.run import RegionRun, StopIntent
 
 MAX_EVIDENCE = 2_000
 """Evidence is truncated to this many characters. An oversized update would be retried forever."""
@@ -115,6 +116,14 @@ def _unforced_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) ->
     return _diagnosed_cause(update, evidence)
 
 
+def with_idle_time(cause: Cause, run: RegionRun) -> Cause:
+    """Add the duration to the cause of a workspace that has reached its idle timeout."""
+    if cause != _EVIDENCE_CAUSES[Evidence.IDLE] or run.spec.workspace is None:
+        return cause
+    duration = format_millis(run.idle_timeout_ms or run.spec.workspace.idle_timeout)
+    return changed(cause, summary=f"it was idle for {duration} (workspace.idle_timeout)")
+
+
 def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:
     """Add the agent's warning about omitted outputs or logs, unless it repeats the error."""
     warning = update.evidence.get(Evidence.OUTPUT_WARNING, "")[:MAX_EVIDENCE]
@@ -158,9 +167,7 @@ _EVIDENCE_CAUSES: Mapping[Evidence, Cause] = {
         "its node was shut down or reclaimed",
         credit_percent=UNPROVEN_FAULT_PERCENT,
     ),
-    Evidence.IDLE: Cause(
-        Outcome.CANCELLED, None, Party.TASK, "it was idle for workspace.idle_timeout"
-    ),
+    Evidence.IDLE: Cause(Outcome.CANCELLED, None, Party.TASK, "it was idle"),
     Evidence.SUPERSEDED: Cause(
         Outcome.SUPERSEDED, None, Party.FEDERATION, "a newer run replaced it"
     ),

@@ -29,7 +29,13 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs import lifecycle, usage
 from regional.domain.runs.checkpoints import newest_checkpoint
-from regional.domain.runs.classify import Cause, classify, stop_cause, with_output_warning
+from regional.domain.runs.classify import (
+    Cause,
+    classify,
+    stop_cause,
+    with_idle_time,
+    with_output_warning,
+)
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.credits import (
     UNPROVEN_FAULT_PERCENT,
@@ -81,6 +87,7 @@ class RunCompletion:
         now, ranks = self.effects.now, self.runs.ranks(run)
         had_outage = self.session.had_outage_at(min(update.ended_ms, now.utc_ms))
         cause = classify(update, run.stop, federation_was_down=had_outage)
+        cause = with_idle_time(cause, run)
         cause = blame_unreachable_rank(ranks, cause, self.pool.unreachable)
         run_ms = update.boot_ms + run.placement.overhead_ms
         run_ms = min(run_ms, usage.max_run_ms(run, now, self.timing))

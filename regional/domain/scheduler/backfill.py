@@ -31,6 +31,7 @@ from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.pilots import has_time_for
 from regional.domain.scheduler.preemption import Candidate, Preemption
 from regional.domain.scheduler.queue import JobClass
+from regional.domain.scheduler.replicas import update_reservations
 from regional.domain.scheduler.reservations import Reservations
 from regional.domain.scheduler.running import RunningJobs
 from regional.domain.scheduler.search import FoundPlacement, Search
@@ -84,6 +85,8 @@ class _Pass:
         jobs = state.queue.jobs
         reservations = (r for r in state.previous.reservations if r.job.key in jobs)
         self._previous = {r.job.key: _without_restarted(r, state.running) for r in reservations}
+        updates = update_reservations(state, self._previous.values())
+        self._previous |= {r.job.key: r for r in updates}
         self._backoffs = {k: at for k, at in state.previous.backoffs.items() if at > state.now_ms}
         self._bypassed = {key: at for key, at in state.previous.bypassed.items() if key in jobs}
         self._first_blocked: dict[tuple[int, str], str] = {}
@@ -127,7 +130,7 @@ class _Pass:
     def _pinned(self) -> list[Job]:
         """Return the jobs that go first in their priority class.
 
-        1. Jobs that have preempted others.
+        1. Jobs that have preempted others, or that replace a stopping replica.
         2. Jobs that their own project has passed for too long. The later jobs use up the project's
            share, so its turn might never come.
         3. The first job with a reservation. Fair share changes all the time, so it could otherwise

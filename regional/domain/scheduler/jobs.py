@@ -7,6 +7,7 @@ Timestamps are UTC milliseconds by the region's clock.
 from collections.abc import Sequence
 
 from intertie.base.values import Value
+from intertie.model.arrays import array_id_of
 from intertie.model.pool import WHOLE, NodeCapability, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
@@ -44,6 +45,7 @@ class Job(Value, frozen=True, kw_only=True):
             so only start estimates use it.
         checkpoint_ms: Its checkpoint interval, or 0 if it declares none.
         has_checkpoint: Whether a next run would resume instead of starting from the beginning.
+        revision: For a replica, the task name of its service's revision. Otherwise "".
     """
 
     key: str
@@ -60,7 +62,7 @@ class Job(Value, frozen=True, kw_only=True):
     checkpoint_ms: int = 0
     has_checkpoint: bool = False
     is_move: bool = False
-    is_service: bool = False
+    revision: str = ""
     generation: int = 1
 
     @property
@@ -85,7 +87,7 @@ class Job(Value, frozen=True, kw_only=True):
         Without an estimate or timeout, a service or a job with checkpoints counts as one day long,
         and any other job as one hour.
         """
-        default = _LONG_HOURS if self.checkpoint_ms or self.is_service else 1.0
+        default = _LONG_HOURS if self.checkpoint_ms or self.revision else 1.0
         hours = (self.estimate_ms or self.timeout_ms) / HOUR_MS or default
         lost = min(hours, self.checkpoint_ms / HOUR_MS + _RESTART_HOURS)
         loss = hours * (lost if self.checkpoint_ms else hours) * self.resources.nodes
@@ -134,6 +136,11 @@ class RunningJob(Value, frozen=True, kw_only=True):
             job.timeout_ms and self.started_ms + job.timeout_ms + job.grace_ms
         )
 
+    @property
+    def is_endless(self) -> bool:
+        """Whether it is a replica or a workspace that runs until someone stops it."""
+        return self.job.info.interactive and not self.end_by_ms
+
 
 def occupied_rate(
     request: ResourceRequest, nodes: Sequence[NodeCapability], share: int = 0
@@ -173,7 +180,7 @@ def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
         checkpoint_ms=spec.checkpoint.interval if spec.checkpoint else 0,
         has_checkpoint=run.checkpoint is not None,
         is_move=run.is_move,
-        is_service=spec.service is not None,
+        revision=array_id_of(run.task) if spec.service else "",
         generation=run.token.epoch.generation,
     )
 

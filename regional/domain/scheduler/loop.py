@@ -78,7 +78,8 @@ class SchedulingLoop:
         reservations = self._previous.reservations
         may_backfill = job.timeout_ms > 0 and any(each.start_by_ms for each in reservations)
         may_backfill |= bool(self.pool.pilots)  # The jobs before it may be too long for a pilot.
-        if index <= sum(each.is_preempting for each in reservations) or may_backfill:
+        may_replace = job.revision and self.running.stopping()
+        if index <= sum(each.is_preempting for each in reservations) or may_backfill or may_replace:
             self.request_pass()
 
     def tick(self) -> None:

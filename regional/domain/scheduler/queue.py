@@ -48,6 +48,8 @@ class RunQueue:
 
     def __init__(self, order: OrderPolicy) -> None:
         self.jobs: dict[str, Job] = {}
+        self.replicas: dict[str, Job] = {}
+        """Those of `jobs` that belong to services."""
         self.weights: dict[str, int] = {}
         """The fair-share weight of each project, from its latest job or the latest lease."""
         self.order = order
@@ -143,6 +145,8 @@ class RunQueue:
         """Add a job, and return its index in its class."""
         assert job.key not in self.jobs, "the job is already queued"
         self.jobs[job.key], self.weights[job.project] = job, job.info.weight
+        if job.revision:
+            self.replicas[job.key] = job
         kind = JobKind.of(job)
         self._kinds[kind] += 1
         if kind not in self._predicted_ms:
@@ -156,6 +160,7 @@ class RunQueue:
     def remove(self, key: str) -> int:
         """Remove a job, and return the index that it had in its class."""
         job = self.jobs.pop(key)
+        self.replicas.pop(key, None)
         group, entry = self.class_of(job), self.entry_of(job)
         entries = self._classes[group]
         index = bisect.bisect_left(entries, entry)

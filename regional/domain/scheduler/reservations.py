@@ -8,6 +8,7 @@ a reserved node, or reserved lending quota, in three cases:
 - It is preemptible, so the holder can stop it in time, and it has not been preempted often.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 from functools import partial
 
@@ -18,6 +19,8 @@ from regional.domain.admission.lending_rules import Quota
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation
 from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.pilots import admits
+from regional.domain.scheduler.placement import RankPlacement
+from regional.domain.scheduler.replicas import crowded_nodes
 from regional.domain.scheduler.resources import Claim, NodeResources
 
 
@@ -33,6 +36,7 @@ class Reservations:
         self._backfilled: dict[str, list[RunningJob]] = {}
         self._shadows: dict[str, NodeResources | None] = {}
         self._pilots = dict(state.pilots)
+        self._replicas: dict[str, Counter[str]] = {}
 
     def excluded(self, job: Job) -> set[str]:
         """Return the nodes that a job must not use."""
@@ -111,7 +115,12 @@ class Reservations:
         find = partial(
             nodes.find, request, job.project, locality=locality, sensitivity=job.sensitivity
         )
-        ranks = find(excluded={*excluded, *avoided, *self.by_node})
+        unwanted = {*excluded, *avoided, *self.by_node}
+        ranks: tuple[RankPlacement, ...] = ()
+        for crowded in crowded_nodes(self._replicas_by_node(job)) if job.revision else ():
+            if ranks := find(excluded={*unwanted, *crowded, *nodes.saturated}):
+                break
+        ranks = ranks or find(excluded=unwanted)
         if not ranks and len(avoided) > 1:
             ranks = find(excluded={*excluded, avoided[-1], *self.by_node})
         if not ranks and avoided:
@@ -139,6 +148,8 @@ class Reservations:
         if self.quota is not None and not job.is_native:
             self.quota = self.quota.charge(job.project, request)
         for rank in placement.ranks:
+            if job.revision:
+                self._replicas_by_node(job)[rank.node] += 1
             self._shadows.pop(rank.node, None)
             if (pilot := self._pilots.get(rank.node)) is not None and not pilot.is_sandboxed:
                 self._pilots[rank.node] = changed(pilot, project=job.project)
@@ -149,6 +160,12 @@ class Reservations:
             )
             run = RunningJob(job=job, ranks=ranks, started_ms=state.now_ms, saved_ms=state.now_ms)
             self._backfilled.setdefault(holder, []).append(run)
+
+    def _replicas_by_node(self, job: Job) -> Counter[str]:
+        """Count the replicas of a job's revision, including those that this pass has placed."""
+        if job.revision not in self._replicas:
+            self._replicas[job.revision] = Counter(self._state.running.replica_nodes(job.revision))
+        return self._replicas[job.revision]
 
     def _quota_holders(self, job: Job) -> list[Reservation] | None:
         """Return the reservations whose quota a job would use, or None if no quota is left."""

@@ -65,13 +65,18 @@ class RunningJobs:
         """Return all jobs by their enforced end.
 
         Jobs without one come last, youngest first: a job that has run for long tends to continue
-        for long (Harchol-Balter and Downey, ACM TOCS 1997).
+        for long (Harchol-Balter and Downey, ACM TOCS 1997). Replicas and workspaces follow them.
         """
         return self._lists.get(("end",), ())
 
     def stopping(self) -> Entries:
         """Return the jobs that are being stopped."""
         return self._lists.get(("stopping",), ())
+
+    def replica_nodes(self, revision: str) -> list[str]:
+        """Return the node of each replica of a revision that is not being stopped."""
+        entries = self._lists.get(("replicas", revision), ())
+        return [node for _, key in entries for node, _ in self.by_key[key].ranks]
 
     def backfill(self, holder: str) -> Entries:
         """Return the jobs that use resources which are reserved for `holder`."""
@@ -138,7 +143,10 @@ class RunningJobs:
         if run.is_stuck:
             yield ("end",), 2 * _NO_END_MS
             return
-        yield ("end",), run.end_by_ms or _NO_END_MS - run.started_ms
+        no_end_ms = 2 * _NO_END_MS if run.is_endless else _NO_END_MS
+        yield ("end",), run.end_by_ms or no_end_ms - run.started_ms
+        if job.revision and not run.stop_by_ms:
+            yield ("replicas", job.revision), 0
         for holder in run.backfill_for:
             yield ("backfill", holder), 0
         if run.stop_by_ms:

@@ -5,10 +5,12 @@ expected run time, divided by the number of such jobs that the pool can run at o
 decide nothing within the region, so they may rely on what users claim.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import cache, partial
 
 from intertie.base.values import Value
 from intertie.model.pool import ResourceRequest
+from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.rules.scheduling.settings import QueuePolicy
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation, SchedulingPlan
@@ -28,6 +30,8 @@ class StartEstimate(Value, frozen=True):
     position: int
     start_ms: int
     reservation: Reservation | None
+    is_known: bool = True
+    """False if a workspace or a service must stop first. The wait is then `UNKNOWN_WAIT_MS`."""
 
 
 class StartEstimator:
@@ -52,6 +56,8 @@ class StartEstimator:
         cursor, position = QueueCursor(state), 0
         next_start_ms: dict[bool, float] = {}  # Jobs with devices do not delay those without.
         min_run_ms = 0
+        stalled = [each for each in plan.reservations if self._is_stalled(state, each)]
+        is_behind_stalled = cache(partial(_is_behind, state, stalled))
         for group, job in _holders_first(state, plan, cursor):
             if not (slots := self._count_slots(state, job.resources)):
                 cursor.skip(group)
@@ -60,6 +66,11 @@ class StartEstimator:
             if job.key in placed:
                 continue
             has_devices, reservation = job.resources.devices > 0, reservations.get(job.key)
+            position += 1
+            if reservation in stalled or (reservation is None and is_behind_stalled(job.resources)):
+                unknown_ms = state.now_ms + UNKNOWN_WAIT_MS
+                yield StartEstimate(job, position, unknown_ms, reservation, is_known=False)
+                continue
             earlier_ms = next_start_ms.get(has_devices)
             if reservation is not None:
                 start_ms = self._reserved_start_ms(state, reservation)
@@ -68,11 +79,20 @@ class StartEstimator:
                 start_ms = earlier_ms or state.now_ms + self._predicted_ms(state, job)
             run_ms = _run_ms(job, max(min_run_ms, self._predicted_ms(state, job)))
             next_start_ms[has_devices] = max(earlier_ms or 0, start_ms) + run_ms / slots
-            position += 1
             yield StartEstimate(job, position, round(start_ms), reservation)
+
+    def _is_stalled(self, state: ClusterState, reservation: Reservation) -> bool:
+        """Return whether a job waits for a run that has no end, and that it cannot preempt."""
+        preemption = Preemption(self.policy, state.running, state.now_ms)
+        return not reservation.is_preempting and any(
+            run.is_endless and not preemption.free_by_ms(reservation.job, run)
+            for run in _blockers(state, reservation)
+        )
 
     def _predicted_ms(self, state: ClusterState, job: Job) -> float:
         """Return the project's prediction, or the region's average for jobs that it leaves out."""
+        if job.info.interactive and job.timeout_ms:
+            return job.timeout_ms
         if job.is_preemptible or job.info.interactive:
             return DEFAULT_RUN_MS if self._typical_ms is None else self._typical_ms
         return state.queue.expected_ms(job)
@@ -129,6 +149,21 @@ def _holders_first(
         if holder is None or holder.key != job.key:
             yield group, job
         priority = job.priority
+
+
+def _is_behind(
+    state: ClusterState, stalled: Sequence[Reservation], request: ResourceRequest
+) -> bool:
+    """Return whether a request without a reservation must wait as long as one of `stalled`."""
+    if not stalled:
+        return False
+    _, first_to_end = state.running.by_end()[0]
+    nodes = {node for each in stalled for node in each.nodes}
+    return (
+        state.running.by_key[first_to_end].is_endless
+        or any(each.job.resources == request for each in stalled)
+        or not state.capacity.fits(request, excluded=nodes)
+    )
 
 
 def _blockers(state: ClusterState, reservation: Reservation) -> Iterator[RunningJob]:

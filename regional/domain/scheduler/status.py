@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from itertools import chain, islice
 
 from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
 from intertie.model.days import day_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
@@ -71,9 +72,14 @@ class QueueReporter:
             for each in self._estimates(state)
             if abs(state.now_ms - each.job.queued_ms) >= _PERIOD_MS
         ]
+        shortages: dict[ResourceRequest, str] = {}
         for estimate in waiting:
             run = self.runs.by_key[estimate.job.key]
-            wait = self._wait(estimate, state, largest.get(estimate.job.priority, 0.0))
+            request = estimate.job.resources
+            if request not in shortages or estimate.reservation is not None:
+                shortages[request] = _describe_shortage(state, estimate)
+            largest_share = largest.get(estimate.job.priority, 0.0)
+            wait = self._wait(estimate, state, largest_share, shortages[request])
             if updates < _MAX_UPDATES and _differs(run.wait, wait, state.now_ms):
                 updates += 1
                 self.controller.update(run, transition(run, run.state, wait=wait))
@@ -123,7 +129,7 @@ class QueueReporter:
             resources=job.resources,
             attained_ms=job.info.attained_ms,
             queued_ms=job.queued_ms,
-            next_ms=estimate.start_ms,
+            next_ms=estimate.start_ms if estimate.is_known else 0,
         )
 
     def _largest_preemptible_shares(self, state: ClusterState) -> dict[int, float]:
@@ -137,7 +143,9 @@ class QueueReporter:
                 largest[priority] = max(largest.get(priority, 0.0), share)
         return largest
 
-    def _wait(self, estimate: StartEstimate, state: ClusterState, largest_share: float) -> Wait:
+    def _wait(
+        self, estimate: StartEstimate, state: ClusterState, largest_share: float, shortage: str
+    ) -> Wait:
         job = estimate.job
         reservation = estimate.reservation
         position = estimate.position
@@ -155,26 +163,63 @@ class QueueReporter:
                 parts.append(f"the runs before it end by {_format_utc(reservation.start_by_ms)}")
             else:
                 parts.append("a run that must end first has no timeout")
+        if shortage:
+            parts.append(shortage)
         share = _held_per_weight(state, job.priority, job.project, service_rate(job.resources))
         if share < largest_share and not (reservation and reservation.is_preempting):
             parts.append("it may start earlier by preempting a project that is above its share")
         if state.queue.is_sorted_by_length(job):
             length = _format_minutes(state.queue.expected_ms(job))
             parts.append(f"it counts as {length} long, so shorter runs may pass")
-        if pilots := self.outlook(job.resources, job.project, job).detail:
-            parts.append(pilots)
+        pilots = self.outlook(job.resources, job.project, job)
+        if pilots.detail:
+            parts.append(pilots.detail)
         quota = None if job.is_native else state.quota
         is_lent = quota is None or quota.could_admit(job.project, job.resources)
+        next_step = "estimated start"
+        next_ms = 0
         if not is_lent:
             parts.append("it waits until the owner lends more")
+            next_step = ""
+        elif estimate.is_known:
+            next_ms = max(estimate.start_ms, state.now_ms)
+        elif pilots.wait_ms:
+            next_ms = state.now_ms + pilots.wait_ms
+        else:
+            next_step = "starts when a workspace or service stops"
         return Wait(
             reason=WaitReason.GANG_WAIT if job.resources.nodes > 1 else WaitReason.QUEUED_IN_REGION,
             detail="; ".join(parts),
             since_ms=job.queued_ms,
-            next="estimated start" if is_lent else "",
-            next_ms=max(estimate.start_ms, state.now_ms) if is_lent else 0,
+            next=next_step,
+            next_ms=next_ms,
             position=position,
         )
+
+
+def _describe_shortage(state: ClusterState, estimate: StartEstimate) -> str:
+    """Say what a job lacks on a reserved node, or else on a suitable one. Return "" if nothing."""
+    job = estimate.job
+    request = job.resources
+    if estimate.reservation is not None:
+        node_ids = estimate.reservation.nodes
+    elif state.nodes.fits(request, job.project):
+        return ""
+    else:
+        suitable = state.capacity.fitting_nodes(request, excluded=job.excluded)
+        node_ids = tuple(node.id for node in islice(suitable, request.nodes))
+    only_devices = changed(request, cpu=0, memory=0, disk=0)
+    for node in filter(None, map(state.nodes.nodes.get, node_ids)):
+        has_devices = not request.devices or state.nodes.has_space(node, only_devices, job.project)
+        has_enough = {
+            "accelerators": has_devices,
+            "CPU": node.cpu >= request.cpu,
+            "memory": node.memory >= request.memory,
+            "disk": node.disk >= request.disk,
+        }
+        if missing := [name for name, is_enough in has_enough.items() if not is_enough]:
+            return f"{node.id} lacks free {' and '.join(missing)}"
+    return ""
 
 
 def _held_per_weight(state: ClusterState, priority: int, project: str, added: float = 0.0) -> float:

@@ -93,6 +93,8 @@ class JobTracker:
             return
         self.running.put(after, now_ms)
         self.queue.weights.setdefault(after.job.project, after.job.info.weight)
+        if after.job.revision and after.stop_by_ms and self.queue.replicas:
+            self.loop.request_pass()  # Its successor must get a reservation before it ends.
         was_staging = before is not None and before.is_staging
         if was_staging and (at_ms := self.running.first_served_ms(after)) is not None:
             self.loop.request_pass(max(1, at_ms - now_ms))

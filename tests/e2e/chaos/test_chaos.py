@@ -69,7 +69,7 @@ WORK = (
 )
 CPU, MEMORY = 200, 64 << 20
 """Resources of a task made by `User.spec`."""
-NODE = NodeCapability(cpu=2_000, memory=2 << 30, disk=4 << 30, architecture="")
+NODE = NodeCapability(cpu=2_000, memory=4 << 30, disk=8 << 30, architecture="")
 CHANGES: Mapping[str, Any] = {
     "federation": {
         "timing": {"heartbeat": "1s", "lease": "20s", "unknown_after": "3s"},

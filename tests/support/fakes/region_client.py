@@ -67,6 +67,7 @@ LARGE_POOL = NodeClass(
     max_disk=1 << 40,
     free_cpu=6_400_000,
     free_memory=512 << 40,
+    free_disk=512 << 40,
 )
 """A hundred large, idle nodes."""
 

@@ -296,10 +296,10 @@ def test_the_examples_fit_a_development_node() -> None:
         assert resources.disk <= parse_bytes(configs.AGENT_DISK), path
 
 
-def test_a_default_workspace_fits_an_agent() -> None:
+def test_a_default_workspace_leaves_half_of_an_agent_to_its_tasks() -> None:
     sizes = dict(each.split("=") for each in DEFAULT_SIZES)
-    assert parse_bytes(sizes["resources.memory"]) <= parse_bytes(configs.AGENT_MEMORY)
-    assert parse_bytes(sizes["resources.disk"]) <= parse_bytes(configs.AGENT_DISK)
+    assert 2 * parse_bytes(sizes["resources.memory"]) <= parse_bytes(configs.AGENT_MEMORY)
+    assert 2 * parse_bytes(sizes["resources.disk"]) <= parse_bytes(configs.AGENT_DISK)
 
 
 def test_concurrent_changes_of_the_description_are_complete_and_kept(tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ from intertie.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
-from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState, TaskState
 from intertie.model.task import Task
 from intertie.wire.tasks import SERVICE, SPEC
 from serverlib.runtime.effects import Fail
@@ -568,3 +568,33 @@ def test_only_replicas_with_useful_devices_stop(
     old: Accelerators, new: Accelerators, count: int
 ) -> None:
     assert replicas_to_stop(Resources(accelerators=old), Resources(accelerators=new)) == count
+
+
+@pytest.mark.parametrize("is_reclaimed", [True, False])
+def test_a_service_returns_if_the_region_with_all_replicas_goes_for_good(
+    world: World, is_reclaimed: bool
+) -> None:
+    world.deploy(service_spec(replicas=Replicas(min=2, max=2)), 6)
+    assert world.ready == {"core": 2}
+    if is_reclaimed:
+        world.slots["core"] = 0
+        for task in world.tasks():
+            world.harness.end(task, Outcome.RECLAIMED, region="core")
+    else:
+        world.harness.disconnect("core")
+        del world.harness.sessions["core"]
+    world.run(10)
+    assert world.ready == {"edge": 2}
+
+
+@pytest.mark.parametrize(("mode", "ready"), [(OnDisconnect.STAY, 0), (OnDisconnect.MOVE, 1)])
+def test_a_lost_replica_holds_the_hourly_budget_while_it_may_be_running(
+    mode: OnDisconnect, ready: int
+) -> None:
+    world = World(CoreHarness(serves=True, price_list=PRICES))
+    spec = service_spec(budget=Budget(per_hour=Money("EUR", 3_600)))
+    world.deploy(changed(spec, tolerance=changed(spec.tolerance, on_disconnect=mode)), 6)
+    world.harness.disconnect("core")
+    del world.harness.sessions["core"]
+    world.run(60)
+    assert sum(world.ready.values()) == ready

@@ -52,7 +52,10 @@ QUEUE: View[QueuedRun] = View(
         Column("PRIORITY", lambda run: run.priority),
         Column("NEEDS", lambda run: _needs(run.resources)),
         Column("WAITED", lambda run: format_age(run.queued_ms), wide=True),
-        Column("START", lambda run: f"in about {format_time_left(run.next_ms)}"),
+        Column(
+            "START",
+            lambda run: f"in about {format_time_left(run.next_ms)}" if run.next_ms else "unknown",
+        ),
         Column("DEVICE HOURS", lambda run: _hours(run.attained_ms), wide=True),
     ),
     lambda run: run.task,

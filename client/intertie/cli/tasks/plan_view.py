@@ -20,6 +20,7 @@ from intertie.formats.text import (
     with_due_time,
 )
 from intertie.model.decision import Decision
+from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Task, Verdict, Weight
@@ -237,6 +238,8 @@ def _advantage(plan: Plan) -> str:
 
 
 def _ends_ms(verdict: Verdict) -> int:
+    if verdict.position and verdict.expected_wait_ms is None and not verdict.units_now:
+        return UNKNOWN_WAIT_MS
     return (verdict.success_ms or 0) + (verdict.expected_wait_ms or 0)
 
 

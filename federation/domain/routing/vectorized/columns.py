@@ -30,7 +30,7 @@ _BY_ROW = (
     "saturation",
     "reclaim_risk",
 )
-_FREE = ("nodes", "free_cpu", "free_memory")
+_FREE = ("nodes", "free_cpu", "free_memory", "free_disk")
 _SIZES = ("max_cpu", "max_memory", "max_disk", "max_devices", "device_memory", "unified_memory")
 
 

@@ -81,6 +81,8 @@ class Slice:
             memory = np.where(request.device_memory < slots["unified_memory"], total, memory)
         per_node = np.minimum(slots["max_cpu"] // request.cpu, slots["max_memory"] // memory)
         units = np.minimum(slots["free_cpu"] // request.cpu, slots["free_memory"] // memory)
+        if request.disk:
+            np.minimum(units, slots["free_disk"] // request.disk, out=units)
         if request.devices:
             is_compatible_kind &= slots["device_memory"] >= request.device_memory
             np.minimum(per_node, slots["max_devices"] // request.devices, out=per_node)

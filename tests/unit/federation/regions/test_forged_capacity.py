@@ -58,7 +58,8 @@ def forged_class(rng: random.Random) -> NodeClass:
             name: pick(INT32) for name in ("max_linked", "link_bandwidth", "saturated", "startable")
         },
         **{
-            name: pick(INT64) for name in ("max_memory", "max_disk", "device_memory", "free_memory")
+            name: pick(INT64)
+            for name in ("max_memory", "max_disk", "device_memory", "free_memory", "free_disk")
         },
         "model": pick((*TEXTS, "T4")),
         "partition": pick((1, 143, 1_000)),

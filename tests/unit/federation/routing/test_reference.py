@@ -62,6 +62,7 @@ classes = st.builds(
     device_memory=st.sampled_from([0, 40 * GIB, 80 * GIB]),
     free_cpu=st.integers(0, 32_000),
     free_memory=st.integers(0, 200 * GIB),
+    free_disk=st.integers(0, 200 * GIB),
     free_blocks=st.dictionaries(st.sampled_from([1, 2, 4, 8]), st.integers(0, 3), max_size=3),
     software=st.sampled_from([{}, {"cuda": "12.4"}, {"cann": "8.0"}]),
 )
@@ -312,7 +313,9 @@ def test_unused_node_kinds_are_dropped() -> None:
     for revision in range(500):
         member = router._fleet.members[NAMES[0]]
         assert member.summary is not None
-        other = changed(had[0], free_cpu=3_000, free_memory=GIB, tags={"build": str(revision)})
+        other = changed(
+            had[0], free_cpu=3_000, free_memory=GIB, free_disk=GIB, tags={"build": str(revision)}
+        )
         router._fleet.update(member, summary=changed(member.summary, classes=(other,)))
         free = router.candidate_set(scheduling_class, NOW).free
         assert free[router.regions.index(NAMES[0])] == 1
@@ -350,6 +353,7 @@ def test_old_failures_decay_despite_unchanged_summaries() -> None:
         max_disk=GIB,
         free_cpu=8_000,
         free_memory=GIB,
+        free_disk=GIB,
     )
     summary = Summary(region="eu", incarnation="i", revision=1, jurisdiction="DE", classes=(has,))
     member = fleet.attach(1, hello("eu", "DE"), NOW)

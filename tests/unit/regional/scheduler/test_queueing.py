@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from federation.domain.routing.fitting import free_units
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.arrays import member_id
 from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, Offer, OfferRequest, RunUpdate
 from intertie.model.lending import Lending, ProjectCap, Quantity
@@ -21,8 +23,10 @@ from intertie.model.spec import (
     Priority,
     Resources,
     RunSpec,
+    ServiceSpec,
     TaskSpec,
     Tolerance,
+    WorkspaceSpec,
 )
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch
@@ -30,8 +34,10 @@ from intertie.model.validate import resource_requests
 from intertie.rules.scheduling.order import OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
 from regional.domain.events import CreateNative, SchedulerChanged, SetLending
+from regional.domain.nodes.classes import NodeClasses
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
+from regional.domain.scheduler.loop import SchedulingLoop
 from serverlib.runtime.effects import Tick
 from tests.support.configs import region_site
 from tests.support.regional import (
@@ -46,7 +52,8 @@ from tests.support.regional import (
 )
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
-NODE = changed(CAPABILITY, cpu=64_000, memory=512 << 30, devices=gpus(8))
+SERVING = {"services": "true", "task_network": "filtered"}
+NODE = changed(CAPABILITY, cpu=64_000, memory=512 << 30, devices=gpus(8), sandbox_tags=SERVING)
 GUARANTEED, OPPORTUNISTIC = Priority.GUARANTEED, Priority.OPPORTUNISTIC
 
 
@@ -592,3 +599,101 @@ def test_bypassed_run_goes_before_a_project_with_less_usage(limit: str, is_first
     wait(pool, 2 * MINUTE)
     pool.report_ended("n1", passing)
     assert tasks(pool.report_ended("n1", running), StartRun) == [bypassed if is_first else other]
+
+
+# --- services and workspaces ---------------------------------------------------------------------
+
+
+def replica(devices: int, name: str = "web", **more: Any) -> TaskSpec:
+    return job(devices, name=name, service=ServiceSpec(), **more)
+
+
+def replica_name(revision: int, index: int = 0) -> str:
+    return member_id(task_name(revision << 24), index)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "replicas", "expected"), [(1, 2, [2]), (2, 4, [2, 2]), (6, 6, [2, 2, 2])]
+)
+@pytest.mark.parametrize("in_one_pass", [False, True])
+def test_the_replicas_of_each_revision_spread_over_three_nodes(
+    pool: Region, nodes: int, replicas: int, expected: list[int], in_one_pass: bool
+) -> None:
+    for number in range(2, nodes + 1):
+        pool.attach(f"n{number}", capability=NODE)
+    for revision in (1, 2):
+        names = [replica_name(revision, index) for index in range(replicas)]
+        with pytest.MonkeyPatch.context() as patch:
+            if in_one_pass:
+                patch.setattr(SchedulingLoop, "schedule", lambda _: None)
+            for name in names:
+                pool.assign(replica(1), name)
+        wait(pool, 1)
+        assert all(pool.run(name).node for name in names)
+        assert list(Counter(pool.run(name).node for name in names).values()) == expected
+
+
+@pytest.mark.parametrize("drain_ms", [0, 10 * MINUTE])
+@pytest.mark.parametrize(
+    ("old", "new", "is_reserved"),
+    [
+        (replica(8), replica(8), True),
+        (replica(8), replica(8, "other"), False),
+        (replica(1), replica(8), False),
+        (replica(8, interruptible=True), replica(8), False),
+    ],
+)
+def test_an_update_gets_what_its_old_replica_frees_but_cannot_otherwise_pass_the_queue(
+    pool: Region, old: TaskSpec, new: TaskSpec, is_reserved: bool, drain_ms: int
+) -> None:
+    first = start(pool, old, task=replica_name(1))
+    rival, _ = pool.assign(job(8))
+    wait(pool, 1_000)
+    second, _ = pool.assign(new, replica_name(2))
+    pool.from_federation(CancelRun(task=first.task, epoch=Epoch(1, 1), reason="replaced"))
+    wait(pool, drain_ms)
+    assert tasks(stopped(pool, first), StartRun) == [second if is_reserved else rival]
+
+
+@pytest.mark.parametrize("blocker", [replica(8), job(8, workspace=WorkspaceSpec())])
+def test_a_run_without_an_end_gives_no_start_estimate(pool: Region, blocker: TaskSpec) -> None:
+    start(pool, blocker)
+    queued = [pool.assign(job(devices))[0] for devices in (8, 8, 1)]
+    wait(pool, 2_000)
+    for task in queued:
+        status = present(pool.run(task).wait)
+        assert (status.next, status.next_ms) == ("starts when a workspace or service stops", 0)
+        assert "n1 lacks free accelerators" in status.detail
+    assert offer(pool, job(8)).expected_wait_ms > 30 * DAY
+
+
+def test_a_reservation_prefers_a_run_that_ends_to_a_younger_service(pool: Region) -> None:
+    start(pool, job(8))
+    pool.attach("n2", capability=NODE)
+    wait(pool, 1_000)
+    start(pool, replica(8))
+    task, _ = pool.assign(job(8))
+    wait(pool, 2_000)
+    status = present(pool.run(task).wait)
+    assert "n1 is reserved" in status.detail
+    assert status.next == "estimated start"
+
+
+def test_a_workspace_is_expected_to_reach_its_timeout(pool: Region) -> None:
+    start(pool, job(8, timeout=DAY, workspace=WorkspaceSpec()))
+    assert offer(pool, job(8)).expected_wait_ms == pytest.approx(DAY, abs=MINUTE)
+
+
+def test_a_queued_run_names_what_it_lacks(pool: Region) -> None:
+    start(pool, changed(job(0), resources=Resources(memory=NODE.memory, disk=NODE.disk)))
+    task, _ = pool.assign(job(1))
+    wait(pool, 2_000)
+    assert "n1 lacks free memory and disk" in present(pool.run(task).wait).detail
+
+
+def test_free_units_count_the_disk(pool: Region) -> None:
+    spec = changed(job(0), resources=Resources(disk=NODE.disk // 3))
+    start(pool, spec)
+    classes = NodeClasses()
+    classes.count(pool.core.pool.available().nodes["n1"], 1)
+    assert free_units(resource_requests(spec)[0], classes.summary()) == 2

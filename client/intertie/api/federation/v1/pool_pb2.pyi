@@ -193,7 +193,7 @@ class ResourceRequest(_message.Message):
     def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., device_models: _Optional[_Iterable[str]] = ..., device_vendors: _Optional[_Iterable[str]] = ..., architectures: _Optional[_Iterable[str]] = ..., software: _Optional[_Iterable[str]] = ..., requires: _Optional[_Iterable[str]] = ..., nodes: _Optional[int] = ..., sharing: _Optional[str] = ..., fraction_millis: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., topology: _Optional[str] = ..., preferred_topology: _Optional[str] = ..., rdma: bool = ..., native: bool = ..., max_share: _Optional[int] = ...) -> None: ...
 
 class NodeClass(_message.Message):
-    __slots__ = ("architecture", "vendor", "model", "nodes", "max_cpu_millis", "max_memory_bytes", "max_disk_bytes", "max_devices", "device_memory_bytes", "free_cpu_millis", "free_memory_bytes", "free_blocks", "software", "tags", "declared", "partition", "max_linked", "link_bandwidth", "free_shares", "locations", "is_secondary", "saturated", "startable", "cpu_per_device", "memory_per_device", "disk_per_device")
+    __slots__ = ("architecture", "vendor", "model", "nodes", "max_cpu_millis", "max_memory_bytes", "max_disk_bytes", "max_devices", "device_memory_bytes", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_blocks", "software", "tags", "declared", "partition", "max_linked", "link_bandwidth", "free_shares", "locations", "is_secondary", "saturated", "startable", "cpu_per_device", "memory_per_device", "disk_per_device")
     class FreeBlocksEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -233,6 +233,7 @@ class NodeClass(_message.Message):
     DEVICE_MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     FREE_CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
     FREE_MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FREE_DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
     FREE_BLOCKS_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
@@ -259,6 +260,7 @@ class NodeClass(_message.Message):
     device_memory_bytes: int
     free_cpu_millis: int
     free_memory_bytes: int
+    free_disk_bytes: int
     free_blocks: _containers.ScalarMap[int, int]
     software: _containers.ScalarMap[str, str]
     tags: _containers.ScalarMap[str, str]
@@ -274,7 +276,7 @@ class NodeClass(_message.Message):
     cpu_per_device: int
     memory_per_device: int
     disk_per_device: int
-    def __init__(self, architecture: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., nodes: _Optional[int] = ..., max_cpu_millis: _Optional[int] = ..., max_memory_bytes: _Optional[int] = ..., max_disk_bytes: _Optional[int] = ..., max_devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_blocks: _Optional[_Mapping[int, int]] = ..., software: _Optional[_Mapping[str, str]] = ..., tags: _Optional[_Mapping[str, str]] = ..., declared: _Optional[_Iterable[str]] = ..., partition: _Optional[int] = ..., max_linked: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., free_shares: _Optional[_Mapping[int, int]] = ..., locations: _Optional[_Iterable[_Union[NodesAt, _Mapping]]] = ..., is_secondary: bool = ..., saturated: _Optional[int] = ..., startable: _Optional[int] = ..., cpu_per_device: _Optional[int] = ..., memory_per_device: _Optional[int] = ..., disk_per_device: _Optional[int] = ...) -> None: ...
+    def __init__(self, architecture: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., nodes: _Optional[int] = ..., max_cpu_millis: _Optional[int] = ..., max_memory_bytes: _Optional[int] = ..., max_disk_bytes: _Optional[int] = ..., max_devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_blocks: _Optional[_Mapping[int, int]] = ..., software: _Optional[_Mapping[str, str]] = ..., tags: _Optional[_Mapping[str, str]] = ..., declared: _Optional[_Iterable[str]] = ..., partition: _Optional[int] = ..., max_linked: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., free_shares: _Optional[_Mapping[int, int]] = ..., locations: _Optional[_Iterable[_Union[NodesAt, _Mapping]]] = ..., is_secondary: bool = ..., saturated: _Optional[int] = ..., startable: _Optional[int] = ..., cpu_per_device: _Optional[int] = ..., memory_per_device: _Optional[int] = ..., disk_per_device: _Optional[int] = ...) -> None: ...
 
 class Summary(_message.Message):
     __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending", "cached", "profile", "cpu_pressure", "device_pressure", "grid")
