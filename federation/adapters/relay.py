@@ -186,7 +186,7 @@ def _unreachable(region: str) -> IntertieError:
     return error(
         Reason.REGION_UNREACHABLE,
         f"Region {region} is unreachable.",
-        remedy="Try again when it has reconnected. Its data is not lost.",
+        remedy="Try again when it has reconnected.",
         metadata={"region": region},
         retry_after_ms=2_000,
     )

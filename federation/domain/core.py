@@ -448,7 +448,9 @@ class FederationCore:
             self.accounts,
             self.projects.get,
             self.explainer.wait_of,
+            lambda: map(self.services.describe, self.catalog.services.values()),
         )
+        self.services.on_revision_failed = self._notifications.on_revision_failed
         fences = RunFences(
             effects, timing, fleet, registry, tasks, self.ledger, self._inventory.is_missing
         )
@@ -634,7 +636,7 @@ class FederationCore:
             case events.EndedTasksRead():
                 self.copies.departures.on_tasks_read(event)
             case events.ProducersRead():
-                self.copies.inputs.on_read(event)
+                self.copies.inputs.on_read(changed(event, tasks=self.copies.newest(event.tasks)))
             case events.PurgeTasks() | events.DeleteTasks():
                 self._remove_tasks(event)
             case events.PurgeDecisions():
@@ -756,6 +758,7 @@ class FederationCore:
             self.copies.on_tasks_deleted(event.tasks)
             purge_tasks(event, self.tasks, self.ledger, self.effects)
         else:
+            event = changed(event, tasks=self.copies.newest(event.tasks))
             self.copies.on_tasks_deleted(task.id for task in event.tasks)
             delete_tasks(event, self.tasks, self.ledger, self.registry, self.effects)
 

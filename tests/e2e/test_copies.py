@@ -14,6 +14,7 @@ import pytest
 
 from devcluster.plan import read_plan
 from intertie.base.values import changed
+from intertie.errors import IntertieError
 from intertie.formats.specwriter import format_spec
 from intertie.model.spec import (
     CheckpointSpec,
@@ -107,6 +108,10 @@ def held(task: Task) -> dict[str, int]:
     return {copy.region: copy.checkpoint.step for copy in task.copies if copy.checkpoint}
 
 
+def has_output_copy(task: Task) -> bool:
+    return any(run.copied_to == ("east",) for run in task.runs)
+
+
 async def cli(cluster: RealCluster, *arguments: str | Path) -> str:
     context = "dev-admin" if arguments[0] == "region" else "dev"
     result = await asyncio.to_thread(cluster.cli, "--context", context, *arguments)
@@ -136,8 +141,10 @@ async def wait_for_event(cluster: RealCluster, task: Task, text: str) -> None:
     await eventually(check, every_s=1)
 
 
-async def test_task_resumes_from_the_copy_when_its_region_is_destroyed() -> None:
+async def test_task_resumes_from_the_copy_when_its_region_is_destroyed(tmp_path: Path) -> None:
     async with federation(WEST, EAST) as (cluster, user):
+        done = await user.submit("echo weights > $INTERTIE_OUTPUT_DIR/model", placement=IN_WEST)
+        await user.wait_until(done, has_output_copy, "a copy of the outputs")
         task = await user.submit(SAVE_ONCE, "7", move=True, placement=IN_WEST, checkpoint=OFTEN)
         await user.wait_until(task, lambda t: held(t) == {"east": 1}, "a copy")
         assert "east (snapshot 1, saved" in await cli(cluster, "task", "show", task.id)
@@ -149,6 +156,8 @@ async def test_task_resumes_from_the_copy_when_its_region_is_destroyed() -> None
             ("east", Outcome.SUCCEEDED),
         ]
         assert await user.logs(task) == b"resumed 7\n"
+        (model,) = await user.client.download_outputs(str(done.name), tmp_path)
+        assert model.read_text() == "weights\n"
 
 
 @pytest.mark.heavy
@@ -416,7 +425,7 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
         service = await user.submit(serve, name="api", model_weights=reading(source), **fields)
         reader = await user.submit("cat model/0/model", data=reading(sweep))
         for producer in (source, await user.client.find_task(f"{sweep.id}[0]")):
-            await user.wait_until(producer, lambda t: t.runs[0].copied_to == ("east",), "a copy")
+            await user.wait_until(producer, has_output_copy, "a copy")
 
         await asyncio.to_thread(destroy, cluster, "west")
         await lend_east(cluster, user, takes_runs=True)
@@ -432,3 +441,46 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
         await user.client.delete_service("api")  # It may have taken the node that `queued` needs.
         queued = await user.wait_until(queued, lambda t: t.state is TaskState.PENDING, "its return")
         assert (queued.attempts, [run.outcome for run in queued.runs]) == (0, [Outcome.EVICTED])
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(600)
+async def test_user_follows_the_advice_for_outputs_without_a_copy(tmp_path: Path) -> None:
+    # The last snapshot and the outputs of the training do not fit into east.
+    training = """cd $INTERTIE_OUTPUT_DIR; state=$INTERTIE_CHECKPOINT_DIR/state
+    if [ -e $state ]; then echo resumed >> result; exit; fi
+    echo began > result; echo 1 > $state; while [ ! -e "$1" ]; do sleep 0.1; done
+    head -c 6000000 /dev/urandom > model; cp model $TMPDIR; mv $TMPDIR/model $state"""
+    write = "cd $INTERTIE_OUTPUT_DIR; echo ok > result; head -c $1 /dev/urandom > model"
+    async with federation(WEST, EAST, east_space="5MB") as (cluster, user):
+        go, only_one = cluster.layout.root / "go", changed(OFTEN, copies=1)
+        specs = [
+            user.spec(write, "3000000", name="displaced"),
+            user.spec(write, "3000000", name="kept", residency=IN_GERMANY),
+            user.spec(write, "1", name="sweep", array=2, checkpoint=only_one, residency=IN_GERMANY),
+            user.spec(training, str(go), name="train", checkpoint=OFTEN),
+        ]
+        for spec in specs:
+            (tmp_path / spec.name).write_text(format_spec(spec))
+            task = await user.create(changed(spec, placement=IN_WEST))
+            if spec.checkpoint is None:
+                await user.wait_until(task, has_output_copy, "a copy of the outputs")
+            elif not spec.array:
+                await user.wait_until(task, lambda t: bool(held(t)), "a copy")
+                go.touch()
+            await user.wait(task)
+        await asyncio.to_thread(destroy, cluster, "west")
+        await cli(cluster, "task", "outputs", "kept", "--download", tmp_path / "copy")
+        assert (tmp_path / "copy/result").read_text() == "ok\n"
+
+        results = {"train": "began\nresumed\n", "sweep[1]": "ok\n", "displaced": "ok\n"}
+        for name, expected in results.items():
+            directory = tmp_path / "results" / name
+            lost = await user.client.find_task(name)
+            with pytest.raises(IntertieError, match="no reachable region has a copy") as refusal:
+                await user.client.download_outputs(str(lost.name), directory)
+            (options,) = re.findall("`intertie submit TASK.yaml(.*?)`", refusal.value.remedy)
+            file = tmp_path / name.partition("[")[0]
+            await cli(cluster, "submit", file, *options.split(), "--wait")
+            await cli(cluster, "task", "outputs", name, "--download", directory)
+            assert (directory / "result").read_text() == expected

@@ -19,7 +19,7 @@ MAX_EXCEPTION_BYTES, MAX_OUTPUT_BYTES = 16 << 20, 1 << 20
 """Limits on the frames that the client formats as text, which takes much more memory."""
 STREAM_WINDOW_BYTES = 16 << 20
 """A generator pauses when the caller has this much to read, as counted by `item_bytes`."""
-CALLS_FILE, RESULTS_FILE = "intertie-calls", "results"
+CALLS_FILE, RESULTS_FILE = "intertie-calls", "intertie-results"
 _HEADER = struct.Struct(">BI")
 MAX_FRAME_BYTES = _HEADER.size + MAX_VALUE_BYTES
 

@@ -32,6 +32,8 @@ TRUST_DOMAIN = re.compile(rf"(?=.{{1,255}}\Z){_DNS_LABEL}(\.{_DNS_LABEL})*")
 TASK_ID = re.compile(_TASK_ID)
 REQUEST_ID = re.compile(_UUID)
 _LABEL_PREFIX = rf"(?=[^/]{{1,253}}/){_DNS_LABEL}(\.{_DNS_LABEL})*/"
+PIPELINE_LABEL = "pipeline"
+"""The label that the tasks of one submission of a pipeline share."""
 USER_LABEL = "intertie:user"
 """Names the submitter in charges. It is not a valid `LABEL_KEY`, so no task can forge it."""
 NAME_LABEL = "intertie:name"

@@ -236,7 +236,7 @@ class Run(Value, frozen=True, kw_only=True):
     inherited_writers: tuple[str, ...] = ()
     """The regions that had written the checkpoint that the run was given."""
     copied_to: tuple[str, ...] = ()
-    """The regions that got a copy of the logs and outputs, because another task reads them."""
+    """The regions that got a copy of the logs and outputs. A full region may delete it."""
     may_be_alive: bool = False
     """Whether a user has fenced the run. Nobody has then verified that it stopped."""
     seen_ms: int = 0

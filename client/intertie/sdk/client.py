@@ -43,7 +43,7 @@ from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.dependencies import upstreams_of
 from intertie.model.lending import WhatIfReclaim
-from intertie.model.names import TaskName, full_name
+from intertie.model.names import PIPELINE_LABEL, TaskName, full_name
 from intertie.model.outputs import TaskOutput
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
@@ -74,7 +74,7 @@ from intertie.sdk.calls.names import find_task
 from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
 from intertie.sdk.calls.payloads import PayloadSender, with_details
-from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, steps_from, with_ids
+from intertie.sdk.calls.pipelines import link, standalone, steps_from, with_ids
 from intertie.sdk.calls.project_residency import ProjectResidency
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret

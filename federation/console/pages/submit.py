@@ -29,12 +29,13 @@ from intertie.formats.specfile import parse_pipeline
 from intertie.formats.specwriter import format_spec
 from intertie.model.arrays import indexes_of
 from intertie.model.inputs import BLOB, LOCAL, items_of
+from intertie.model.names import PIPELINE_LABEL
 from intertie.model.spec import Budget, DataItem, FileRef, TaskSpec
 from intertie.model.task import Lineage
 from intertie.sdk.calls.latency import needs_measuring
 from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender
-from intertie.sdk.calls.pipelines import PIPELINE_LABEL, standalone
+from intertie.sdk.calls.pipelines import standalone
 from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.client import Client
 from intertie.wire.canonical import encode_spec

@@ -9,10 +9,10 @@ from starlette.responses import Response
 from federation.console.pages.project_choice import choose_project
 from federation.console.pages.task_columns import ListedUsage
 from intertie.errors import IntertieError, invalid
+from intertie.model.names import PIPELINE_LABEL
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.calls.names import quoted
-from intertie.sdk.calls.pipelines import PIPELINE_LABEL
 from intertie.sdk.client import Client
 from serverlib.console.visit import Visit
 

@@ -1,4 +1,4 @@
-"""Keep enough copies of checkpoints and inputs, and hand over the data of regions that leave.
+"""Keep enough copies of checkpoints and outputs, and hand over the data of regions that leave.
 
 `_reconcile` compares one task with what it should have. A holder is recorded in the task before it
 is asked, so that a deletion reaches it. Its snapshot is recorded when it is complete, and only then
@@ -20,6 +20,7 @@ from federation.domain.copies.holdings import (
     reliable_holdings,
     successors,
     wanted_copies,
+    wants_output_copies,
     with_copy,
     with_primary,
     with_results_copy,
@@ -47,7 +48,8 @@ from serverlib.runtime.timers import earliest
 BACKOFF_NS = 120 * NS_PER_S
 """How long a holder is not asked again for a task after a failure."""
 LAST_COPY_NS = 600 * NS_PER_S
-"""How long after the end of a task a holder is sought for its last snapshot."""
+"""How long after the end of a task a holder is sought for its last snapshot and its outputs."""
+_MAX_RECENT = 256
 
 
 @dataclass(slots=True)
@@ -67,6 +69,11 @@ class _CopyState:
     """A snapshot that a holder found to be missing or damaged."""
     reported: set[tuple[str, str]] = field(default_factory=set)
     """The problems that already have an event."""
+    lacks_holder: bool = False
+    """Whether the current reconciliation has found no region for a required copy."""
+    warn_ns: int = 0
+    """When that becomes an event, or 0."""
+    is_checkpoint_spare: bool = False
 
 
 class CopyController:
@@ -83,6 +90,7 @@ class CopyController:
     ) -> None:
         self._effects = effects
         self._fleet = fleet
+        self._registry = registry
         self._tasks = tasks
         self.holders = holders = CopyHolders(effects, fleet, registry, router)
         self.transfers = transfers = CopyTransfers(effects, fleet)
@@ -91,10 +99,12 @@ class CopyController:
         self.inputs = TaskInputs(effects, tasks, holders, self._mark)
         self._states: dict[str, _CopyState] = {}
         self._dirty: dict[str, None] = {}
-        self._queued: dict[tuple[str, str], dict[str, None]] = {}
-        """The tasks that wait for a busy holder, in order, by holder and project."""
+        self._queued: dict[tuple[str, str, bool], dict[str, None]] = {}
+        """The tasks that wait for a busy holder, in order, by the arguments of `has_capacity`."""
         self._ended: dict[str, Task] = {}
-        """The final tasks whose last snapshot is still to be copied."""
+        """The final tasks whose last snapshot or outputs are still to be copied."""
+        self._recent: dict[str, Task] = {}
+        """The final tasks that were stored last, oldest first."""
         self._timers: list[tuple[int, str]] = []
         self._review_ns: int | None = None
         self._terms: dict[str, object] = {}
@@ -106,12 +116,18 @@ class CopyController:
         timer_ns = self._timers[0][0] if self._timers else None
         return earliest(timer_ns, self._review_ns, self.departures.deadline)
 
+    def newest(self, tasks: Iterable[Task]) -> tuple[Task, ...]:
+        """Return final tasks with the copies that were recorded since an adapter read them."""
+        versions = ((task, self._recent.get(task.id, task)) for task in tasks)
+        return tuple(max(pair, key=lambda task: task.version) for pair in versions)
+
     # --- events ----------------------------------------------------------------------------------
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
-        """Note a task that has a checkpoint. It is reconciled at the end of the event."""
+        """Note a task that has data to copy. It is reconciled at the end of the event."""
         self.departures.on_task_change(before, after)
-        if after.checkpoint is None and not after.copies and after.id not in self._states:
+        has_data = after.checkpoint is not None or after.copies or wants_output_copies(after)
+        if not has_data and after.id not in self._states:
             return
         self._mark(after.id)
         run, state = after.run, self._states.setdefault(after.id, _CopyState())
@@ -122,18 +138,22 @@ class CopyController:
         if state.bad_snapshot and before is not None and before.checkpoint != after.checkpoint:
             state.bad_snapshot = None
             state.backoff_ns.clear()  # The holders were not at fault.
+        limit = MAX_ENDED if after.checkpoint else MAX_ENDED // 2
         if not after.is_final:
             self._ended.pop(after.id, None)
-        elif len(self._terms) > 1 and len(self._ended) < MAX_ENDED:
+        elif len(self._registry.records) > 1 and len(self._ended) < limit:
             self._ended[after.id] = after
             state.ended_ns = self._effects.now.boot_ns
         else:
             self._make_copies_spare(after)
+            if len(self._ended) >= limit:
+                self._report(after, "", "LIMIT", "cannot make a copy: too many tasks wait for one")
 
     def on_tasks_deleted(self, ids: Iterable[str]) -> None:
         """Stop copying the data of final tasks."""
         for task_id in ids:
             self.inputs.on_deleted(task_id)
+            self._recent.pop(task_id, None)
             if task_id not in self._tasks.live:
                 self.departures.forget(task_id)
             if self._ended.pop(task_id, None) is not None:
@@ -226,7 +246,7 @@ class CopyController:
             return
         self._states.setdefault(task_id, _CopyState())
         self._check_reachable(task)
-        if not (self._terms or self.holders.leaving or task.copies):
+        if not (self._terms or self.holders.leaving or task.copies or task_id in self._ended):
             return
         # Each step may store a new version, and may finish the handover of a final task.
         for step in (
@@ -236,6 +256,7 @@ class CopyController:
             self._hand_over_results,
             self._copy_outputs,
             self._check_copies,
+            self._report_lack_of_holder,
             self._check_last_copy,
         ):
             if (task := self._find(task_id)) is not None:
@@ -310,16 +331,33 @@ class CopyController:
             return 0
         return wanted_copies(spec_of(task))
 
-    def _check_last_copy(self, task: Task) -> None:
-        """Drop a final task from memory when its last snapshot is copied, or no region takes it."""
-        if task.id not in self._ended or self.transfers.of_task(task.id):
+    def _report_lack_of_holder(self, task: Task) -> None:
+        """Report it only if it lasts, because a region that restarts is back within seconds."""
+        state, now_ns = self._states[task.id], self._effects.now.boot_ns
+        if not state.lacks_holder:
+            state.warn_ns = 0
             return
-        if any(task.id in queue for queue in self._queued.values()):
+        state.lacks_holder = False
+        state.warn_ns = state.warn_ns or now_ns + GRACE_NS
+        if now_ns < state.warn_ns:
+            self._wake_at(task.id, state.warn_ns)
+        else:
+            self._report(task, "", "NO_HOLDER", f"cannot make a copy: {NO_HOLDER}")
+
+    def _check_last_copy(self, task: Task) -> None:
+        """Drop a final task from memory when its data is copied, or no region takes it."""
+        if task.id not in self._ended:
             return
         holdings = holdings_of(task)
         count = sum(each.position == holdings[0].position for each in holdings)
+        lacks_copy = count < self._wanted_copies(task)
+        transfers = self.transfers.of_task(task.id)
+        if not lacks_copy and all(transfer.request.run for transfer in transfers):
+            self._make_copies_spare(task)  # The outputs may need the space.
+        if transfers or any(task.id in queue for queue in self._queued.values()):
+            return
         due_ns = self._states[task.id].ended_ns + LAST_COPY_NS
-        if count < self._wanted_copies(task) and self._effects.now.boot_ns < due_ns:
+        if (lacks_copy or self._runs_to_copy(task)) and self._effects.now.boot_ns < due_ns:
             self._wake_at(task.id, due_ns)
             return
         del self._ended[task.id]
@@ -328,7 +366,11 @@ class CopyController:
 
     def _make_copies_spare(self, task: Task) -> None:
         """Let full holders delete the copies of a task that has succeeded."""
-        for copy in task.copies if task.state is TaskState.SUCCEEDED else ():
+        state = self._states[task.id]
+        if task.state is not TaskState.SUCCEEDED or state.is_checkpoint_spare:
+            return
+        state.is_checkpoint_spare = True
+        for copy in task.copies:
             if copy.origin != task.checkpoint_origin and not copy.is_proven:
                 self._effects.send(copy.region, ReleaseCopy(task=str(task.name), when_full=True))
 
@@ -358,9 +400,21 @@ class CopyController:
                 unreachable = run.stored_at
         self.inputs.set_unreachable(task.id, unreachable)
 
+    def _runs_to_copy(self, task: Task) -> list[Run]:
+        """Return the runs of a task that has just ended whose outputs can still get a copy."""
+        if task.id not in self._ended or not wants_output_copies(task):
+            return []
+        return [
+            run
+            for run in runs_with_outputs(task.runs)
+            if not run.copied_to
+            and self.holders.eligible(task.project, spec_of(task), run.stored_at)
+        ]
+
     def _copy_outputs(self, task: Task) -> None:
-        """Keep the outputs that live tasks read in two regions. One run is copied at a time."""
-        for run in runs_with_outputs(task.runs)[::-1] if task.id in self.inputs.producers else ():
+        """Keep new outputs, and those that live tasks read, in two regions. Runs take turns."""
+        is_read = task.id in self.inputs.producers
+        for run in reversed(runs_with_outputs(task.runs) if is_read else self._runs_to_copy(task)):
             if any(transfer.request.run for transfer in self.transfers.of_task(task.id)):
                 return
             self._copy_outputs_of(task, run)
@@ -385,7 +439,8 @@ class CopyController:
         is_handed_over = source == run.stored_at and source in self.holders.leaving
         if self.holders.is_connected(source) and not is_handed_over:
             size = sum(file.size for file in run.outputs)
-            if holder := self._choose(task, source, size, have - {source}, run.n):
+            is_spare = task.id not in self.inputs.producers
+            if holder := self._choose(task, source, size, have - {source}, run.n, is_spare):
                 self.transfers.start(task.id, holder, request(source))
 
     def _check_copies(self, task: Task) -> None:
@@ -434,7 +489,15 @@ class CopyController:
         needed = 1 if is_unwanted else max(1, wanted_copies(spec_of(task)))
         return len(regions) >= needed
 
-    def _choose(self, task: Task, source: str, size: int, skip: set[str], run: int = 0) -> str:
+    def _choose(
+        self,
+        task: Task,
+        source: str,
+        size: int,
+        skip: set[str],
+        run: int = 0,
+        is_spare: bool = False,
+    ) -> str:
         """Return the region to ask now, or "". An earlier holder needs only the changed files."""
         permitted = self.holders.permitted(task.project, spec_of(task), source, size)
         releasing = {t.holder for t in self.transfers.of_task(task.id) if t.request.run == run}
@@ -445,21 +508,21 @@ class CopyController:
         is_required = not skip or is_falling_behind or (spec is not None and bool(spec.copies))
         if not regions and is_required:
             self.departures.problems[task.id] = NO_HOLDER
-            self._report(task, "", "NO_HOLDER", f"cannot make a copy: {NO_HOLDER}")
+            self._states[task.id].lacks_holder = True
         for region in sorted(regions, key=lambda region: region not in earlier):
             if self._is_backing_off(task, region):
                 continue
-            if region in releasing or not self._has_capacity(task, region):
+            if region in releasing or not self._has_capacity(task, region, is_spare):
                 return ""
             self.departures.problems.pop(task.id, None)
             return region
         return ""
 
-    def _has_capacity(self, task: Task, holder: str) -> bool:
+    def _has_capacity(self, task: Task, holder: str, is_spare: bool = False) -> bool:
         """Return whether a holder takes another request now. If not, queue the task for it."""
-        has_capacity = self.transfers.has_capacity(holder, task.project)
+        has_capacity = self.transfers.has_capacity(holder, task.project, is_spare)
         if not has_capacity:
-            self._queued.setdefault((holder, task.project), {})[task.id] = None
+            self._queued.setdefault((holder, task.project, is_spare), {})[task.id] = None
         return has_capacity
 
     def _request(self, task: Task, source: CheckpointOrigin, since_ms: int) -> CopyRequest:
@@ -515,6 +578,9 @@ class CopyController:
                 after = with_results_copy(task, n, holder, exists=True)
                 message = f"{holder} has a copy of the outputs of run {n}"
                 self._save(task, after, "OUTPUTS_COPIED", message)
+                if task.id not in self.inputs.producers:
+                    release = ReleaseCopy(task=str(task.name), run=n, when_full=True)
+                    self._effects.send(holder, release)
             return
         runs = with_results_copy(task, n, holder, exists=False).runs  # It is no second copy now.
         runs = tuple(changed(r, holders=(*r.holders, holder)) if r.n == n else r for r in runs)
@@ -609,6 +675,10 @@ class CopyController:
         after = changed(after, version=task.version + 1)
         if task.is_final:
             self._tasks.update_final(after)
+            self._recent.pop(task.id, None)
+            self._recent[task.id] = after
+            if len(self._recent) > _MAX_RECENT:
+                del self._recent[next(iter(self._recent))]
             self.inputs.keep(after)
             if task.id in self._ended:
                 self._ended[task.id] = after

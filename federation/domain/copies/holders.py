@@ -73,7 +73,7 @@ class CopyHolders:
         """Return whether the project's trust and the task's placement allow a copy in a region."""
         return not self._router.refusal(task.project, region, spec_of(task).placement)
 
-    def _eligible(self, project: str, spec: TaskSpec, source: str) -> list[str]:
+    def eligible(self, project: str, spec: TaskSpec, source: str) -> list[str]:
         """Return the regions that may get a copy from `source`, whether or not they can now."""
         router, day = self._router, day_of(self._effects.now.utc_ms)
         constraints = constraints_of(spec)
@@ -96,7 +96,7 @@ class CopyHolders:
         could claim any amount to attract everyone's data.
         """
         now = self._effects.now
-        eligible = self._eligible(project, spec, source)
+        eligible = self.eligible(project, spec, source)
         regions = [region for region in eligible if self._accepts(region, project, spec)]
         if len(regions) < 2:
             return regions
@@ -140,12 +140,14 @@ class CopyHolders:
         subject = "Snapshots" if spec.checkpoint else "Checkpoints, if the task saves any,"
         if spec.workspace is not None:
             subject = "The files of the home"
-        eligible = self._eligible(project, spec, source)
+        eligible = self.eligible(project, spec, source)
         if not source:
             return f"{subject} may be stored in {', '.join(eligible)}." if eligible else ""
         if not eligible:
             return f"{subject} stay only in {source}: no other region may get a copy."
         current = self._describe_current(project, spec, source, subject)
+        if spec.service is None and spec.workspace is None and wanted_copies(spec) > 1:
+            current += " The same rules apply to outputs when the task ends."
         return f"{current} Regions that may get a copy: {', '.join(eligible)}."
 
     def _describe_current(self, project: str, spec: TaskSpec, source: str, subject: str) -> str:

@@ -18,6 +18,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.model.arrays import array_id_of
 from intertie.model.copies import ReleaseCopy
 from intertie.model.dependencies import input_tasks
+from intertie.model.lost_outputs import describe_loss, resubmit_command
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
@@ -142,7 +143,13 @@ class TaskInputs:
         for name in input_tasks(spec_of(task)):
             upstream = self._upstreams[name]
             for task_id, region in upstream.unreachable.items():
-                return _wait(task, self.producers[task_id].display_name or task_id, region)
+                producer = self.producers[task_id]
+                advice = (
+                    f"; if it is lost, run `intertie task cancel {task.group or task.id}` and "
+                    f"`{resubmit_command(producer)}`, and submit this task again unless it is in "
+                    "that file"
+                )
+                return _wait(task, producer.display_name or task_id, region, advice)
             if upstream.read_id:  # Until the copies are known, only the regions that ran it count.
                 regions = (r for each in task.producers if each.task == name for r in each.regions)
                 for region in filterfalse(self._holders.is_connected, regions):
@@ -192,11 +199,10 @@ class TaskInputs:
                 self._tasks.record_event(reader, reader, "COPY_FAILED", message)
 
 
-def _wait(task: Task, producer: str, region: str) -> Wait:
+def _wait(task: Task, producer: str, region: str, advice: str = "") -> Wait:
     return Wait(
         reason=WaitReason.DEPENDENCY,
-        detail=f"the outputs of {producer} are in {region}, which is unreachable, "
-        "and no reachable region has a copy",
+        detail=f"the {describe_loss(producer, region)}",
         since_ms=task.updated_ms,
-        next=f"continues when {region} returns; if it is lost, submit both tasks again",
+        next=f"continues when {region} returns{advice}",
     )

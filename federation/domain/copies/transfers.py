@@ -96,10 +96,15 @@ class CopyTransfers:
         """Return the transfers of a task."""
         return list(self._by_task.get(task_id, ()))
 
-    def has_capacity(self, holder: str, project: str) -> bool:
-        """Return whether a holder can take another request of a project."""
+    def has_capacity(self, holder: str, project: str, is_spare: bool = False) -> bool:
+        """Return whether a holder can take another request of a project.
+
+        `is_spare` is for outputs that no task reads. They must not delay checkpoints.
+        """
         transfers = self._by_holder.get(holder, {}).values()
         if len(transfers) >= MAX_PER_HOLDER:
+            return False
+        if is_spare and sum(bool(each.request.run) for each in transfers) >= MAX_PER_HOLDER // 4:
             return False
         own = sum(project_of(transfer.request.task) == project for transfer in transfers)
         return own < MAX_PER_HOLDER // 2

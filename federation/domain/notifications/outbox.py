@@ -6,7 +6,13 @@ from dataclasses import dataclass
 from federation.domain import events
 from federation.domain.effects import EffectBuffer
 from federation.domain.members import ProjectMembers
-from federation.domain.notifications.texts import ending_of, lasting_wait, line_about, problems_of
+from federation.domain.notifications.texts import (
+    ending_of,
+    lasting_wait,
+    line_about,
+    problems_of,
+    service_line,
+)
 from federation.domain.routing.router import Router
 from federation.domain.tasks.billing.accounts import Accounts
 from federation.domain.tasks.provenance import untrusted_writer_error
@@ -15,6 +21,7 @@ from intertie.base.interfaces import NS_PER_S, Now
 from intertie.base.values import Value, changed
 from intertie.model.members import MemberRole
 from intertie.model.project import Project
+from intertie.model.services import Revision, Service
 from intertie.model.states import TaskState
 from intertie.model.task import Task, Wait
 
@@ -65,11 +72,13 @@ class NotificationOutbox:
     accounts: Accounts
     project_of: Callable[[str], Project]
     wait_of: Callable[[Task, Now], Wait | None]
+    describe_services: Callable[[], Iterator[Service]]
 
     def __post_init__(self) -> None:
         self._subscriptions: dict[str, Subscription] = {}
         self._reported: dict[str, tuple[str, ...]] = {}
         self._waiting_since_ns: dict[str, int] = {}
+        self._down_since_ns: dict[str, int] = {}
         self._unreviewed: list[str] = []
 
     def load(self, row: Subscription | ReportedProblems) -> None:
@@ -84,6 +93,7 @@ class NotificationOutbox:
         if isinstance(event, events.ReviewWork):
             self._review_funds()
             self._review_tasks()
+            self._review_services()
         elif isinstance(event, events.DeliveryEnded):
             self._on_delivery(event)
         elif event.sealed_url:
@@ -118,10 +128,8 @@ class NotificationOutbox:
             return
         has_ended = after.is_final and not after.group
         is_retried = before.held is not None and after.held is None and not after.is_final
-        root = after.group or after.id
-        if (has_ended or is_retried) and root in self._reported:
-            del self._reported[root]
-            self.effects.erase_with_task(root, REPORTED, root)
+        if has_ended or is_retried:
+            self._clear_reported(after.group or after.id)
         if before.state is not after.state:
             self._waiting_since_ns.pop(after.id, None)
         if (owner := self._owner_of(after)) is None:
@@ -130,6 +138,16 @@ class NotificationOutbox:
             self._append(owner, ending_of(after), is_routine=after.state is not TaskState.FAILED)
         elif not after.is_final:
             self._report_problems(after)
+
+    def on_revision_failed(self, service: Service, revision: Revision) -> None:
+        """Report it to the owner of the service."""
+        if owner := self._subscriptions.get(f"{service.project}/{service.user}"):
+            text = f"has a failed revision, number {revision.number}"
+            self._append(owner, service_line(service, text))
+
+    def _clear_reported(self, root: str) -> None:
+        if self._reported.pop(root, None) is not None:
+            self.effects.erase_with_task(root, REPORTED, root)
 
     def _owner_of(self, task: Task) -> Subscription | None:
         if task.spec is not None and task.spec.service is not None:
@@ -144,14 +162,15 @@ class NotificationOutbox:
             self._report_once(task, "CONSENT", text)
 
     def _report_once(self, task: Task, code: str, text: str) -> None:
-        root = task.group or task.id
+        self._append_once(self._owner_of(task), task.group or task.id, code, line_about(task, text))
+
+    def _append_once(self, owner: Subscription | None, root: str, code: str, line: str) -> None:
         codes = self._reported.get(root, ())
-        owner = self._owner_of(task)
         # If the outbox is full, a later review reports the problem.
         if code not in codes and owner is not None and len(owner.pending) < MAX_LINES:
             self._reported[root] = codes = (*codes, code)
             self.effects.write_with_task(root, REPORTED, root, ReportedProblems(root, codes))
-            self._append(owner, line_about(task, text))
+            self._append(owner, line)
 
     def _review_tasks(self) -> None:
         """Look at the next tasks in turn, because a wait is computed and changes no task."""
@@ -167,6 +186,23 @@ class NotificationOutbox:
                 self._waiting_since_ns.pop(task.id, None)
             elif self._waiting_since_ns.setdefault(task.id, now.boot_ns) + LASTING_NS < now.boot_ns:
                 self._report_once(task, wait.reason.value, text)
+
+    def _review_services(self) -> None:
+        """Report each lasting outage. A service that has scaled to zero has none."""
+        now_ns = self.effects.now.boot_ns
+        before, self._down_since_ns = self._down_since_ns, {}
+        for service in self.describe_services() if self._subscriptions else ():
+            if (current := service.current) is None or current.task not in self.tasks.live:
+                continue
+            has_demand = any(region.desired or region.queued for region in service.regions)
+            if service.count_ready():
+                self._clear_reported(current.task)
+            elif has_demand or current.replicas.bounds[0]:
+                since_ns = self._down_since_ns[service.path] = before.get(service.path, now_ns)
+                if since_ns + LASTING_NS < now_ns:
+                    owner = self._subscriptions.get(f"{service.project}/{service.user}")
+                    line = service_line(service, "has no ready replica")
+                    self._append_once(owner, current.task, "NOT_READY", line)
 
     def _review_funds(self) -> None:
         for each in list(self._subscriptions.values()):

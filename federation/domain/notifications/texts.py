@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from intertie.model.arrays import format_summary
 from intertie.model.run_conditions import ConditionKind
+from intertie.model.services import Service
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import HOUR_MS
@@ -29,6 +30,11 @@ def line_about(task: Task, text: str, command: str = "explain") -> str:
     """Return a sentence about a task, with the command that shows more."""
     noun = "Workspace" if task.is_workspace else "Task"
     return f"{noun} {task.display_name or task.id} {text}. See: intertie task {command} {task.id}"
+
+
+def service_line(service: Service, text: str) -> str:
+    """Like `line_about`, for a service."""
+    return f"Service {service.name} {text}. See: intertie service show {service.name}"
 
 
 def ending_of(task: Task) -> str:

@@ -52,6 +52,7 @@ _FULL_MS = 60_000
 """How long other regions are preferred to one that had no capacity."""
 _BACKOFF_MS, _MAX_BACKOFF_MS = 1_000, 300_000
 _ENDED = (TaskState.SUCCEEDED, TaskState.FAILED, TaskState.HELD)
+_WORKING = (RevisionState.DEPLOYING, RevisionState.SERVING)
 
 
 @dataclass(slots=True)
@@ -98,6 +99,7 @@ class ServiceController:
     _observed: dict[str, _Observed] = field(default_factory=dict)
     _loads: dict[str, dict[str, ServiceLoad]] = field(default_factory=dict)
     """The last report in each region's current session, by region and `Service.path`."""
+    on_revision_failed: Callable[[Service, Revision], None] = lambda _service, _revision: None
 
     @property
     def _now_ms(self) -> int:
@@ -153,8 +155,12 @@ class ServiceController:
 
     def _reconcile(self, service: Service, observed: _Observed) -> None:
         observed.due_ms = self._now_ms + _IDLE_MS
+        working = {r.number for r in service.revisions if r.state in _WORKING}
         service = self._catalog.store(self._advance_revisions(service, observed))
         service = self._catalog.store(self._free_capacity(service, observed))
+        for revision in service.revisions:
+            if revision.state is RevisionState.FAILED and revision.number in working:
+                self.on_revision_failed(service, revision)
         replicas = self._observe(service, observed)
         current, update = service.current, service.revision(RevisionState.DEPLOYING)
         if current is None:

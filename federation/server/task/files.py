@@ -5,7 +5,7 @@ The relay reads only a bounded amount ahead of what the client has consumed.
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -23,8 +23,10 @@ from intertie.model.copies import RESULTS_COPY
 from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.gateway import REPORT
 from intertie.model.listings import check_listing, recorded_digest
+from intertie.model.lost_outputs import lost_outputs_error
 from intertie.model.names import TaskName
 from intertie.model.outputs import BUNDLE_PREFIX, continued_runs, runs_with_outputs
+from intertie.model.snapshot_choice import with_selected
 from intertie.model.states import RunState
 from intertie.model.task import Run, StoredFile, Task
 from intertie.transport.gateways import receive_report
@@ -99,6 +101,8 @@ class FileReader:
         task = await self._tasks.get_for(name, caller(), request.consumer)
         await self._ownership.check(AccessKind.READ, task)
         run = self._tasks.readable(await self._find_run(name, request))
+        if stream == REPORT and run.outputs and not request.tail_bytes:  # It lists the outputs.
+            _check_reachable(self._tasks, task, run)
         relay, reader = _check_residency(self._egress, task, run)
         # Only the region knows the size of the log, so a negative offset counts from the end.
         offset = -request.tail_bytes or request.offset
@@ -211,8 +215,30 @@ class _RelayedOutputs:
                 yield chunk.data
 
     def _request(self, run: Run) -> ReadBytes:
+        _check_reachable(self.tasks, self.task, run)
         relay, reader = _check_residency(self.egress, self.task, run)
         return changed(_read_request(self.task.name, run, 0), relay=relay, reader=reader)
+
+
+def _check_reachable(tasks: TaskReader, task: Task, run: Run) -> None:
+    """Raise WRONG_STATE after a lasting outage, because clients would retry for minutes."""
+    if caller().role is Role.SCHEDULER or not task.is_final:
+        return
+    holders = tasks.core.copies.holders
+    if not holders.is_connected(run.stored_at) and not holders.is_safe(run.stored_at):
+        raise lost_outputs_error(task, run.stored_at, _reachable_snapshot(tasks, task))
+
+
+def _reachable_snapshot(tasks: TaskReader, task: Task) -> str:
+    """Return the `resume_from` of the newest snapshot that a new task can get, or ""."""
+    copies = tasks.core.copies
+    for run in reversed(task.runs):
+        for selector in (f"{run.n}", f"{run.n}:previous"):
+            with suppress(IntertieError):  # The run has no such snapshot.
+                origin = copies.fallback.readable(with_selected(task, selector)).checkpoint_origin
+                if origin is not None and copies.holders.is_connected(origin.region):
+                    return f"{task.id}@{selector}"
+    return ""
 
 
 def _check_residency(egress: FederationEgress, task: Task, run: Run) -> tuple[str, str]:

@@ -215,7 +215,8 @@ class CopySpace:
             spare = [copy for copy in spare if project in ("", project_of(copy.task))]
             if sum(copy.size for copy in spare) < self._excess(needed, project):
                 return
-            for copy in sorted(spare, key=lambda copy: copy.since_ms):
+            # After a success, the outputs are worth more than the checkpoint.
+            for copy in sorted(spare, key=lambda copy: (bool(copy.run), copy.since_ms)):
                 if not self._excess(needed, project):
                     break
                 await self._delete(copy)

@@ -139,3 +139,14 @@ async def test_proof_needs_the_data_and_resumes_after_a_disconnect(holder: Holde
     with pytest.raises(IntertieError) as failure:
         await proofs.compute(request, TransferProgress())
     assert failure.value.reason is Reason.DIGEST_MISMATCH
+
+
+async def test_spare_checkpoints_are_deleted_before_older_outputs(holder: Holder) -> None:
+    checkpoint = changed(await holder.add("demo", "1"), is_spare=True)
+    outputs = changed(checkpoint, run=1, snapshots=(), report="a" * 64, since_ms=0)
+    for copy in (checkpoint, outputs):
+        await holder.space.put(copy)
+    for task in "23":
+        await holder.add("demo", task)
+    assert await holder.space.get(checkpoint.key) is None
+    assert await holder.space.get(outputs.key) is not None

@@ -5,7 +5,7 @@
                                        With pilots=1, the first node is pilot-suzhou-1.
     submit a mode=move move_after=8s   Submit a task. Also: duration, checkpoint, within, cpu,
                                        gang, devices, priority, attempts, deadline, exit, term,
-                                       if_unavailable, write_time. mode=default leaves
+                                       if_unavailable, write_time, copies. mode=default leaves
                                        on_disconnect and move_after unset.
     submit a output=model              Submit a task with an output. `input=a` reads it.
     submit a prepare=8s prefer=suzhou  Submit a task whose preparation takes this long.
@@ -161,6 +161,7 @@ class ScenarioRunner:
         checkpoint = CheckpointSpec(
             interval=checkpoint_ms,
             if_unavailable=policy,
+            copies=int(options.get("copies", "0")),
             write_time=_ms(options.get("write_time", "0s")),
         )
         mode = options.get("mode", "stay")

@@ -11,10 +11,11 @@ from intertie.model.members import MemberRole, ProjectMember
 from intertie.model.money import NANOS, Money
 from intertie.model.project import ProjectSettings
 from intertie.model.run_conditions import ConditionKind, RunCondition
-from intertie.model.spec import CheckpointSpec, Kind, WorkspaceSpec
+from intertie.model.spec import CheckpointSpec, Kind, Replicas, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.units import HOUR_MS
 from tests.support.federation import PROJECT, CoreHarness, make_spec
+from tests.unit.federation.test_services import World, service_spec
 
 
 @pytest.fixture
@@ -131,3 +132,33 @@ def test_a_problem_waits_for_space_in_a_full_outbox(harness: CoreHarness) -> Non
     budget, checkpoint = deliver(harness)
     assert "monthly budget" in budget
     assert "not saving its checkpoint" in checkpoint
+
+
+@pytest.fixture
+def world() -> World:
+    world = World()
+    world.harness.handle(events.Subscribe(project=PROJECT, user="ann", sealed_url=b"url"))
+    return world
+
+
+def test_a_failed_revision_is_reported_but_a_replaced_one_is_not(world: World) -> None:
+    world.deploy(service_spec())
+    world.crashing.add(world.deploy(service_spec()).id)
+    world.run(20)
+    assert deliver(world.harness) == (
+        "Service web has a failed revision, number 2. See: intertie service show web",
+    )
+
+
+@pytest.mark.parametrize("minimum", [0, 1])
+def test_each_lasting_outage_of_a_service_is_reported(world: World, minimum: int) -> None:
+    revision = world.deploy(service_spec(replicas=Replicas(min=minimum, max=1)), 40)
+    for _ in range(2):
+        world.unready.add(revision.id)
+        for lines in (0, minimum, 0):
+            world.run(1)
+            assert len(deliver(world.harness)) == lines
+            world.harness.advance(601)
+        world.unready.clear()
+        world.run(20)
+        assert not deliver(world.harness)

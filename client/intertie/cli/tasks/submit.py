@@ -50,11 +50,12 @@ from intertie.cli.tasks.waiting import (
     wait_for,
 )
 from intertie.errors import CallerError, IntertieError, invalid
+from intertie.model.names import PIPELINE_LABEL
 from intertie.model.spec import Kind, TaskSpec
 from intertie.model.task import Plan, Task
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.packing import pack
-from intertie.sdk.calls.pipelines import PIPELINE_LABEL, standalone
+from intertie.sdk.calls.pipelines import standalone
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of

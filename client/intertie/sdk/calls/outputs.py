@@ -3,14 +3,15 @@
 import hashlib
 import logging
 import math
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing, contextmanager
 from pathlib import Path
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import changed
-from intertie.errors import Reason, error
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.lost_outputs import lost_outputs_error
 from intertie.model.outputs import (
     BUNDLE_PREFIX,
     OutputPatterns,
@@ -183,7 +184,9 @@ async def _stored_outputs(
     outputs = []
     continued = continued_runs(task.runs)
     for run in (run for run in task.runs if run.outputs):
-        for file in (await read_report(connection, task, run)).outputs:
+        with _explain_missing_copy(task, run.n):
+            report = await read_report(connection, task, run)
+        for file in report.outputs:
             budget.spend_on(file.path)
             outputs.append(stored_output(file, run.n, is_continued=run.n in continued))
     return outputs
@@ -201,7 +204,21 @@ async def _stream(
         )
         return read_result(connection, task, region, "ReadTaskOutput", request)
 
-    async with aclosing(connection.resumable_stream(reopen)) as responses:
-        async for response in responses:
-            offset += len(response.data)
-            yield response.data
+    with _explain_missing_copy(task, run):
+        async with aclosing(connection.resumable_stream(reopen)) as responses:
+            async for response in responses:
+                offset += len(response.data)
+                yield response.data
+
+
+@contextmanager
+def _explain_missing_copy(task: Task, n: int) -> Iterator[None]:
+    """Replace the NOT_FOUND of a holder, which may delete its copy when it needs the space."""
+    try:
+        yield
+    except IntertieError as exc:
+        for run in task.runs:
+            if run.n == n and exc.reason is Reason.NOT_FOUND and run.stored_at in run.copied_to:
+                original = changed(run, holders=run.holders[:-1])
+                raise lost_outputs_error(task, original.stored_at) from exc
+        raise

@@ -36,8 +36,6 @@ from intertie.rules.residency.links import shared_residency
 from intertie.sdk.calls.names import TaskSource, find_task, split_member
 from intertie.sdk.calls.upstream_outputs import check_outputs, log_mixed_results
 
-PIPELINE_LABEL = "pipeline"
-"""The label that the tasks of one submission of a pipeline share."""
 _log = logging.getLogger("intertie.files")
 
 

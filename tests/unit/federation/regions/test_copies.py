@@ -430,7 +430,7 @@ def test_previous_snapshot_is_handed_over_if_no_region_has_the_newest(
 
 @pytest.mark.parametrize(("error", "leaves"), [("NOT_FOUND", True), ("DIGEST_MISMATCH", False)])
 def test_one_damaged_file_does_not_discard_the_other_results(error: str, leaves: bool) -> None:
-    scene = Scene("us")
+    scene = Scene("us", checkpoint=CheckpointSpec(copies=1))
     scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
     scene.leave()
     scene.answer(error="NOT_FOUND")
@@ -563,3 +563,17 @@ def test_task_waits_for_the_intact_holder_of_a_damaged_snapshot(
     assert present(assignment.checkpoint_origin).region == source
     assert present(assignment.checkpoint).step == 2
     assert not assignment.has_other_copy, "the last holder may use the previous snapshot"
+
+
+@pytest.mark.parametrize(("outage_s", "warnings"), [(40, 0), (70, 2)])
+def test_only_a_lasting_lack_of_holders_is_reported(outage_s: int, warnings: int) -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    for step in (2, 3):
+        scene.harness.disconnect("us")
+        scene.save(step)
+        scene.harness.advance(outage_s)
+        scene.harness.connect("us")
+        scene.hand_over()
+    assert (scene.held, len(scene.events("COPY_FAILED"))) == ({"us": 3}, warnings)

@@ -6,7 +6,7 @@ from federation.domain.events import DeleteTasks, PurgeTasks
 from intertie.base.values import changed
 from intertie.model.copies import COPY_MISSING, ReleaseCopy
 from intertie.model.federation_session import DeleteData
-from intertie.model.spec import DataItem, Residency
+from intertie.model.spec import CheckpointSpec, DataItem, Residency
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.task import Task
 from tests.support.federation import make_spec, messages, present
@@ -14,7 +14,7 @@ from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 
 
 def produced(*regions: str, **spec: Any) -> Scene:
-    scene = Scene(*regions, **spec)
+    scene = Scene(*regions, checkpoint=CheckpointSpec(copies=1), **spec)
     scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
     assert scene.requests() == [], "nothing reads the output yet"
     return scene
@@ -78,6 +78,7 @@ def test_output_is_not_copied_against_its_residency() -> None:
     scene.harness.connect("us", jurisdiction="US/US-VA/a")
     add_reader(scene)
     assert scene.requests() == []
+    scene.harness.advance(60)
     assert "cannot make a copy" in scene.events("COPY_FAILED")[0]
 
 

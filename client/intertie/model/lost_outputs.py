@@ -1,0 +1,35 @@
+"""Advice for outputs whose region is unreachable, when no other region has a copy."""
+
+import shlex
+
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.names import PIPELINE_LABEL
+from intertie.model.task import Task
+
+
+def describe_loss(name: str, region: str) -> str:
+    """Return the problem, for the task with this display name or ID."""
+    where = f"are in {region}, which is unreachable"
+    return f"outputs of {name} {where}, and no reachable region has a copy"
+
+
+def resubmit_command(task: Task) -> str:
+    """Return the command that repeats a task or its whole array, and the steps that need it."""
+    name = task.spec.name if task.spec else ""
+    return "intertie submit TASK.yaml" + (f" --from {shlex.quote(name)}" if name else "")
+
+
+def lost_outputs_error(task: Task, region: str, resume_from: str = "") -> IntertieError:
+    """Return the error for a download. `resume_from` selects a snapshot that is reachable."""
+    command = resubmit_command(task)
+    if task.spec is None or PIPELINE_LABEL not in task.spec.labels:
+        command += f" --set array=0 --set indexes={task.index}" if task.group else ""
+        command += f" --resume-from {resume_from}" if resume_from else ""
+    elif resume_from and not task.group:  # Later steps need all members of an array.
+        command += " --set " + shlex.quote(f"{task.spec.name}:resume_from={resume_from}")
+    remedy = f"Wait for {region}. If it is lost, run the task again: `{command}`."
+    last = task.run
+    if last is not None and last.outputs and region not in (last.region, *last.holders):
+        remedy += f" To get only what the last run wrote, download with --run {last.n}."
+    message = f"The {describe_loss(task.display_name or task.id, region)}."
+    return error(Reason.WRONG_STATE, message, remedy=remedy, metadata={"region": region})

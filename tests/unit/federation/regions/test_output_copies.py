@@ -1,0 +1,102 @@
+"""The outputs of a task that has ended get a copy, even if nothing reads them."""
+
+from typing import Any
+
+import pytest
+
+from federation.domain.events import DeleteTasks
+from intertie.base.values import changed
+from intertie.functions.protocol import RESULTS_FILE
+from intertie.model.copies import ReleaseCopy
+from intertie.model.federation_session import DeleteData
+from intertie.model.spec import CheckpointSpec, Placement, Residency
+from intertie.model.states import Outcome
+from intertie.model.task import StoredFile
+from tests.support.federation import messages, present
+from tests.unit.federation.regions.test_copies import OUTPUT, Scene
+from tests.unit.federation.regions.test_input_copies import add_reader
+
+
+def released_runs(scene: Scene) -> list[int]:
+    return [each.run for _, each in messages(scene.harness.effects, ReleaseCopy) if each.when_full]
+
+
+def test_outputs_get_a_spare_copy_that_a_later_reader_confirms() -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.answer()
+    assert (released_runs(scene), scene.requests()) == ([1], [])
+    scene.harness.disconnect("eu")
+    assert scene.harness.core.copies.holders.readable_run(scene.current.runs[0]).stored_at == "us"
+    add_reader(scene)
+    assert scene.answer().check_only
+    assert scene.harness.place_after_backoff("us")
+
+
+@pytest.mark.parametrize(
+    ("spec", "outputs"),
+    [
+        ({"residency": Residency(within=("DE",))}, (OUTPUT,)),
+        ({"placement": Placement(never=("us",))}, (OUTPUT,)),
+        ({"checkpoint": CheckpointSpec(copies=1)}, (OUTPUT,)),
+        ({}, (changed(OUTPUT, path=RESULTS_FILE),)),
+        ({}, ()),
+    ],
+)
+def test_no_copy_and_no_warning(spec: dict[str, Any], outputs: tuple[StoredFile, ...]) -> None:
+    scene = Scene(**spec)
+    scene.harness.connect("us", jurisdiction="US/US-VA/a")
+    scene.end(Outcome.SUCCEEDED, outputs=outputs)
+    scene.harness.advance(700)
+    assert (scene.requests(), scene.events("COPY_FAILED")) == ([], [])
+
+
+def test_task_that_ends_before_the_holder_has_reconnected_gets_its_copy() -> None:
+    scene = Scene("us")
+    scene.harness.restart()
+    scene.harness.connect("eu")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.harness.connect("us")
+    assert scene.answer().run == 1
+
+
+def test_outputs_can_take_the_space_of_the_tasks_own_checkpoint() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.answer(error="QUOTA_EXCEEDED")
+    assert released_runs(scene) == [0]
+    scene.harness.advance(121)
+    scene.answer()
+    assert scene.current.runs[0].copied_to == ("us",)
+
+
+def test_many_outputs_do_not_delay_a_checkpoint() -> None:
+    scene = Scene()
+    tasks = [scene.harness.run_task() for _ in range(10)]
+    scene.harness.connect("us")
+    for task in tasks:
+        scene.harness.end(task, outputs=(OUTPUT,))
+    scene.save(1)
+    assert [request.run for _, request in scene.requests()] == [1, 1, 1, 1, 0]
+
+
+def test_deletion_reaches_a_copy_that_was_recorded_after_the_task_was_read() -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    deletion = DeleteTasks(tasks=(scene.current,))
+    scene.answer()
+    assert "us" in dict(messages(scene.harness.handle(deletion), DeleteData))
+
+
+def test_reader_of_outputs_without_a_copy_gets_the_commands() -> None:
+    scene = Scene("us", name="train")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    reader = add_reader(scene)
+    scene.harness.disconnect("eu")
+    commands = present(scene.harness.wait_of(reader)).next.split("`")[1::2]
+    assert commands == [
+        f"intertie task cancel {reader.id}",
+        "intertie submit TASK.yaml --from train",
+    ]
