@@ -6,6 +6,7 @@ All instants are UTC milliseconds, like the timestamps of files.
 import math
 from enum import Enum, auto
 
+from edge_agent.domain.frameworks import is_uncommitted
 from intertie.base.values import Value, changed
 from intertie.model.spec import FileRef
 
@@ -131,6 +132,8 @@ def _after_change(before: ObservedFile, reading: FileReading) -> ObservedFile:
         return changed(before, is_edited=before.is_edited or not reading.keeps_content)
     if before.entry.is_file and not before.entry.size and reading.entry.size:
         return before  # It was created first, and filled later.
+    if is_uncommitted(before.path):
+        return before  # An index is rewritten many times within one save.
     if reading.keeps_content and reading.intact is None:
         is_appended = before.versions == 1 and reading.entry.size > before.entry.size
         return changed(before, is_log=before.is_log or is_appended)

@@ -27,9 +27,20 @@ _DCP_METADATA = re.compile(r"(__\d+)?\.metadata")
 _CKPT = re.compile(r"(.*\.ckpt)(/meta\.pt)?")
 """A sharded Lightning checkpoint is a directory, with the trainer's state in `meta.pt`."""
 _LAST = "last.ckpt"
+_TEMPORARY_DIRECTORY = re.compile(r"((?<=\d)\.tmp|\.orbax-checkpoint-tmp(-\d+)?)/")
 
 _Directory = dict[str, tuple[float, int]]
 """The change time (ms) and the modification time (ns) of each name."""
+
+
+def is_uncommitted(path: str) -> bool:
+    """Return whether a file is in a directory that becomes a save only when it is renamed."""
+    return _TEMPORARY_DIRECTORY.search(path) is not None
+
+
+def committed_path(path: str) -> str:
+    """Return the path that an uncommitted file will have after the rename."""
+    return _TEMPORARY_DIRECTORY.sub("/", path)
 
 
 def unfinished_saves(changed_ms: Mapping[FileRef, float]) -> dict[str, str]:

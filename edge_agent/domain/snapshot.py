@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 
 from edge_agent.domain.file_history import Content, ObservedFile
-from edge_agent.domain.frameworks import unfinished_saves
+from edge_agent.domain.frameworks import committed_path, is_uncommitted, unfinished_saves
 from edge_agent.domain.saves import (
     NumberedSave,
     half_overwritten,
@@ -147,6 +147,7 @@ class _Evaluation:
         is_killed: bool = False,
     ) -> None:
         self._policy = policy
+        self._stored = [file for file in policy.stored if not is_uncommitted(file.path)]
         self._directory = directory
         self._at_ms = at_ms
         self._is_killed = is_killed
@@ -162,7 +163,7 @@ class _Evaluation:
     def _learn(self, files: Sequence[ObservedFile]) -> None:
         """Find the saves that the program repeats."""
         present = _paths(self._directory.files)
-        pruned = [file for file in self._policy.stored if file.path not in present]
+        pruned = [file for file in self._stored if file.path not in present]
         # A file that none of the saves since then had is no longer expected.
         stored_ms = max((file.written_ms for file in pruned), default=0)
         deleted = (file.path for file in self._directory.deleted if file.written_ms > stored_ms)
@@ -172,9 +173,7 @@ class _Evaluation:
         self._save_of = {file.path: save for save in self._numbered for file in save.files}
         self._in_series = _paths(f for save in self._numbered for f in (*save.files, *save.earlier))
         closed = [f for f in files if f.entry.is_file and not self._is_open(f)]
-        self._writes = latest_writes(
-            (f.written_ms, f.entry.size) for f in (*closed, *self._policy.stored)
-        )
+        self._writes = latest_writes((f.written_ms, f.entry.size) for f in (*closed, *self._stored))
         self._repeats = latest_writes((self._previous_ms(f), f.entry.size) for f in closed)
 
     def _previous_ms(self, file: ObservedFile) -> float:
@@ -296,7 +295,7 @@ class _Evaluation:
         return not (has_moved_on or self._is_overdue(save.files, save.started_ms))
 
     def _half_overwritten(self, torn: set[str]) -> set[str]:
-        stored = _paths(self._policy.stored)
+        stored = _paths(self._stored)
         known = (*self.saves, *(f for f in self._directory.deleted if f.path in stored))
         # Shards look like numbered saves until they are written again.
         rewritten = {name_pattern(file.path) for file in known if file.versions > 1}
@@ -390,7 +389,7 @@ class _Evaluation:
 
     def _lost(self, kept: Sequence[ObservedFile], unfinished: set[str]) -> set[str]:
         """Return the files that were deleted or overwritten, and have no complete successor."""
-        stored = [f for f in self._policy.stored if f.entry.size and f.path not in self.live]
+        stored = [f for f in self._stored if f.entry.size and f.path not in self.live]
         by_age = sorted(kept, key=lambda file: file.written_ms)
         kept_ms = {name_pattern(file.path): file.written_ms for file in by_age}
         gone = {file.path for file in stored if name_pattern(file.path) not in kept_ms}
@@ -402,6 +401,9 @@ class _Evaluation:
             ):
                 gone.add(file.path)
         replacing = set(map(name_pattern, unfinished)) | self._awaiting_rename(unfinished, kept_ms)
+        stored_ms = max((file.changed_ms for file in stored), default=0)
+        uncommitted = (f for f in self.saves if f.changed_ms > stored_ms and is_uncommitted(f.path))
+        replacing.update(name_pattern(committed_path(file.path)) for file in uncommitted)
         newest_ms = max((file.changed_ms for file in kept), default=0)
         if newest_ms and 2 * _size(kept) >= _size(stored):  # A save may end with a clean-up.
             newest_ms += self._policy.settle_ms
@@ -448,7 +450,7 @@ class _Evaluation:
     def _has_stored_save(self) -> bool:
         """Whether the stored snapshot has a save, and not only files that are written once."""
         repeated = {name_pattern(f.path) for f in self.saves if self._is_repeated(f)}
-        return any(name_pattern(file.path) in repeated for file in self._policy.stored)
+        return any(name_pattern(file.path) in repeated for file in self._stored)
 
     def _may_be_referred_to(self, partial: Sequence[NumberedSave], unfinished: set[str]) -> bool:
         """Whether a file such as `latest` or a list of finished results may name a partial save."""
@@ -460,7 +462,8 @@ class _Evaluation:
         for save in partial:
             if pointer_ms > max(0, save.started_ms):
                 return True
-            if not save.is_named and (rewritten_ms > save.started_ms or any_ms >= save.written_ms):
+            may_be_result = not (save.is_named or is_uncommitted(save.files[0].path))
+            if may_be_result and (rewritten_ms > save.started_ms or any_ms >= save.written_ms):
                 return True
         return False
 

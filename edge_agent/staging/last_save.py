@@ -53,13 +53,27 @@ class LastSave:
             return None
         # A scan just after a kill finds the torn file closed, and takes it for a save.
         saved = {file.entry for file in cut.state_files()}
-        return None if saved <= {file.entry for file in final.primary.files} else cut
+        is_replaced = not saved <= {file.entry for file in final.primary.files}
+        return cut if is_replaced or _precedes_unfinished_save(cut, final) else None
 
     def close(self) -> None:
         """Delete the copy."""
         if self._copy is not None:
             self._copy[1].close()
             self._copy = None
+
+
+def _precedes_unfinished_save(copy: SnapshotCut, final: SnapshotCut) -> bool:
+    """Whether the final files are passed over for a save that began after the copy was read."""
+    saved = copy.state_files()
+    if final.marks.state is not SaveState.INCOMPLETE or not saved:
+        return False
+    if any(file.path in final.marks.unfinished for file in saved):
+        return False
+    read_ms = max(max(file.seen_ms, file.closed_ms) for file in saved)
+    return any(
+        f.changed_ms > read_ms for f in final.primary.files if f.path not in final.marks.live
+    )
 
 
 def _finished_files(cut: SnapshotCut) -> set[ObservedFile]:

@@ -239,3 +239,11 @@ def test_a_save_that_keeps_growing_is_compared_with_the_one_before(
     files.append(file("model_4", RECENT, size=last_size))
     result = marks(files, RunEnding(at_ms=NOW, code=None, signal=9))
     assert result.unfinished == ({"model_4"} if is_torn else set())
+
+
+def test_a_temporary_directory_does_not_replace_a_deleted_save() -> None:
+    old = [file("state/index", FIRST)]
+    new = [file("state.orbax-checkpoint-tmp/index", RECENT, size=10)]
+    policy = SnapshotPolicy(settle_ms=2_000, stored=old)
+    directory = DirectoryState(at_ms=NOW, files=new, deleted=old, deleted_ms=OLD)
+    assert policy.after_exit(directory, TERMINATED).state is SaveState.INCOMPLETE

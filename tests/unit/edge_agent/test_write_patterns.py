@@ -1,9 +1,10 @@
 """Generate programs that save in different ways, kill them anywhere, and check what is restored."""
 
+import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from edge_agent.domain.file_history import Content, FileReading, ObservedFile, with_reading
@@ -158,3 +159,103 @@ def test_the_restore_has_exactly_one_complete_save(
     assert restored >= set(program.companions)
     assert all(path in restored and node.steps.get(path) == last for path in program.paths(last))
     assert restored.isdisjoint(set(program.paths(last + 1)) - set(program.paths(last)))
+
+
+class OrbaxNode(Node):
+    """Writes as Orbax does. The agent scans only after some operations of each save."""
+
+    def __init__(self, directory: str, suffix: str, operation_ms: int) -> None:
+        super().__init__(Program("", [], False, False, False, 0, 0, 0, []))
+        self.directory = directory
+        self.suffix = suffix
+        self.operation_ms = operation_ms
+
+    def scan(self) -> None:
+        known = (*self.state.deleted, *self.state.files)
+        super().scan()
+        deleted = [changed(f, closed_ms=0) for f in known if f.path not in self.disk]
+        self.state = changed(self.state, deleted=deleted)
+
+    def files_of(self, step: int) -> set[str]:
+        return {path for path in self.disk if path.startswith(f"{self.directory}{step}/")}
+
+    def save(self, step: int) -> Iterator[None]:
+        """Yield after each of 12 operations, and then commit."""
+        root = f"{self.directory}{step}{self.suffix}"
+        self.write(f"{root}/_CHECKPOINT_METADATA", 165)
+        yield
+        for size in (174, 282, 195):
+            name = hashlib.sha256(f"{step} {size}".encode()).hexdigest()[:32]
+            self.write(f"{root}/ocdbt.process_0/d/{name}", size // 2, is_open=True)
+            yield
+            self.write(f"{root}/ocdbt.process_0/d/{name}", size, keeps_content=True)
+            yield
+            self.write(f"{root}/ocdbt.process_0/manifest.ocdbt", size)
+            yield
+        self.write(f"{root}/_CHECKPOINT_METADATA", 0, is_open=True)
+        yield
+        self.write(f"{root}/_CHECKPOINT_METADATA", 275)
+        yield
+        for path in [path for path in self.disk if path.startswith(root)]:
+            reading = self.disk.pop(path)
+            entry = changed(reading.entry, path=path.replace(self.suffix, ""))
+            self.disk[entry.path] = changed(reading, entry=entry)
+        for path in self.files_of(step - 2):
+            del self.disk[path]
+
+    def run(self, step: int, scans: set[int], last: int | None = None) -> Iterator[DirectoryState]:
+        """Save up to operation `last`, and yield each scan."""
+        self.now_ms += 4_000
+        for number, _ in enumerate(self.save(step)):
+            self.now_ms += self.operation_ms
+            self.write("log", self.now_ms, is_open=True, content=Content.LINES, keeps_content=True)
+            if number in scans:
+                self.scan()
+                yield self.state
+            if number == last:
+                return
+
+
+OPERATIONS = st.integers(0, 11)
+
+
+@settings(max_examples=examples(200))
+@example("", ".orbax-checkpoint-tmp", 30, None, set(), {3}, 6)
+@example("", ".orbax-checkpoint-tmp", 30, None, {0}, set(), 10)
+@given(
+    st.sampled_from(["", "run/", "checkpoint_"]),
+    st.sampled_from([".orbax-checkpoint-tmp", ".orbax-checkpoint-tmp-17", ".tmp"]),
+    st.sampled_from([30, 3_000]),
+    st.none() | st.sampled_from([0, 3, 11]),
+    st.sets(OPERATIONS),
+    st.sets(OPERATIONS),
+    OPERATIONS,
+)
+def test_a_temporary_directory_never_costs_the_save_before_it(
+    directory: str,
+    suffix: str,
+    operation_ms: int,
+    abandoned: int | None,
+    snapshots: set[int],
+    scans: set[int],
+    last: int,
+) -> None:
+    node = OrbaxNode(directory, suffix, operation_ms)
+    if abandoned is not None:
+        list(node.run(0, set(), abandoned))
+    for step in (1, 2):
+        list(node.run(step, {0}))
+    node.scan()
+    stored = [file for file in node.state.files if file.path != "log"]
+    policy = SnapshotPolicy(settle_ms=SETTLE_MS, stored=stored)
+    for state in node.run(3, snapshots):
+        marks = policy.while_running(state)
+        if marks.state is not SaveState.INCOMPLETE:
+            others = marks.live | marks.unfinished
+            policy = changed(policy, stored=[f for f in state.files if f.path not in others])
+    list(node.run(4, scans, last))
+    end = node.kill()
+    marks = policy.after_exit(node.state, end)
+
+    assert marks.state is not SaveState.INCOMPLETE, marks.reason
+    assert marks.unfinished.isdisjoint(node.files_of(3))
