@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import NamedTuple
 
 from intertie.base.timeouts import scaled
@@ -76,13 +77,24 @@ class HAProxy:
         self._prefix = prefix
         self._on_line = on_line
         self._process: subprocess.Popen[bytes] | None = None
+        self._worker = 0
+        self._sockets: list[str] = []
         self._alerts: deque[str] = deque(maxlen=5)
         self._partial_line = b""
 
     @property
     def is_running(self) -> bool:
-        """Whether the master is alive. It exits when a worker is killed."""
-        return self._process is not None and self._process.poll() is None
+        """Whether the master, the current worker and their socket files all exist.
+
+        If not, `load` starts HAProxy again. A reload would not replace a deleted socket.
+        """
+        if self._process is None or self._process.poll() is not None or not self._worker:
+            return False
+        try:
+            os.getpgid(self._worker)  # The master can stay alive with only old workers.
+        except ProcessLookupError:
+            return False
+        return all((self._directory / name).exists() for name in self._sockets)
 
     async def load(self, files: Mapping[str, str], keep: str = "") -> None:
         """Write `CONFIG` and the files that it names, then start or reload.
@@ -97,26 +109,46 @@ class HAProxy:
             files = {**files, keep: text}
         self._directory.mkdir(parents=True, exist_ok=True)
         self._directory.chmod(0o711)  # The worker's root directory, if it drops its privileges.
-        for name, text in files.items():
-            (self._directory / name).touch(PRIVATE)
-            (self._directory / name).write_text(text, encoding="utf-8")
+        # At a reload, the master exits if the disk has no inodes for its socket and a backup of it.
+        with TemporaryFile(dir=self._directory), TemporaryFile(dir=self._directory):
+            for name, text in files.items():
+                (self._directory / name).touch(PRIVATE)
+                (self._directory / name).write_text(text, encoding="utf-8")
         self._alerts.clear()
         if self._process is not None and self.is_running:
             before = await self.workers()
+            failures = await self._failed_reloads()
             self._process.send_signal(signal.SIGUSR2)
         else:
             await self.stop()
             before = []
+            failures = 0
             self._spawn()
+        self._worker = await self._await_worker(before, failures)
+        self._sockets = [_MASTER, *re.findall(r"bind unix@(\S+)", files[CONFIG])]
+
+    async def _await_worker(self, before: Collection[int], failures: int) -> int:
+        """Return the PID of the new worker, given the workers and failed reloads before it.
+
+        An alert does not mean failure. HAProxy logs one at each reload if it has only `fd@N`.
+        """
+        assert self._process is not None, "HAProxy was started"
         for _ in range(int(TIMEOUT_S / _POLL_S)):
             await asyncio.sleep(_POLL_S)
             with suppress(OSError):  # The master does not answer while it reads the files.
-                if (await self.workers())[0] not in before:
-                    return
-            if self._alerts or not self.is_running:
+                if (worker := (await self.workers())[0]) not in before:
+                    return worker
+                if await self._failed_reloads() > failures:
+                    break
+            if self._process.poll() is not None:
                 break
         self._read_output()
         raise OSError(f"HAProxy did not load its configuration: {' '.join(self._alerts)}")
+
+    async def _failed_reloads(self) -> int:
+        if found := re.search(r"\[failed: (\d+)\]", await self._ask("show proc")):
+            return int(found[1])
+        raise OSError("HAProxy did not list its processes")
 
     async def sync(self, servers: Mapping[tuple[str, str], str], managed: str) -> list[Stat]:
         """Make the listed servers the only ones in use, and return the counters of all workers.
@@ -193,6 +225,7 @@ class HAProxy:
         asyncio.get_running_loop().remove_reader(process.stdout.fileno())
         process.stdout.close()
         self._process = None
+        self._worker = 0
 
     async def _enable(self, worker: int, server: str, options: str, *, is_new: bool) -> None:
         # A server that leaves maintenance counts as healthy, so weight 0 keeps requests from it.

@@ -110,7 +110,7 @@ class Site:
         self.gateway = self._proxy("gateway", self._listener)
         self.workers = GatewayWorkers(self.gateway)
         self.now_ns = 0
-        self._node = self._proxy("node", self._node_listener)
+        self.node = self._proxy("node", self._node_listener)
         self._bridges: dict[tuple[str, str], str] = {}
 
     @property
@@ -173,10 +173,10 @@ class Site:
         )
         await bridge.load({CONFIG: text})
         await bridge.await_check("replica/port")
-        if not self._node.is_running:
-            await self._start_node()
+        if not self.node.is_running:
+            await self.load_node()
         self._bridges["replicas", name] = f"unix@{name}/replica.sock" + " proto h2" * is_grpc
-        await self._node.sync(self._bridges, REPLICA_PREFIX)
+        await self.node.sync(self._bridges, REPLICA_PREFIX)
         backends = replica_backends(
             self.node_address,
             f"n1.node.{self.region}.{TRUST_DOMAIN}",
@@ -211,17 +211,17 @@ class Site:
         self._stack.push_async_callback(proxy.stop)
         return proxy
 
-    async def _start_node(self) -> None:
+    async def load_node(self) -> None:
         node = self._pki.identity(f"{self.region}:node/n1").current
         text = config.render(
             _NODE_TEMPLATES / "node.cfg.j2",
             fd=self._node_listener.fileno(),
-            servers={},
+            servers={name: options for (_, name), options in self._bridges.items()},
             scheduler_pattern=config.der_pattern(str(self._credentials.identity)),
         )
         identity = (node.cert_pem + node.key_pem).decode()
         trust = node.region_trust_pem.decode()
-        await self._node.load({CONFIG: text, "identity.pem": identity, "region.pem": trust})
+        await self.node.load({CONFIG: text, "identity.pem": identity, "region.pem": trust})
 
 
 @dataclass

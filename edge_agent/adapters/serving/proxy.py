@@ -101,18 +101,19 @@ class NodeProxy:
 
     async def _run(self, listener: socket.socket, identity: IdentityDirectory) -> None:
         shutil.rmtree(self._directory.parent, ignore_errors=True)
-        self._directory.parent.mkdir(0o700, exist_ok=True)
         inbound = HAProxy(self._directory, listener=listener)
         try:
             while True:
                 self._changed.clear()
+                has_failed = False
                 try:
                     await self._reconcile(inbound, listener.fileno(), identity.current)
                 except (OSError, ValueError) as exc:
+                    has_failed = True
                     _log.warning("cannot update the node's proxy", error=str(exc))
                 await asyncio.sleep(MIN_INTERVAL_S)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_S if self._bridges else None):
+                    async with asyncio.timeout(CHECK_S if self._bridges or has_failed else None):
                         await self._changed.wait()
         finally:
             await asyncio.gather(*(each.stop() for each in (inbound, *self._bridges.values())))
@@ -125,6 +126,7 @@ class NodeProxy:
         }
         if not replicas and not self._bridges:
             return
+        self._directory.parent.mkdir(0o700, exist_ok=True)
         for name in self._bridges.keys() - replicas.keys():
             await self._bridges[name].stop()
             del self._bridges[name]
@@ -135,8 +137,13 @@ class NodeProxy:
             is_grpc = service.protocol is ServiceProtocol.GRPC
             servers[name] = f"unix@{name}/replica.sock{' proto h2' if is_grpc else ''}"
         if credentials != self._loaded or not inbound.is_running:
-            await inbound.load(self._files(fd, credentials, servers))
-            self._loaded = credentials
+            try:
+                await inbound.load(self._files(fd, credentials, servers))
+                self._loaded = credentials
+            except OSError as exc:
+                if not inbound.is_running:
+                    raise
+                _log.warning("the node's proxy keeps its previous certificate", error=str(exc))
         await inbound.sync({("replicas", n): text for n, text in servers.items()}, REPLICA_PREFIX)
 
     def _files(

@@ -185,7 +185,6 @@ class ServiceGateway:
         self, listener: socket.socket, commit_loop: CommitLoop, identity: IdentityDirectory
     ) -> None:
         directory = self._config.state_dir / "proxy"
-        directory.mkdir(0o700, exist_ok=True)
         proxy = HAProxy(directory / "gateway", listener=listener, on_line=self._on_line)
         workers = GatewayWorkers(proxy)
         pools = PoolWarmer(proxy)
@@ -203,6 +202,7 @@ class ServiceGateway:
                     loop.remove_reader(listener)
                 try:
                     if is_used and isinstance(core := commit_loop.runtime.core, RegionCore):
+                        directory.mkdir(0o700, exist_ok=True)
                         policy = core.residency.policy
                         settings = await self._settings(core, identity)
                         runs = commit_loop.runtime.view.values(RUN)

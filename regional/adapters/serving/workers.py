@@ -36,6 +36,7 @@ class GatewayWorkers:
         self._applied: GatewaySettings | None = None
         self._loaded_ns = 0
         self._is_crowded = False
+        self._has_failed = False
 
     async def apply(
         self,
@@ -48,7 +49,9 @@ class GatewayWorkers:
         """Apply keys and bans at once, and the rest when a reload is allowed.
 
         `files` renders the settings, and `now_ns` is boot time. Returns whether it has reloaded.
+        After a failed reload, the current worker stays in use and the next call tries again.
         """
+        must_reload |= self._has_failed
         if self.loaded is not None and self._proxy.is_running and not must_reload:
             must_wait = self._is_crowded and now_ns < self._loaded_ns + RELOAD_INTERVAL_NS
             new_bans = settings.banned_ids - self.loaded.banned_ids
@@ -57,7 +60,16 @@ class GatewayWorkers:
             if must_wait or _without_access(settings) == _without_access(self.loaded):
                 await self._update_access(settings)
                 return False
-        await self._proxy.load(files(), keep=BUCKETS_MAP)
+        try:
+            await self._proxy.load(files(), keep=BUCKETS_MAP)
+        except (OSError, ValueError) as exc:
+            if not self._proxy.is_running:
+                raise
+            _log.warning("the gateway's proxy keeps its previous routes", error=str(exc))
+            self._has_failed = True
+            await self._update_access(settings)
+            return False
+        self._has_failed = False
         self.loaded = self._applied = settings
         self._loaded_ns = now_ns
         return True
