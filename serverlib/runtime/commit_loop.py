@@ -437,9 +437,15 @@ class CommitLoop(Generic[EventT, ExternalT]):
             raise exc
 
     async def _read_all(self) -> list[tuple[str, Sequence[Row]]]:
+        # Most kinds have rows in few shards, and thousands of empty scans would delay the start.
+        kinds = tuple(self._decoders)
+        stored = await _gather_all(self.store.stored_kinds(shard, kinds) for shard in self._shards)
         return list(
             await _gather_all(
-                self._read_rows(kind, shard) for kind in self._decoders for shard in self._shards
+                self._read_rows(kind, shard)
+                for kind in kinds
+                for shard, shard_kinds in zip(self._shards, stored, strict=True)
+                if kind in shard_kinds
             )
         )
 

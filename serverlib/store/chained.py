@@ -68,6 +68,10 @@ class ChainedStore:
         """See `Store.scan`."""
         return self.inner.scan(shard, kind)
 
+    async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
+        """See `Store.stored_kinds`."""
+        return await self.inner.stored_kinds(shard, kinds)
+
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """See `Store.count_rows`."""
         return await self.inner.count_rows(kinds, scope)

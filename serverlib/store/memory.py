@@ -104,6 +104,11 @@ class MemoryStore:
         for _, row in sorted(self._open().rows.get((shard, kind), {}).items()):
             yield row
 
+    async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
+        """See `Store.stored_kinds`."""
+        rows = self._open().rows
+        return [kind for kind in kinds if rows.get((shard, kind))]
+
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """See `Store.count_rows`."""
         return sum(len(self._open().lists.get((kind, scope), ())) for kind in kinds)

@@ -109,6 +109,10 @@ class FaultyStore:
         async for row in self._reachable_store().scan(shard, kind):
             yield row
 
+    async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
+        """See `Store.stored_kinds`."""
+        return await self._reachable_store().stored_kinds(shard, kinds)
+
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """See `Store.count_rows`."""
         return await self._reachable_store().count_rows(kinds, scope)

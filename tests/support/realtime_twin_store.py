@@ -91,6 +91,10 @@ class RealTimeStore:
             if row.shard == shard:
                 yield row
 
+    async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
+        """See `Store.stored_kinds`."""
+        return [kind for kind in kinds if any(row.shard == shard for row in self._rows(kind))]
+
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """See `Store.count_rows`."""
         return sum(row.scope == scope for kind in kinds for row in self._rows(kind) if row.ord)

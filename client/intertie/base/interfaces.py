@@ -187,6 +187,10 @@ class Store(Protocol):
         """
         ...
 
+    async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
+        """Return those of `kinds` that have a row in the shard, in the given order."""
+        ...
+
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """Count the listed rows of two kinds in a scope, in one consistent read."""
         ...

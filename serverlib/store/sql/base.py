@@ -41,6 +41,16 @@ class SqlStore(ABC, Generic[S]):
                 return
             sql, after = self._statements.scan(from_start=False), page[-1][2]
 
+    async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
+        """See `Store.stored_kinds`."""
+        if not kinds:
+            return []
+        arguments: list[int | str] = []
+        for kind in kinds:
+            arguments += [shard, kind]
+        (found,) = await self._fetch(self._statements.have_rows(len(kinds)), *arguments)
+        return [kind for kind, has_rows in zip(kinds, found, strict=True) if has_rows]
+
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """See `Store.count_rows`."""
         rows = await self._fetch(self._statements.count_rows, *kinds, scope)

@@ -15,6 +15,7 @@ from sqlalchemy import (
     Integer,
     bindparam,
     delete,
+    exists,
     func,
     literal_column,
     select,
@@ -36,6 +37,7 @@ class Statements:
         # Import only the dialect in use, because PostgreSQL's takes 3 MiB.
         self._upsert = import_module(f"sqlalchemy.dialects.{dialect.name}").insert
         self.scan = lru_cache(maxsize=None)(self._scan)
+        self.have_rows = lru_cache(maxsize=None)(self._have_rows)
         self.list_rows = lru_cache(maxsize=None)(self._list_rows)
         shard = shards.c.shard == bindparam("of_shard")
         # (shard)
@@ -126,6 +128,17 @@ class Statements:
             .limit(bindparam("at_most"))
             .offset(_NO_OFFSET)
         )
+
+    def _have_rows(self, count: int) -> str:
+        """(shard, kind), `count` times. Returns one row, with a boolean for each pair."""
+        columns = [
+            exists().where(
+                rows.c.shard == bindparam(f"shard_{index}"),
+                rows.c.kind == bindparam(f"kind_{index}"),
+            )
+            for index in range(count)
+        ]
+        return self._text(select(*columns))
 
     def _list_rows(self, *, bounded: bool, descending: bool) -> str:
         """(kind, scope, after, [before,] limit)."""

@@ -239,3 +239,13 @@ async def test_purge_deletes_old_events_and_keeps_the_newest(store: Store, reope
         (6, "e"),
     ]
     await again.close()
+
+
+async def test_stored_kinds_are_those_with_a_row_in_the_shard(store: Store) -> None:
+    await _listed(store)
+    kinds = ("task", "grant", "run")
+    assert await store.stored_kinds(0, kinds) == ["task"]
+    assert await store.stored_kinds(1, kinds) == ["task", "run"]
+    assert await store.stored_kinds(1, ()) == []
+    await store.commit([ShardCommit(1, 1, 0, [Delete("run", "key x")])])
+    assert await store.stored_kinds(1, kinds) == ["task"]
