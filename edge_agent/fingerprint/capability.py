@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
 from edge_agent.fingerprint.model import (
-    ContainerRuntime,
     Found,
     NodeProbes,
     NotFound,
@@ -47,19 +46,12 @@ def _value(probe: Probe[T]) -> T | None:
 
 def _versions(software: Software) -> Mapping[str, str]:
     return {
-        name: probe.value.version if isinstance(probe.value, ContainerRuntime) else probe.value
-        for name, probe in _software_probes(software)
-        if isinstance(probe, Found)
+        name: probe.value for name, probe in _software_probes(software) if isinstance(probe, Found)
     }
 
 
-def _software_probes(
-    software: Software,
-) -> Iterator[tuple[str, Probe[str] | Probe[ContainerRuntime]]]:
+def _software_probes(software: Software) -> Iterator[tuple[str, Probe[str]]]:
     yield "python", software.python
-    yield "bubblewrap", software.bubblewrap
-    yield "podman", software.podman
-    yield "docker", software.docker
     yield "driver", software.nvidia_driver
     yield "cuda_toolkit", software.cuda
     yield "cann", software.cann

@@ -108,30 +108,11 @@ class Host:
     boot_id: str
 
 
-class Proof(StrEnum):
-    """How a container runtime was tested."""
-
-    STARTED = "started"  # A sandboxed process ran successfully.
-    ANSWERED = "answered"  # The daemon or command responded. Nothing was started.
-
-
-@dataclass(frozen=True, slots=True)
-class ContainerRuntime:
-    """A container runtime that passed the test named by `proof`."""
-
-    version: str
-    path: str
-    proof: Proof
-
-
 @dataclass(frozen=True, slots=True)
 class Software:
     """The installed software. Versions use each vendor's format."""
 
     python: Probe[str]
-    bubblewrap: Probe[ContainerRuntime]
-    podman: Probe[ContainerRuntime]
-    docker: Probe[ContainerRuntime]
     nvidia_driver: Probe[str]
     cuda: Probe[str]
     cann: Probe[str]
