@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import tarfile
 from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
 from importlib import metadata, util
 from pathlib import Path
 from typing import Any
@@ -188,6 +189,7 @@ def _read_journal(unit: str) -> list[bytes]:
     return subprocess.run(command, capture_output=True, check=False).stdout.splitlines()
 
 
+@cache
 def _read_vocabulary() -> SourceVocabulary:
     constants, files = set(dir(builtins)), set[str]()
     for package in _PACKAGES:

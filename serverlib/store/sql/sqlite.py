@@ -28,9 +28,10 @@ class SqliteDatabase:
     It uses WAL with synchronous=FULL: commits are durable on return, and readers never block.
     """
 
+    statements = Statements(sqlite_dialect(paramstyle="qmark"))
+
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.statements = Statements(sqlite_dialect(paramstyle="qmark"))
 
     def check_not_older(self) -> None:
         """Raise STATE_DIR_OLDER if the file is too old to migrate. Changes no file.
