@@ -99,7 +99,9 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
     ]
     first = failed[0] if failed and state is RunState.ENDED else head
     all_started = all(run.placement.started_ms for run in ranks)
-    time = head.metered_time
+    longest = max(ranks, key=lambda run: run.run_ms)
+    time = longest.metered_time
+    unbilled_staging_ms = longest.billing.earlier_staging_ms + longest.placement.staging_ms
     is_gang = len(ranks) > 1
     return RunUpdate(
         task=head.task,
@@ -119,10 +121,10 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
         conditions=_conditions(ranks) if is_gang else head.conditions,
         progress=_progress(ranks),
         useful_ms=time.useful_ms if state is RunState.ENDED else 0,
-        run_ms=max(run.run_ms for run in ranks),
+        run_ms=longest.run_ms,
         lost_ms=time.lost_ms,
         reclaimed_ms=time.reclaimed_ms,
-        staging_ms=head.billing.earlier_staging_ms + head.placement.staging_ms + time.staging_ms,
+        staging_ms=unbilled_staging_ms + time.staging_ms,
         billed_staging_ms=time.staging_ms,
         resumed_step=head.placement.resumed_step,
         image_digest=head.image_digest,
@@ -153,7 +155,9 @@ def excluded_nodes(ranks: Sequence[RegionRun]) -> tuple[str, ...]:
 def _message(ranks: Sequence[RegionRun], first: RegionRun) -> str:
     """Return the status message of a gang, prefixed with the rank that it comes from."""
     source = first if first.message else next((run for run in ranks if run.message), first)
-    return f"rank {source.rank} on {source.node}: {source.message}" if source.message else ""
+    if not source.message or not source.node:
+        return source.message
+    return f"rank {source.rank} on {source.node}: {source.message}"
 
 
 def _conditions(ranks: Sequence[RegionRun]) -> tuple[RunCondition, ...]:

@@ -133,6 +133,26 @@ def test_the_run_runs_when_all_ranks_run_and_succeeds_when_all_succeed(pool: Reg
     assert sorted(record["rank"] for record in pool.records("run_end")) == [0, 1]
 
 
+@pytest.mark.parametrize("last_rank", [0, 1])
+def test_a_run_lasts_as_long_as_its_longest_rank(pool: Region, last_rank: int) -> None:
+    """`bill reconcile` compares this duration with the usage of that rank."""
+    starts = started(pool.assign(gang(2))[1])
+    for node, start in starts.items():
+        pool.report_running(node, start)
+    pool.advance_ms(9 * SECOND)
+    for node, start in starts.items():
+        ran_ms = 9 * SECOND if start.rank == last_rank else SECOND
+        out = pool.report_ended(node, start, boot_ms=ran_ms)
+    assert last_update(out).useful_ms == 9 * SECOND
+
+
+def test_a_queued_gang_names_no_rank_when_it_is_cancelled(pool: Region) -> None:
+    pool.assign(gang(2))
+    task, _ = pool.assign(gang(2))
+    cancel = CancelRun(task=task, epoch=pool.run(task).token.epoch, reason="not needed")
+    assert last_update(pool.from_federation(cancel)).message == "not needed"
+
+
 def test_blocked_gang_uses_no_nodes_and_reports_why(pool: Region) -> None:
     pool.assign(gang(2))
     task, out = pool.assign(gang(2))
