@@ -8,8 +8,8 @@ for good. The exit code is 1 unless the first four figures are 0.
 
 wrong_results: results that differ from an uninterrupted local run, have failed, or are not on their
 user's laptop 30 minutes after the faults; ranks that run twice at once; wrong answers of the
-service; and a service or workspace that does not work at the end. Users download each result when
-it appears, because outputs that no task reads have only one copy.
+service; and a service or workspace that does not work at the end. Users download nothing before the
+site is lost, so its results must come from their copies.
 
 admin_interventions: what is left for an administrator or operator, as none acts in the trial. These
 are servers that have exited, checks of `intertie status` that newly fail and do not name the lost
@@ -17,9 +17,8 @@ site, and surviving sites that cannot run a new task on all their devices.
 
 invoice_mismatches: differences in `bill reconcile`; projects without exactly one invoice that
 passes `bill verify`; device lines that do not match the tariff; and tasks whose device time in a
-region, without staging, differs from the life of their processes by over 5 s for each. The lost
-site may bill up to 65 s less, because it sends usage once a minute. `bill reconcile` rightly
-reports that as `missing_usage`, which is counted apart, as underbilled_lost_runs.
+region, without staging, differs from the life of their processes by over 3 s for each. The lost
+site may bill up to 65 s less, because it sends usage once a minute.
 
 failed_steps: submissions, faults and checks that the trial could not carry out.
 
@@ -53,7 +52,7 @@ from tests.support.waiting import eventually_sync
 
 MUST_BE_ZERO = ("wrong_results", "admin_interventions", "invoice_mismatches", "failed_steps")
 DEVICE_HOUR_EUR = 1.80
-TOLERANCE_S = 5
+TOLERANCE_S = 3
 """The bill includes the start of a sandbox, which takes seconds on the bed's shared CPUs."""
 UNSENT_S = 65
 SETTLE_S = 60
@@ -119,8 +118,7 @@ def check_invoices(sites: Consortium, probes: set[str]) -> None:
     sites.federation.run("intertie bill close --early")
     differences = sites.federation.attempt("intertie bill reconcile -o json").stdout
     for row in json.loads(differences)["rows"]:
-        is_unsent = (row["reason"], row["region"]) == ("missing_usage", sites.lost)
-        sites.count("underbilled_lost_runs" if is_unsent else "invoice_mismatches", str(row))
+        sites.count("invoice_mismatches", str(row))
     billed: dict[tuple[str, str], float] = {}
     for name in ("ann", "chen"):
         with sites.step(f"the invoice of {PROJECTS[name]}", "invoice_mismatches"):
@@ -223,7 +221,9 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--seed", type=int, default=0, help="varies the faults' times and places")
-    parser.add_argument("--minutes", type=float, default=20, help="duration of faults and jobs")
+    parser.add_argument(
+        "--minutes", type=float, default=users.FULL_MINUTES, help="duration of faults and jobs"
+    )
     parser.add_argument("--finish-minutes", type=float, default=30, help="time to finish after it")
     parser.add_argument("--logs", type=Path, help="default: a new temporary directory")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
@@ -249,7 +249,7 @@ def main() -> None:
                     (options.logs / f"{host.name}.log").write_text(host.service.output())
     out = Report("consortium", options.output == "json")
     conditions = f"seed {options.seed}, {options.minutes:g} min, {sites.lost} lost"
-    for metric in (*MUST_BE_ZERO, "user_actions", "underbilled_lost_runs"):
+    for metric in (*MUST_BE_ZERO, "user_actions"):
         out.add(Figure(metric, len(sites.findings[metric]), "count", conditions))
     for figure in figures:
         out.add(figure)

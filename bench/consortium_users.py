@@ -15,6 +15,7 @@ from bench import consortium_job
 from bench.consortium_sites import Consortium, log
 from tests.support.sites.host import Host
 
+FULL_MINUTES = 20
 STEP_S = 1
 POLL_S = 10
 PROGRAM = Path(consortium_job.__file__)
@@ -134,8 +135,8 @@ def follow_advice(sites: Consortium, user: Host, task: dict[str, Any]) -> None:
         command = f"intertie task retry {name}"
     elif state in ("UNKNOWN", "PENDING") and lost_for > 0.1 and "wait" in task:
         advice = task["wait"].get("next", "")
-        # In a trial of 20 minutes, a lease expires before the user loses patience with it.
-        is_due = "task fence" in advice or lost_for > 0.6
+        is_shortened = sites.duration_s < FULL_MINUTES * 60
+        is_due = "task fence" in advice or (is_shortened and lost_for > 0.6)
         if task.get("region") == sites.lost and is_due:
             command = f"intertie task fence {name} --yes"
         elif "--from-start" in advice and sites.names_lost_site(task["wait"]):
@@ -162,6 +163,8 @@ def _poll(sites: Consortium, job: TrialJob) -> None:
         tasks = user.json(f"intertie task list {job.name}")["tasks"]
     for task in tasks:
         follow_advice(sites, user, task)
+    if not sites.lost:
+        return
     if job.name == "sweep":
         follow_advice(sites, user, user.json("intertie task show desk"))
         last = user.json("intertie task show evaluate")
@@ -177,7 +180,7 @@ def _poll(sites: Consortium, job: TrialJob) -> None:
 
 
 def attend(sites: Consortium, job: TrialJob) -> None:
-    """Look at a job regularly, and download each result when it appears."""
+    """Look at a job regularly, and download its results once a site has been lost."""
     while len(job.results) < job.size and not sites.ended.wait(POLL_S):
         try:
             _poll(sites, job)
