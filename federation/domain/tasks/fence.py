@@ -116,9 +116,9 @@ class RunFences:
         if unreachable_ms < self.timing.unknown_after_ms:
             return error(
                 Reason.WRONG_STATE,
-                f"{task.region} was last seen {unreachable_ms / 1000:.0f} s ago, "
+                f"{task.region} has had only {unreachable_ms / 1000:.0f} s to reconnect, "
                 f"so run {run.n} may still be alive.",
-                remedy=f"Wait until {task.region} is UNKNOWN; it may reconnect.",
+                remedy=f"Try again when it has had {self.timing.unknown_after_ms / 1000:.0f} s.",
                 metadata={"resource": str(task.name), "region": task.region},
             )
         return None
