@@ -25,7 +25,7 @@ def test_administrator_controls_the_entitlement(cluster: RealCluster, tmp_path: 
     try:
         refused = cluster.cli("submit", str(task))
         assert "is not entitled to guaranteed" in refused.stderr
-        assert "may not call" in cluster.cli(*update, "guaranteed").stderr
+        assert "may not change" in cluster.cli(*update, "guaranteed").stderr
     finally:
         assert cluster.cli(*admin, *update, "guaranteed").returncode == 0
     assert cluster.cli("submit", str(task), "--wait").returncode == 0

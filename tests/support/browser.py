@@ -81,6 +81,7 @@ async def open_browser(program: Path | None = None) -> AsyncIterator[Browser]:
             if message.type == "error":
                 browser.errors.append(message.text)
 
+        browser.page.set_default_timeout(WAIT_TIMEOUT_S * 1000)
         browser.page.on("console", on_message)
         browser.page.on("pageerror", lambda exc: browser.errors.append(str(exc)))
         browser.page.on("dialog", lambda dialog: dialog.accept())

@@ -8,7 +8,7 @@ from tests.support.browser import Browser, open_browser
 from tests.support.cluster import RealCluster, make_cluster
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def shared_cluster() -> Iterator[RealCluster]:
     """Replaces the federation behind the fixtures `cluster` and `user`."""
     cluster = make_cluster(agents=1)

@@ -20,7 +20,7 @@ from edge_agent.fingerprint.model import (
 )
 
 NONE = NotFound(Absence.ABSENT, "not installed", "/opt")
-SOFTWARE = Software(Found("3.11.7", "/usr/bin/python3"), *[NONE] * 8)
+SOFTWARE = Software(Found("3.11.7", "/usr/bin/python3"), *[NONE] * 5)
 PROBES = NodeProbes(
     host=Found(Host("n1", "x86_64", "6.1.0", "boot"), "uname(2)"),
     deployment=NONE,
