@@ -103,6 +103,8 @@ async def test_a_ban_cuts_open_tunnels_at_the_federation_and_the_gateway(
     name = str(task.name)
     subject = f"spiffe://{TRUST_DOMAIN}/project/{task.project}/banned-by-{by}"
     path = identity(cluster, tmp_path / "eve", subject)
+    shared = cluster.cli("task", "share", task.id, f"banned-by-{by}")
+    assert shared.returncode == 0, shared.stderr
     eve = Connection(replace(user.client.connection.endpoint, identity=path))
     try:
         streams = []

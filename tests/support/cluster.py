@@ -70,7 +70,7 @@ class RealCluster(Cluster):
         self._user_ids = UserIdRanges()
         self.changes: dict[str, Tables] = {  # A console slows down each start.
             "federation": {"console": {"listen": ""}},
-            "region": {"console": {"listen": ""}, "log": {"heartbeat": "1s"}},
+            "region": {"console": {"listen": ""}},
         }
         self.rewire: Callable[[str, Tables], Tables] = lambda _, tables: tables
         """Applied last to a process's settings, for example to route its connections through a
