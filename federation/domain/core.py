@@ -54,7 +54,7 @@ from federation.domain.routing.plans import Planner
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.routing.savings_moves import SavingsMoves
-from federation.domain.rows import LIVE, SPEC
+from federation.domain.rows import COPYING, LIVE, SPEC
 from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
 from federation.domain.services.routes import Routes
@@ -523,6 +523,9 @@ class FederationCore:
                         assert isinstance(spec, TaskSpec)
                         task = changed(task, spec=spec)
                     self.tasks.load(task)
+                case Task() as task if row.kind == COPYING:
+                    if spec := task.spec or specs.get(task.spec_ref):  # It may have been purged.
+                        self.copies.load(changed(task, spec=spec))
                 case Generation() as generation:
                     self.generations.load(generation)
                 case RegionRecord() as stored:

@@ -16,7 +16,7 @@ from federation.domain.restore.generation import GENERATION, Generation
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HISTORY
-from federation.domain.rows import DONE, GRANT, INDEX, LIVE, PROJECT, REGION, SERVICE, SPEC
+from federation.domain.rows import COPYING, DONE, GRANT, INDEX, LIVE, PROJECT, REGION, SERVICE, SPEC
 from federation.domain.services.scaling.store import LOAD_DAY, SCALER, LoadDay, ScalerRecord
 from federation.domain.tasks.billing.accounts import ACCOUNT, SPENDING
 from federation.domain.tasks.billing.funds import HOLD, Hold
@@ -43,11 +43,12 @@ from intertie.model.project import Project
 from intertie.model.services import Service
 
 UNCACHED_KINDS = frozenset(
-    {DONE, INDEX, GRANT, BLOB, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
+    {COPYING, DONE, INDEX, GRANT, BLOB, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
 )
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LIVE: decode_task,
+    COPYING: decode_task,
     SPEC: decode_spec,
     REGION: decoder(RegionRecord),
     DELETION: decoder(Deletion),

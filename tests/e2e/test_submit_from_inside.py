@@ -158,10 +158,14 @@ async def test_a_run_cannot_name_the_payload_of_another_task(
             request_id=SystemIds().uuid7(),
         )
 
-    await user.client.connection.unary(TaskServiceStub, "CreateTask", request("a" * 64))
+    other = await user.client.connection.unary(TaskServiceStub, "CreateTask", request("a" * 64))
     async with client_of_run(cluster, parent) as client:
         for _ in range(2):  # The tasks of a batch can share a payload.
             await client.connection.unary(TaskServiceStub, "CreateTask", request("b" * 64))
+        with pytest.raises(IntertieError, match="payload of another task"):
+            await client.connection.unary(TaskServiceStub, "CreateTask", request("a" * 64))
+        await user.client.cancel_task(other.name)
+        assert (await user.client.wait(other.name)).is_final
         with pytest.raises(IntertieError, match="payload of another task"):
             await client.connection.unary(TaskServiceStub, "CreateTask", request("a" * 64))
 

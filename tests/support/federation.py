@@ -423,7 +423,8 @@ class CoreHarness:
 
     def members(self, array: Task) -> list[Task]:
         """Return the members of an array that have been created, by index."""
-        rows = (row for row in self.rows.values() if isinstance(row, Task))
+        stored = (row for (kind, _), row in self.rows.items() if kind in (LIVE, DONE))
+        rows = (row for row in stored if isinstance(row, Task))
         return sorted((self.task(t) for t in rows if t.group == array.id), key=lambda t: t.index)
 
     def row(self, kind: str, key: str, of: type[T]) -> T:

@@ -31,6 +31,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRecord, RegionRegistry
 from federation.domain.routing.router import Router
+from federation.domain.rows import COPYING
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
@@ -116,6 +117,12 @@ class CopyController:
         timer_ns = self._timers[0][0] if self._timers else None
         return earliest(timer_ns, self._review_ns, self.departures.deadline)
 
+    def load(self, task: Task) -> None:
+        """Continue to copy the data of a final task after a restart."""
+        self._ended[task.id] = task
+        self._states[task.id] = _CopyState(ended_ns=self._effects.now.boot_ns)
+        self._mark(task.id)
+
     def newest(self, tasks: Iterable[Task]) -> tuple[Task, ...]:
         """Return final tasks with the copies that were recorded since an adapter read them."""
         versions = ((task, self._recent.get(task.id, task)) for task in tasks)
@@ -140,9 +147,9 @@ class CopyController:
             state.backoff_ns.clear()  # The holders were not at fault.
         limit = MAX_ENDED if after.checkpoint else MAX_ENDED // 2
         if not after.is_final:
-            self._ended.pop(after.id, None)
+            self._remove_ended(after.id)
         elif len(self._registry.records) > 1 and len(self._ended) < limit:
-            self._ended[after.id] = after
+            self._store_ended(after)
             state.ended_ns = self._effects.now.boot_ns
         else:
             self._make_copies_spare(after)
@@ -156,8 +163,7 @@ class CopyController:
             self._recent.pop(task_id, None)
             if task_id not in self._tasks.live:
                 self.departures.forget(task_id)
-            if self._ended.pop(task_id, None) is not None:
-                self._mark(task_id)
+            self._remove_ended(task_id)
 
     def on_region_change(self, before: RegionRecord | None, record: RegionRecord) -> None:
         """Review all tasks after the state of a region has changed."""
@@ -360,9 +366,8 @@ class CopyController:
         if (lacks_copy or self._runs_to_copy(task)) and self._effects.now.boot_ns < due_ns:
             self._wake_at(task.id, due_ns)
             return
-        del self._ended[task.id]
+        self._remove_ended(task.id)
         self._make_copies_spare(task)
-        self._mark(task.id)
 
     def _make_copies_spare(self, task: Task) -> None:
         """Let full holders delete the copies of a task that has succeeded."""
@@ -630,6 +635,16 @@ class CopyController:
         task = self._tasks.live.get(task_id) or self._ended.get(task_id)
         return task or self.inputs.producers.get(task_id) or self.departures.ended.get(task_id)
 
+    def _store_ended(self, task: Task) -> None:
+        self._ended[task.id] = task
+        stored = changed(task, spec=None) if task.spec_ref else task
+        self._effects.write_with_task(task.id, COPYING, task.id, stored)
+
+    def _remove_ended(self, task_id: str) -> None:
+        if self._ended.pop(task_id, None) is not None:
+            self._effects.erase_with_task(task_id, COPYING, task_id)
+            self._mark(task_id)
+
     def _mark(self, task_id: str) -> None:
         self._dirty[task_id] = None
 
@@ -681,7 +696,7 @@ class CopyController:
                 del self._recent[next(iter(self._recent))]
             self.inputs.keep(after)
             if task.id in self._ended:
-                self._ended[task.id] = after
+                self._store_ended(after)
             self.departures.on_task_change(task, after)
         else:
             self._tasks.update(task, after, reason)

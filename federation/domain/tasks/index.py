@@ -1,8 +1,8 @@
 """The index of task lists: one stored row for each value by which a task can be filtered.
 
 A submission writes no index row. The state and region are indexed once a task has left PENDING,
-and the name and labels once it has ended. Lists scan the unfinished tasks for the rest. Members of
-arrays are not indexed.
+and the name, labels and payload once it has ended. Lists scan the unfinished tasks for the rest.
+Members of arrays are not indexed.
 """
 
 from federation.domain.effects import EffectBuffer
@@ -13,7 +13,7 @@ from intertie.model.task import Task
 
 
 def index_scope(project: str, field: str, value: str) -> str:
-    """Return the scope that lists the tasks with this value. `field` is a field of filters."""
+    """Return the scope that lists the tasks with this value."""
     return f"{project} {field}={value}"
 
 
@@ -24,6 +24,7 @@ def index_entries(task: Task) -> dict[str, str]:
     values = {"state": "" if task.state is TaskState.PENDING else task.state, "region": task.region}
     if task.is_final and task.spec is not None:
         values["display_name"] = task.spec.name
+        values["payload"] = task.spec.payload.sha256 if task.spec.payload else ""
         values |= {f"labels.{key}": value for key, value in task.spec.labels.items()}
     return {
         f"{task.id}/{field}": index_scope(task.project, field, value)

@@ -9,6 +9,7 @@ from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, INDEX, LIVE, SPEC
 from federation.domain.tasks.descendants import is_visible
 from federation.domain.tasks.index import index_scope
+from federation.domain.tasks.lifecycle import spec_of
 from federation.server.task.abridged import abridged
 from intertie.api.federation.v1 import task_pb2
 from intertie.base.codec import decoder
@@ -239,6 +240,21 @@ class TaskReader:
             for _, task in page:
                 assert task.spec is not None, "a page has the specs"
                 yield task, task.spec
+
+    async def by_payload(self, project: str, digests: set[str]) -> dict[str, Task]:
+        """Return one task or array of a project for each of these payloads that has any."""
+        found: dict[str, Task] = {}
+        for task in self._commit_loop.runtime.view.values(LIVE):  # First, as in `page`.
+            if isinstance(task, Task) and task.project == project and not task.group:
+                payload = spec_of(self._with_spec(task)).payload
+                if payload is not None and payload.sha256 in digests:
+                    found.setdefault(payload.sha256, task)
+        for digest in digests - found.keys():
+            scope = index_scope(project, "payload", digest)
+            for row in await self._commit_loop.store.list_rows(INDEX, scope, limit=1):
+                if ended := await self._stored(row.key.partition("/")[0]):
+                    found[digest] = ended
+        return found
 
     def _read(self, row: Row) -> Task:
         live = self._live(row.key) if row.kind == LIVE else None

@@ -317,11 +317,9 @@ class Submissions:
         run = call.calling_run()
         if run is None or not any(map(_payload_digest, specs)):
             return specs
-        hidden = {
-            spec.payload.sha256
-            async for task, spec in self._tasks.specs(project)
-            if spec.payload is not None and not is_visible(task, run)
-        }
+        # One task is enough: if the run can see it, the run can already read its payload.
+        tasks = await self._tasks.by_payload(project, set(map(_payload_digest, specs)))
+        hidden = {digest for digest, task in tasks.items() if not is_visible(task, run)}
         refusal = denied_to_run("use the payload of another task")
         return [refusal if _payload_digest(spec) in hidden else spec for spec in specs]
 

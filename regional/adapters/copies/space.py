@@ -6,6 +6,7 @@ are equal, as for tasks that resume from the same task. One project gets only a 
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
 from typing import NamedTuple
 
@@ -26,6 +27,8 @@ SWEEP_S = 300.0
 """How often released blobs are deleted, unless their space is needed earlier."""
 RESERVATION_MS = 3_600_000
 """How long an interrupted transfer keeps its space and the blobs that it has fetched."""
+_LOW_WATERMARK_PERCENT = 99
+"""A full holder deletes spare copies down to this part of its limit, because a search is slow."""
 
 
 class _Usage(NamedTuple):
@@ -65,6 +68,9 @@ class CopySpace:
         self._max_project_bytes = max_project_bytes
         self._lock = asyncio.Lock()
         self._usage: dict[str, _Usage] = {}
+        self._equal_copies: Counter[_Usage] = Counter()
+        self._used_bytes: Counter[str] = Counter()
+        """The size of the complete copies, by project."""
         self._inherited: dict[str, str] = {}
         """The task that wrote a copy's data, by key, if that is not the copy's own task."""
         self._reserved: dict[str, dict[str, int]] = {}
@@ -110,7 +116,7 @@ class CopySpace:
             project = project_of(key)
             if (
                 old is None
-                and _Usage(project, snapshots, sum(sizes.values())) in self._usage.values()
+                and _Usage(project, snapshots, sum(sizes.values())) in self._equal_copies
             ):
                 needed = {}
             await self._make_space(key, needed)
@@ -120,7 +126,8 @@ class CopySpace:
                 needed = await self._not_in(old, sizes)
                 await self._make_space(key, needed)
             self._reserved[key] = dict.fromkeys(sizes, 0) | needed
-            self._released = {d: size for d, size in self._released.items() if d not in sizes}
+            for sha256 in sizes:
+                self._released.pop(sha256, None)
             if limit := self._exceeded_limit({}, project):
                 self._unreserve(key)
                 more = format_size(sum(needed.values()))
@@ -153,7 +160,7 @@ class CopySpace:
             self._unreserve(key)
             if (copy := await self.get(key)) is not None:
                 await self._delete(copy)
-            self._usage.pop(key, None)
+            self._unindex(key)
 
     async def release_tasks(self, tasks: Container[str]) -> None:
         """Release the complete and unfinished copies of some tasks, and delete their blobs."""
@@ -184,14 +191,14 @@ class CopySpace:
                     self._unreserve(key)
             return await self._delete_released() if self._released else 0
 
-    def _excess(self, more: Mapping[str, int], project: str = "") -> int:
+    def _excess(self, more: Mapping[str, int], project: str = "", percent: int = 100) -> int:
         """Return the bytes by which more blobs exceed the limit of a project, or of the region."""
-        used = sum(each.size for each in set(self._usage.values()) if project in ("", each.project))
+        used = self._used_bytes[project] if project else self._used_bytes.total()
         for key, sizes in self._reserved.items():
             if project in ("", project_of(key)):
                 used += sum(sizes.values())
         limit = self._max_project_bytes if project else self._max_bytes
-        return max(0, used + sum(more.values()) - limit)
+        return max(0, used + sum(more.values()) - limit * percent // 100)
 
     def _exceeded_limit(self, more: Mapping[str, int], project: str) -> str:
         """Describe the limit that more blobs of a project would exceed, or return ""."""
@@ -217,7 +224,7 @@ class CopySpace:
                 return
             # After a success, the outputs are worth more than the checkpoint.
             for copy in sorted(spare, key=lambda copy: (bool(copy.run), copy.since_ms)):
-                if not self._excess(needed, project):
+                if not self._excess(needed, project, _LOW_WATERMARK_PERCENT):
                     break
                 await self._delete(copy)
 
@@ -233,8 +240,7 @@ class CopySpace:
     async def _delete(self, copy: StoredCopy) -> None:
         held = await blobs_of_copy(copy, self._blobs.store)
         await self._commit(Delete(COPY, copy.key))
-        self._usage.pop(copy.key, None)
-        self._inherited.pop(copy.key, None)
+        self._unindex(copy.key)
         self._released |= held
 
     def _unreserve(self, key: str) -> None:
@@ -249,12 +255,23 @@ class CopySpace:
         return count
 
     def _index(self, copy: StoredCopy) -> None:
-        self._usage[copy.key] = _Usage(
-            project_of(copy.task), copy.report or copy.snapshots, copy.size
-        )
-        self._inherited.pop(copy.key, None)
+        self._unindex(copy.key)
+        usage = _Usage(project_of(copy.task), copy.report or copy.snapshots, copy.size)
+        self._usage[copy.key] = usage
+        if usage not in self._equal_copies:
+            self._used_bytes[usage.project] += usage.size
+        self._equal_copies[usage] += 1
         if copy.source_task != copy.task:
             self._inherited[copy.key] = copy.source_task
+
+    def _unindex(self, key: str) -> None:
+        self._inherited.pop(key, None)
+        if (usage := self._usage.pop(key, None)) is None:
+            return
+        self._equal_copies[usage] -= 1
+        if not self._equal_copies[usage]:
+            del self._equal_copies[usage]
+            self._used_bytes[usage.project] -= usage.size
 
     async def _scan(self) -> AsyncIterator[StoredCopy]:
         async for row in self._commit_loop.store.scan(SHARD, COPY):

@@ -150,3 +150,19 @@ async def test_spare_checkpoints_are_deleted_before_older_outputs(holder: Holder
         await holder.add("demo", task)
     assert await holder.space.get(checkpoint.key) is None
     assert await holder.space.get(outputs.key) is not None
+
+
+async def test_full_holder_frees_space_for_several_small_copies_at_once(holder: Holder) -> None:
+    copy = changed(await holder.add("demo", "1"), is_spare=True)
+    await holder.space.release(copy.key)
+    keys = []
+    used = 0
+    for n in range(5):
+        snapshots = (await holder.snapshot(bytes([n])),)
+        small = changed(copy, task=f"{copy.task}{n}", snapshots=snapshots, since_ms=n)
+        await holder.space.put(small)
+        keys.append(small.key)
+        used += sum((await blobs_of_copy(small, holder.blobs)).values())
+    await holder.space.reserve(copy.key, {"a" * 64: 22_500 - used + 1}, None)
+    assert await holder.space.get(keys[1]) is None
+    assert await holder.space.get(keys[4]) is not None

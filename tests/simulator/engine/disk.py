@@ -7,6 +7,7 @@ fences, check claims, then apply all changes atomically. Latency and failures ar
 
 from collections.abc import Callable, Mapping, Sequence
 
+from federation.domain.rows import COPYING
 from intertie.base.interfaces import (
     ConflictError,
     Delete,
@@ -71,6 +72,7 @@ class Disk:
         rows = [
             (kind, key, backup.get(kind, key))
             for kind in {**self.rows, **backup.rows}
+            if kind != COPYING  # Checkers would take these duplicates for tasks.
             for key in {**self.rows.get(kind, {}), **backup.rows.get(kind, {})}
             if self.get(kind, key) is not backup.get(kind, key)
         ]

@@ -7,12 +7,12 @@ import pytest
 from federation.domain.events import DeleteTasks
 from intertie.base.values import changed
 from intertie.functions.protocol import RESULTS_FILE
-from intertie.model.copies import ReleaseCopy
+from intertie.model.copies import CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
-from tests.support.federation import messages, present
+from tests.support.federation import make_spec, messages, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 from tests.unit.federation.regions.test_input_copies import add_reader
 
@@ -100,3 +100,37 @@ def test_reader_of_outputs_without_a_copy_gets_the_commands() -> None:
         f"intertie task cancel {reader.id}",
         "intertie submit TASK.yaml --from train",
     ]
+
+
+@pytest.mark.parametrize("array", [0, 1])
+def test_copy_continues_after_a_restart(array: int) -> None:
+    scene = Scene()
+    harness = scene.harness
+    scene.task = harness.submit(make_spec(array=array))
+    if array:
+        (scene.task,) = (task for task in harness.core.tasks.live.values() if task.group)
+    harness.place_after_backoff("eu")
+    harness.connect("us")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    for unfinished in ([0, 1], [1], []):
+        scene.requests()
+        harness.restart()
+        harness.connect("eu")
+        harness.connect("us")
+        requests = [request for _, request in scene.requests()]
+        assert [request.run for request in requests] == unfinished
+        if requests:
+            harness.receive(CopyStatus(id=requests[0].id, done=True), "us")
+    assert (scene.held, scene.current.runs[0].copied_to) == ({"us": 1}, ("us",))
+
+
+def test_restart_does_not_copy_a_deleted_task() -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    assert scene.requests()
+    scene.harness.handle(DeleteTasks(tasks=(scene.current,)))
+    scene.harness.restart()
+    scene.harness.connect("eu")
+    scene.harness.connect("us")
+    assert scene.requests() == []
