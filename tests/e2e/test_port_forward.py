@@ -20,6 +20,7 @@ from intertie.model.gateway import Scope
 from intertie.model.task import Task
 from intertie.rules.audit.entry import AuditFilter
 from intertie.sdk.audit.client import AuditClient
+from intertie.sdk.client import Client
 from intertie.sdk.connection import Connection
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
@@ -99,14 +100,12 @@ async def test_a_port_is_forwarded_until_the_lending_policy_forbids_it(
 async def test_a_ban_cuts_open_tunnels_at_the_federation_and_the_gateway(
     cluster: RealCluster, user: User, tmp_path: Path, by: str
 ) -> None:
-    task = await start_echo(user)
-    name = str(task.name)
-    subject = f"spiffe://{TRUST_DOMAIN}/project/{task.project}/banned-by-{by}"
+    project = user.client.project
+    subject = f"spiffe://{TRUST_DOMAIN}/project/{project}/banned-by-{by}"
     path = identity(cluster, tmp_path / "eve", subject)
-    shared = cluster.cli("task", "share", task.id, f"banned-by-{by}")
-    assert shared.returncode == 0, shared.stderr
     eve = Connection(replace(user.client.connection.endpoint, identity=path))
     try:
+        name = str((await start_echo(User(Client(eve, project=project)))).name)
         streams = []
         for route in (eve, eve.gateway(REGION, Scope.EXEC, name)):
             stream = TunnelStream(route, await route.open_call(DebugServiceStub, "Debug"))
@@ -120,5 +119,7 @@ async def test_a_ban_cuts_open_tunnels_at_the_federation_and_the_gateway(
             with pytest.raises(IntertieError) as cut:
                 await asyncio.wait_for(stream.read(), WAIT_TIMEOUT_S)
             assert cut.value.reason is Reason.BANNED
+        cancelled = cluster.cli("--context", "dev-admin", "task", "cancel", name)
+        assert cancelled.returncode == 0, cancelled.stderr
     finally:
         await eve.close()

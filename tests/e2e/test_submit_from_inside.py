@@ -150,15 +150,16 @@ async def test_a_run_cannot_name_the_payload_of_another_task(
     await user.wait_running(parent)
     regions = (await user.client.get_task(str(parent.name))).regions
 
-    def request(digest: str) -> CreateTaskRequest:
-        spec = without_payload(user.spec("true"))
+    def request(digest: str, **fields: Any) -> CreateTaskRequest:
+        spec = without_payload(user.spec("true", **fields))
         return CreateTaskRequest(
             parent=f"projects/{parent.project}",
             spec=spec_to_pb(changed(spec, payload=PayloadRef(sha256=digest, regions=regions))),
             request_id=SystemIds().uuid7(),
         )
 
-    other = await user.client.connection.unary(TaskServiceStub, "CreateTask", request("a" * 64))
+    waiting = request("a" * 64, depends_on=(parent.id,))  # Its run would fail without the payload.
+    other = await user.client.connection.unary(TaskServiceStub, "CreateTask", waiting)
     async with client_of_run(cluster, parent) as client:
         for _ in range(2):  # The tasks of a batch can share a payload.
             await client.connection.unary(TaskServiceStub, "CreateTask", request("b" * 64))
