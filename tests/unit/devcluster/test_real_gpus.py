@@ -28,7 +28,7 @@ def test_only_the_first_agent_has_the_machine(
         return len(machine.capability().devices), limits.cpu_millis, limits.disk
 
     assert offered("agent-1") == (2, 0, 0)
-    assert offered("agent-2") == (0, 2_000, 4 << 30)
+    assert offered("agent-2") == (0, 2_000, 8 << 30)
 
     cluster.simulate_gpus("H100:1")
     cluster.count_real_devices()
