@@ -128,9 +128,13 @@ class HAProxy:
         self._sockets = [_MASTER, *re.findall(r"bind unix@(\S+)", files[CONFIG])]
 
     async def _await_worker(self, before: Collection[int], failures: int) -> int:
-        """Return the PID of the new worker, given the workers and failed reloads before it.
+        """Wait until HAProxy has started a new worker, and return its PID.
 
         An alert does not mean failure. HAProxy logs one at each reload if it has only `fd@N`.
+
+        Args:
+            before: The PIDs of the workers before this reload.
+            failures: HAProxy's count of failed reloads before this one.
         """
         assert self._process is not None, "HAProxy was started"
         for _ in range(int(TIMEOUT_S / _POLL_S)):

@@ -105,7 +105,7 @@ class CopyController:
         self._ended: dict[str, Task] = {}
         """The final tasks whose last snapshot or outputs are still to be copied."""
         self._recent: dict[str, Task] = {}
-        """The final tasks that were stored last, oldest first."""
+        """Ended tasks that were recently written to the store, by ID, oldest first."""
         self._timers: list[tuple[int, str]] = []
         self._review_ns: int | None = None
         self._terms: dict[str, object] = {}

@@ -1,4 +1,4 @@
-"""Rules for the replicas of services: spread them, and pass their resources on in an update."""
+"""Spread a service's replicas over nodes, and reserve resources for them during an update."""
 
 from collections.abc import Iterable, Iterator, Mapping
 
@@ -12,7 +12,11 @@ _SPREAD_NODES = 3
 
 
 def crowded_nodes(replicas: Mapping[str, int]) -> Iterator[set[str]]:
-    """Yield ever smaller sets of nodes to avoid, given a revision's replicas on each node."""
+    """Yield the nodes that a new replica should avoid. Each later set is a smaller fallback.
+
+    Args:
+        replicas: The number of replicas of the same revision, by node ID.
+    """
     counts = sorted(set(replicas.values()))
     if len(replicas) >= _SPREAD_NODES:
         counts = counts[1:]

@@ -82,7 +82,7 @@ class StartEstimator:
             yield StartEstimate(job, position, round(start_ms), reservation)
 
     def _is_stalled(self, state: ClusterState, reservation: Reservation) -> bool:
-        """Return whether a job waits for a run that has no end, and that it cannot preempt."""
+        """Return whether a job waits for a workspace or service that it cannot preempt."""
         preemption = Preemption(self.policy, state.running, state.now_ms)
         return not reservation.is_preempting and any(
             run.is_endless and not preemption.free_by_ms(reservation.job, run)
