@@ -214,7 +214,9 @@ def main(arguments: Sequence[str]) -> int:
         print(f"interrupted; continue with: make {options.suite} RESUME=1")
         return 128 + signal.SIGINT
     print_slowest(results)
-    print_time(options.suite, time.perf_counter() - started, machine_cpu_s() - cpu_before_s)
+    is_whole = not (options.names or options.resume)
+    budget = BUDGET_MINUTES.get(options.suite) if is_whole else None
+    print_time(budget, time.perf_counter() - started, machine_cpu_s() - cpu_before_s)
     return summarise(results, options.suite)
 
 
@@ -255,10 +257,10 @@ def print_slowest(results: Sequence[Result]) -> None:
         print(f"{test.seconds:8.1f} s  {test.name[:SHOWN_COLUMNS]}")
 
 
-def print_time(suite: str, seconds: float, cpu_s: float) -> None:
-    """Print the time used. An overrun is only a warning, because machines differ in speed."""
+def print_time(budget: int | None, seconds: float, cpu_s: float) -> None:
+    """Compare the time with `budget` (minutes). Machines differ, so an overrun is no failure."""
     line = f"{seconds / 60:.1f} minutes, and {cpu_s / 60:.1f} CPU-minutes on this machine"
-    if budget := BUDGET_MINUTES.get(suite):
+    if budget:
         verdict = "OVER" if seconds > 60 * budget or cpu_s > 2 * 60 * budget else "within"
         line += f": {verdict} the budget of {budget} minutes on two cores"
     print(line)

@@ -103,8 +103,8 @@ def test_a_resumed_run_skips_only_what_has_passed(project: Project, capsys: Capt
 
 
 def test_an_overrun_of_the_budget_is_reported(capsys: Capture) -> None:
-    print_time("test", seconds=60, cpu_s=100)
-    print_time("test", seconds=60, cpu_s=10_000)
+    print_time(12, seconds=60, cpu_s=100)
+    print_time(12, seconds=60, cpu_s=10_000)
     assert ["OVER" in line for line in capsys.readouterr().out.splitlines()] == [False, True]
 
 
