@@ -74,7 +74,7 @@ def delete_tasks(
 def _holders(task: Task, regions: Sequence[str]) -> Sequence[str]:
     if max((run.n for run in task.runs), default=0) > len(task.runs):
         return regions  # The task no longer lists its oldest runs.
-    holders = {region for run in task.runs for region in (run.region, *run.holders, *run.copied_to)}
+    holders = {region for run in task.runs for region in (run.region, *run.asked_to_copy)}
     holders.update(region for run in task.runs for region in run.prepared_in)
     holders.update(copy.region for copy in task.copies)
     if task.spec is not None and task.spec.payload is not None and not task.group:

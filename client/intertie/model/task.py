@@ -237,6 +237,8 @@ class Run(Value, frozen=True, kw_only=True):
     """The regions that had written the checkpoint that the run was given."""
     copied_to: tuple[str, ...] = ()
     """The regions that got a copy of the logs and outputs. A full region may delete it."""
+    asked_to_copy: tuple[str, ...] = ()
+    """The regions that were asked for such a copy. Deleting the task reaches all of them."""
     may_be_alive: bool = False
     """Whether a user has fenced the run. Nobody has then verified that it stopped."""
     seen_ms: int = 0

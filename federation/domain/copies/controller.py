@@ -6,6 +6,7 @@ may the holder delete an older one. See docs/reference/checkpoints.md.
 """
 
 import heapq
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
@@ -104,6 +105,8 @@ class CopyController:
         """The tasks that wait for a busy holder, in order, by the arguments of `has_capacity`."""
         self._ended: dict[str, Task] = {}
         """The final tasks whose last snapshot or outputs are still to be copied."""
+        self._ended_counts: Counter[tuple[str, bool]] = Counter()
+        """The number of those tasks, by `_limit_key`."""
         self._recent: dict[str, Task] = {}
         """Ended tasks that were recently written to the store, by ID, oldest first."""
         self._timers: list[tuple[int, str]] = []
@@ -120,6 +123,7 @@ class CopyController:
     def load(self, task: Task) -> None:
         """Continue to copy the data of a final task after a restart."""
         self._ended[task.id] = task
+        self._ended_counts[_limit_key(task)] += 1
         self._states[task.id] = _CopyState(ended_ns=self._effects.now.boot_ns)
         self._mark(task.id)
 
@@ -145,15 +149,14 @@ class CopyController:
         if state.bad_snapshot and before is not None and before.checkpoint != after.checkpoint:
             state.bad_snapshot = None
             state.backoff_ns.clear()  # The holders were not at fault.
-        limit = MAX_ENDED if after.checkpoint else MAX_ENDED // 2
         if not after.is_final:
             self._remove_ended(after.id)
-        elif len(self._registry.records) > 1 and len(self._ended) < limit:
+        elif len(self._registry.records) > 1 and self._may_wait(after):
             self._store_ended(after)
             state.ended_ns = self._effects.now.boot_ns
         else:
             self._make_copies_spare(after)
-            if len(self._ended) >= limit:
+            if not self._may_wait(after):
                 self._report(after, "", "LIMIT", "cannot make a copy: too many tasks wait for one")
 
     def on_tasks_deleted(self, ids: Iterable[str]) -> None:
@@ -389,8 +392,15 @@ class CopyController:
                     source = CheckpointOrigin(task=str(task.name), run=run.n, region=region)
                     request = self._request(task, source, task.ended_ms or self._effects.now.utc_ms)
                     request = changed(request, run=run.n, proof_for=holder)
-                    self.transfers.start(task.id, holder, request)
+                    self._start_results_copy(task, run, holder, request)
                 return
+
+    def _start_results_copy(self, task: Task, run: Run, holder: str, request: CopyRequest) -> None:
+        if holder not in run.asked_to_copy:
+            asked = changed(run, asked_to_copy=(*run.asked_to_copy, holder))
+            runs = tuple(asked if each.n == run.n else each for each in task.runs)
+            self._save(task, changed(task, runs=runs))
+        self.transfers.start(task.id, holder, request)
 
     def _check_reachable(self, task: Task) -> None:
         """Make the readers of a producer wait while no connected region has its outputs."""
@@ -446,7 +456,7 @@ class CopyController:
             size = sum(file.size for file in run.outputs)
             is_spare = task.id not in self.inputs.producers
             if holder := self._choose(task, source, size, have - {source}, run.n, is_spare):
-                self.transfers.start(task.id, holder, request(source))
+                self._start_results_copy(task, run, holder, request(source))
 
     def _check_copies(self, task: Task) -> None:
         """Release a copy that is no longer needed, or have a restarted holder confirm its own."""
@@ -635,13 +645,26 @@ class CopyController:
         task = self._tasks.live.get(task_id) or self._ended.get(task_id)
         return task or self.inputs.producers.get(task_id) or self.departures.ended.get(task_id)
 
+    def _may_wait(self, task: Task) -> bool:
+        """Return whether a final task may stay in memory until it has its copies.
+
+        A project takes at most as many places as it leaves free for the others (Choudhury and
+        Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
+        """
+        free = MAX_ENDED - len(self._ended)
+        return task.id in self._ended or self._ended_counts[_limit_key(task)] < free
+
     def _store_ended(self, task: Task) -> None:
+        if old := self._ended.get(task.id):
+            self._ended_counts[_limit_key(old)] -= 1
+        self._ended_counts[_limit_key(task)] += 1
         self._ended[task.id] = task
         stored = changed(task, spec=None) if task.spec_ref else task
         self._effects.write_with_task(task.id, COPYING, task.id, stored)
 
     def _remove_ended(self, task_id: str) -> None:
-        if self._ended.pop(task_id, None) is not None:
+        if old := self._ended.pop(task_id, None):
+            self._ended_counts[_limit_key(old)] -= 1
             self._effects.erase_with_task(task_id, COPYING, task_id)
             self._mark(task_id)
 
@@ -676,7 +699,7 @@ class CopyController:
         task = self._find(transfer.task)
         is_check = isinstance(request, CopyRequest) and request.check_only
         is_recorded = task is not None and _has_results(task, transfer.holder, request.run)
-        # Unless the task names this holder, no deletion would reach it.
+        # No reader would find this copy, so it would only take space.
         if request.run and not is_check and not is_recorded:
             self._effects.send(transfer.holder, ReleaseCopy(task=request.task, run=request.run))
 
@@ -706,3 +729,8 @@ class CopyController:
 
 def _has_results(task: Task, region: str, n: int) -> bool:
     return any(run.n == n and region in run.copied_to for run in task.runs)
+
+
+def _limit_key(task: Task) -> tuple[str, bool]:
+    """Count tasks with checkpoints apart, so that a colleague's sweep cannot displace them."""
+    return task.project, task.checkpoint is not None

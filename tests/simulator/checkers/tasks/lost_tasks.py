@@ -97,6 +97,6 @@ class LostTaskChecker(Checker):
 
 def _result(task: Task) -> Task:
     """Return a final task without the places of its data, which a handover changes."""
-    runs = tuple(changed(run, holders=(), copied_to=()) for run in task.runs)
+    runs = tuple(changed(run, holders=(), copied_to=(), asked_to_copy=()) for run in task.runs)
     checkpoint = task.checkpoint and changed(task.checkpoint, previous=None)
     return changed(task, runs=runs, checkpoint=checkpoint, copies=(), version=0)

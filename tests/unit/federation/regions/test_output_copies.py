@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from federation.domain.copies import controller
 from federation.domain.events import DeleteTasks
 from intertie.base.values import changed
 from intertie.functions.protocol import RESULTS_FILE
@@ -11,7 +12,7 @@ from intertie.model.copies import CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import Outcome
-from intertie.model.task import StoredFile
+from intertie.model.task import StoredFile, Task
 from tests.support.federation import make_spec, messages, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 from tests.unit.federation.regions.test_input_copies import add_reader
@@ -134,3 +135,40 @@ def test_restart_does_not_copy_a_deleted_task() -> None:
     scene.harness.connect("eu")
     scene.harness.connect("us")
     assert scene.requests() == []
+
+
+def test_deletion_reaches_a_holder_that_was_asked_before_a_restart() -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    assert scene.requests()
+    scene.harness.restart()
+    scene.harness.connect("eu")
+    scene.harness.connect("third")
+    scene.answer()
+    assert scene.current.runs[0].copied_to == ("third",)
+    scene.harness.connect("us")
+    scene.harness.connect("unused")
+    effects = scene.harness.handle(DeleteTasks(tasks=(scene.current,)))
+    assert dict(messages(effects, DeleteData)).keys() == {"eu", "us", "third"}
+
+
+def test_sweep_leaves_places_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(controller, "MAX_ENDED", 8)
+    scene = Scene()
+    harness = scene.harness
+    sweep = [harness.run_task() for _ in range(9)]
+    other = harness.submit(project="other")
+    harness.place("eu")
+    harness.connect("us")
+
+    def is_refused_at_end(task: Task) -> bool:
+        harness.end(task, outputs=(OUTPUT,))
+        return any(event.reason == "COPY_FAILED" for event in harness.events(task))
+
+    assert [is_refused_at_end(task) for task in sweep[:8]] == [False] * 4 + [True] * 4
+    assert not is_refused_at_end(other)
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED)
+    scene.hand_over()
+    assert (scene.held, harness.task(other).runs[0].copied_to) == ({"us": 1}, ("us",))
+    assert not is_refused_at_end(sweep[8])
