@@ -1,6 +1,7 @@
 """Start a federation on this machine, run the three parts of the demo, and stop it again."""
 
 import asyncio
+import logging
 import os
 import shlex
 import shutil
@@ -56,6 +57,8 @@ async def run_story(cluster: Cluster, report: Report) -> None:
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
         model = await train(client, _load("train.yaml"), cluster.layout, report)
         service = _load("service.yaml")
+        # The SDK would announce which training the service uses. `serve` verifies and reports that.
+        logging.getLogger("intertie.files").setLevel(logging.ERROR)
         await serve(client, service, model, report)
         # Usage is recorded at every full minute and when a run ends. Ending the replicas is faster.
         await client.delete_service(service.name)
