@@ -15,6 +15,7 @@ from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.telemetry import DiskProblem
 from intertie.model.units import format_millis
 from intertie.rules.failure.diagnosis import LIMITS, Observations, diagnose
+from regional.domain.runs.commands import time_limit
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.run import RegionRun, StopIntent
 
@@ -122,6 +123,13 @@ def with_idle_time(cause: Cause, run: RegionRun) -> Cause:
         return cause
     duration = format_millis(run.idle_timeout_ms or run.spec.workspace.idle_timeout)
     return changed(cause, summary=f"it was idle for {duration} (workspace.idle_timeout)")
+
+
+def with_deadline(cause: Cause, run: RegionRun) -> Cause:
+    """Name the task's deadline if that, and not its timeout, was the node's time limit."""
+    if cause != _EVIDENCE_CAUSES[Evidence.TIMEOUT] or time_limit(run) == run.spec.run.timeout:
+        return cause
+    return changed(cause, summary="it exceeded tolerance.deadline")
 
 
 def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:

@@ -124,7 +124,7 @@ def execution_spec(run: RegionRun) -> RunSpec:
         network="none" if run.request.offline else section.network,
         env=environment(run),
         files=staged_files(run.spec),
-        timeout=_time_limit(run),
+        timeout=time_limit(run),
     )
 
 
@@ -163,7 +163,7 @@ def grace_ms(write_ms: int, notice_ms: int) -> int:
     return max(notice_ms, min(write_ms, MAX_NOTICE_MS))
 
 
-def _time_limit(run: RegionRun) -> int:
+def time_limit(run: RegionRun) -> int:
     """Return the shorter of the task's timeout and the time until its deadline, or 0 for none."""
     limit = run.spec.run.timeout
     if not run.request.deadline_ms:

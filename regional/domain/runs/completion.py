@@ -33,6 +33,7 @@ from regional.domain.runs.classify import (
     Cause,
     classify,
     stop_cause,
+    with_deadline,
     with_idle_time,
     with_output_warning,
 )
@@ -88,6 +89,7 @@ class RunCompletion:
         had_outage = self.session.had_outage_at(min(update.ended_ms, now.utc_ms))
         cause = classify(update, run.stop, federation_was_down=had_outage)
         cause = with_idle_time(cause, run)
+        cause = with_deadline(cause, run)
         cause = blame_unreachable_rank(ranks, cause, self.pool.unreachable)
         run_ms = update.boot_ms + run.placement.overhead_ms
         run_ms = min(run_ms, usage.max_run_ms(run, now, self.timing))

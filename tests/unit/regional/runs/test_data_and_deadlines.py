@@ -1,7 +1,10 @@
 """Input data and task deadlines in the region."""
 
+import pytest
+
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.inputs import FEDERATION
 from intertie.model.spec import DataItem, FileRef, Resources, RunSpec, TaskSpec
@@ -58,6 +61,19 @@ def test_time_limit_is_capped_by_the_deadline(connected: Region, spec: TaskSpec)
         _, out = connected.assign(common, deadline_ms=60_000)
         limits += [start.execution.timeout for start in sent(out, StartRun)]
     assert limits == [60_000, 5_000, 60_000]
+
+
+@pytest.mark.parametrize(
+    ("timeout", "field"),
+    [(0, "tolerance.deadline"), (5_000, "run.timeout"), (90_000, "tolerance.deadline")],
+)
+def test_timed_out_run_names_the_limit_that_ended_it(
+    connected: Region, spec: TaskSpec, timeout: int, field: str
+) -> None:
+    spec = changed(spec, run=RunSpec(command=("true",), timeout=timeout))
+    (start,) = sent(connected.assign(spec, deadline_ms=60_000)[1], StartRun)
+    out = connected.report_ended("n1", start, signal=15, evidence={Evidence.TIMEOUT: "1"})
+    assert sent(out, RunUpdate)[-1].message == f"it exceeded {field}"
 
 
 def test_queued_run_times_out_at_the_deadline(connected: Region, spec: TaskSpec) -> None:
