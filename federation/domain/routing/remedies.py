@@ -101,10 +101,13 @@ def _deferral(
     return ""
 
 
-def _difficulty(v: Verdict, member: FleetMember) -> tuple[int, ...]:
+def _difficulty(v: Verdict, member: FleetMember) -> tuple[float, ...]:
     """Sort key of a region: lower if it is easier to make it take the task."""
     failed = [check.name for check in v.checks if not check.passed]
-    return "residency" in failed, member.state in _GONE, "placement" in failed, len(failed)
+    cost = 0.0
+    if "budget" in failed:
+        cost = math.inf if v.cost is None else v.cost.total_nanos
+    return "residency" in failed, member.state in _GONE, "placement" in failed, len(failed), cost
 
 
 def _residency(scheduling_class: SchedulingClass, check: Check) -> str:

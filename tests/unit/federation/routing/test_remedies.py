@@ -156,6 +156,18 @@ def test_remedy_for_other_currency_asks_to_convert_budget(harness: CoreHarness) 
     assert remedy.endswith("give the budget in that currency.")
 
 
+def test_remedy_for_low_budget_names_cheapest_region(harness: CoreHarness) -> None:
+    harness.core.router.prices = Prices(
+        PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 3)}),
+        {"us": PriceList("p2", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 2)})},
+    )
+    harness.connect("eu")
+    harness.connect("us")
+    spec = make_spec(budget=Budget(per_hour=Money("EUR", 1)))
+    remedy = reply(harness.handle(PlanTask(correlation_id=9, spec=spec)), Plan).remedy
+    assert remedy == "Closest match: us. Raise `budget.per_hour` above 2.00 EUR."
+
+
 def test_policy_change_that_fills_zone_releases_task(
     harness: CoreHarness,
 ) -> None:
