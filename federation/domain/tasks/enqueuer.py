@@ -225,5 +225,5 @@ def _was_reclaimed(task: Task) -> bool:
 
 
 def _start_of(task: Task) -> tuple[object, ...]:
-    """Return what decides whether a task must wait for its checkpoint."""
-    return task.checkpoint, task.checkpoint_origin, task.backoff
+    """Return what decides where a task may start, and whether it waits for its checkpoint."""
+    return task.spec, task.checkpoint, task.checkpoint_origin, task.backoff

@@ -14,6 +14,7 @@ from federation.domain.tasks.fence import fence_advice, is_run_unreachable
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.retry import RetryLimits
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task, WorkspaceChanges
@@ -33,9 +34,10 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
         IntertieError: The task cannot be retried in its state, or the request is invalid.
     """
     was_fenced = any(run.may_be_alive for run in task.runs)  # It may need a larger budget.
+    has_effect = task.excluded or task.checkpoint or was_fenced or event.limits != RetryLimits()
     if task.state in (TaskState.HELD, TaskState.FAILED):
         after = lifecycle.retry(task, now_ms)
-    elif task.state is TaskState.PENDING and (task.excluded or task.checkpoint or was_fenced):
+    elif task.state is TaskState.PENDING and has_effect:
         after = lifecycle.clear_exclusions(task, now_ms)
     elif event.from_start and is_fetching_checkpoint(task):
         after = task
@@ -133,7 +135,7 @@ def _not_retryable(task: Task) -> IntertieError:
     return error(
         Reason.WRONG_STATE,
         f"{task.name} is {task.state.value}; only a failed or held task can be retried, or a "
-        "pending one that is excluded from a region or has a checkpoint.",
+        "pending one that is excluded from a region, has a checkpoint or gets a higher limit.",
         remedy=remedy,
         metadata={"resource": str(task.name), "state": task.state.value},
     )

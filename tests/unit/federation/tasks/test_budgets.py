@@ -10,7 +10,7 @@ from intertie.billing.pricing.prices import PriceList
 from intertie.model.federation_session import GrantRenewal, GrantRequest, InventoryEntry
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import Budget, RunSpec
+from intertie.model.spec import Budget, Estimate, RunSpec
 from intertie.model.states import (
     FailureClass,
     OnDisconnect,
@@ -19,8 +19,8 @@ from intertie.model.states import (
     TaskState,
     WaitReason,
 )
-from intertie.model.task import Run
-from tests.support.federation import CoreHarness, make_spec, messages
+from intertie.model.task import Run, Task
+from tests.support.federation import CoreHarness, make_spec, messages, present, reply
 
 DAY_MS = 86_400_000
 
@@ -178,6 +178,26 @@ def test_a_duplicate_run_is_paid_from_what_the_first_run_leaves(harness: CoreHar
     harness.advance(5)
     (second,) = harness.place("us")
     assert parse_grant(second.grant).budget_ms == 99_999
+
+
+def test_a_task_that_waits_for_its_budget_starts_when_it_is_raised(harness: CoreHarness) -> None:
+    harness.connect()
+    task = harness.submit(make_spec(budget=total(20), estimate=Estimate(duration=60_000)))
+    harness.advance(1)
+    assert present(harness.wait_of(task)).reason is WaitReason.BUDGET
+    retry = RetryTask(
+        correlation_id=1,
+        id=task.id,
+        project=task.project,
+        reason="",
+        actor="ann",
+        request_id="retry",
+        request_digest="d",
+        limits=RetryLimits(budget=total(100)),
+    )
+    reply(harness.handle(retry), Task)
+    (assigned,) = harness.place()
+    assert 60_000 < parse_grant(assigned.grant).budget_ms <= 100_000
 
 
 def test_spent_money_still_counts_after_a_retry_with_a_larger_budget(harness: CoreHarness) -> None:
