@@ -205,5 +205,5 @@ def _invalid(path: Path, why: str) -> IntertieError:
     return error(
         Reason.CONFIG_INVALID,
         f"{path}: {why}.",
-        remedy="Fix the file. docs/operate/run-a-region.md has an example.",
+        remedy="Fix the file. examples/regions.toml is an example.",
     )
