@@ -39,6 +39,7 @@ async def test_invalid_executable_is_a_user_error(user: User, tmp_path: Path) ->
     assert "format" in ended.message
 
 
+@pytest.mark.heavy
 async def test_a_thousand_children_end_with_their_task(user: User) -> None:
     script = f"""
         i=0

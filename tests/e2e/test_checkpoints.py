@@ -160,10 +160,11 @@ async def test_every_rank_finds_the_newest_files_of_all_ranks(
     ("restore", "shards"),
     [
         (RestoreScope.ALL, ()),
-        pytest.param(RestoreScope.OWN, (), marks=pytest.mark.heavy),
+        (RestoreScope.OWN, ()),
         (RestoreScope.OWN, ("**/shard-*",)),
     ],
 )
+@pytest.mark.heavy
 async def test_a_gang_restores_more_than_the_disk_of_one_rank(
     user: User, restore: RestoreScope, shards: tuple[str, ...]
 ) -> None:
@@ -279,6 +280,7 @@ async def test_hard_links_to_a_path_that_all_ranks_write_are_restored(user: User
     assert second.state is TaskState.SUCCEEDED, second.message
 
 
+@pytest.mark.heavy
 async def test_an_added_last_ckpt_follows_the_newest_save_and_needs_no_disk(user: User) -> None:
     script = r"""
     [ -e last.ckpt ] && sed -n 2p last.ckpt && sleep 1.2  # The node measures the directory.

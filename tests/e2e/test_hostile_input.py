@@ -63,6 +63,7 @@ async def test_generated_trees_end_without_an_internal_error(
     assert pids(cluster) == before
 
 
+@pytest.mark.heavy
 async def test_a_gang_must_write_each_declared_output_on_some_rank(user: User) -> None:
     """Rank 1 writes so many deep files that they are bundled, which hides their names."""
     script = f"""

@@ -93,6 +93,7 @@ async def test_guaranteed_task_passes_an_opportunistic_array(user: User) -> None
     assert (await user.wait(urgent)).state is TaskState.SUCCEEDED
 
 
+@pytest.mark.heavy
 async def test_project_takes_its_share_and_a_new_weight_applies_to_queued_runs(
     user: User, gpu_cluster: RealCluster, tmp_path: Path
 ) -> None:

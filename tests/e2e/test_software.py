@@ -250,6 +250,7 @@ async def test_a_python_environment_is_deleted_with_its_task(
     ("python", "install"),
     [("", "pip install plugin"), ("python: [tool]", "python -m pip install plugin")],
 )
+@pytest.mark.heavy
 async def test_pip_in_the_setup_installs_for_one_run(
     site: SoftwareCluster, user: User, python: str, install: str
 ) -> None:

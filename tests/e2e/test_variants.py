@@ -93,6 +93,7 @@ async def test_queued_task_changes_to_the_vendor_that_becomes_free(user: User) -
 
 
 @pytest.mark.parametrize("portable", [True, False])
+@pytest.mark.heavy
 async def test_checkpoint_changes_vendor_only_if_portable(user: User, portable: bool) -> None:
     await resume_while_only_the_other_vendor_is_free(user, portable=portable)
 

@@ -143,6 +143,7 @@ async def test_plugin_discovers_exposes_samples_and_reports_a_lost_device(
         (fpga, "dri/renderD129"),
     ],
 )
+@pytest.mark.heavy
 async def test_device_is_out_of_service_while_its_file_is_missing(
     make: Callable[[Host, pytest.FixtureRequest], Vendor],
     file: str,

@@ -156,6 +156,7 @@ async def test_cpu_is_limited(helpers: Helpers) -> None:
 
 
 @only("cgroup", "none")
+@pytest.mark.heavy
 async def test_a_fork_bomb_leaves_another_helper_all_its_processes(helpers: Helpers) -> None:
     if helpers.cgroup == "none" and KERNEL < (5, 14):
         pytest.skip("this kernel counts the processes of all user namespaces together")

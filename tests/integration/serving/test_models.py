@@ -112,6 +112,7 @@ async def chunks(body: bytes, size: int = 7_001) -> AsyncIterator[bytes]:
         yield body[at : at + size]
 
 
+@pytest.mark.heavy
 async def test_a_body_of_any_size_reaches_its_model_unchanged(models: Models) -> None:
     await models.add_replica("a")
     client = models.client()

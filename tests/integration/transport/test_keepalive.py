@@ -8,6 +8,7 @@ survives indefinitely.
 from typing import Any
 
 import grpc.aio
+import pytest
 
 from intertie.transport.channel import ChannelOptions
 from serverlib.rpc.server import ServerOptions
@@ -33,6 +34,7 @@ async def idle_stream(harness: TransportHarness, allowed_ms: int) -> Any:
     return stream
 
 
+@pytest.mark.heavy
 async def test_default_ping_rate_keeps_an_idle_stream_open(harness: TransportHarness) -> None:
     stream = await idle_stream(harness, ALLOWED_MS * MIN_PING_MS // CLIENT_MS)
     await let_pass(6 * MIN_PING_MS / 1000, "six pings")
