@@ -384,7 +384,11 @@ async def test_identity_of_a_pilot_reads_only_its_own_blobs_and_ends_with_it(sit
     for thief in (owner, other):
         await thief.send(PilotStatus(leaving="done"))
     await site.pilots(0)
-    assert not await owner.can_read(sha256)
+
+    async def is_refused() -> bool:
+        return not await owner.can_read(sha256)
+
+    await eventually(is_refused, what="the commit of the pilot's end")
     with pytest.raises(IntertieError, match="has left"):
         await owner.renewal.renew()
     for thief in (owner, other):

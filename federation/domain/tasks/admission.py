@@ -110,7 +110,7 @@ class Admission:
         return error(
             Reason.NO_MATCHING_REGION,
             f"No region could ever run this: {detail}.",
-            remedy="Request less, or omit fail_if_unmatched to wait for a matching region.",
+            remedy="Request less, or omit --fail-if-unmatched to wait for a matching region.",
         )
 
 
