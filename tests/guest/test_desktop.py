@@ -59,7 +59,7 @@ def test_dev_up_runs_a_task(terminal: Terminal) -> None:
 
 
 class TestWithNativeArithmetic:
-    """Under QEMU, the demo's 60 epochs take two hours. User-mode Linux has the same disk."""
+    """Under QEMU, the training of the demo takes hours. User-mode Linux has the same disk."""
 
     @pytest.fixture(scope="class")
     def guest(self) -> Iterator[Guest]:
@@ -83,6 +83,6 @@ class TestWithNativeArithmetic:
 
         text = " ".join(output.split())
         assert "without a sandbox" not in text
-        assert "All 60 epochs are done" in text
+        assert "epochs are done, with no action by the user" in text
         assert "is signed, and was recomputed offline" in text
         assert "verification fails and names it" in text
