@@ -24,6 +24,7 @@ TRAIN = (
     LOG_SCRIPT
     + """
     cd "$INTERTIE_CHECKPOINT_DIR"
+    rm -rf ./*.tmp  # An interrupted save can leave its temporary directory.
     step=$(ls | sort -n | tail -n 1); step=${step:-0}
     echo "from $step"
     while [ $step -lt $1 ]; do

@@ -84,7 +84,8 @@ async def test_a_login_on_a_hardened_host_runs_tasks_and_leaves_its_cgroup_alone
     cgroup = "/sys/fs/cgroup" + node.run(f"cut -d: -f3 /proc/{supervisor}/cgroup")
     assert cgroup.endswith(".scope")
     assert guest.output(f"cat {cgroup}/cgroup.type {cgroup}/cgroup.subtree_control") == "domain"
-    assert guest.output("find /sys/fs/cgroup -type d -name 'intertie*' ! -name '*.service'") == ""
+    not_units = "! -name '*.service' ! -name '*.slice'"  # Earlier tests have installed units.
+    assert guest.output(f"find /sys/fs/cgroup -type d -name 'intertie*' {not_units}") == ""
 
 
 @pytest.mark.parametrize("user", [USER, ROOT_USER])

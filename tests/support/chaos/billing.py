@@ -10,6 +10,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+from intertie.billing.charges.usage import LATE_CANCEL_SUFFIX
 from intertie.billing.metering.audit.overlaps import HeldIntervals
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import ErrorCode
@@ -121,7 +122,10 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
 
 
 def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> None:
-    """Check that a statement's lines add up to its total and match the quantities in the logs."""
+    """Check that a statement's lines add up to its total and match the quantities in the logs.
+
+    The federation credits a cancel that could not reach its region, so no log has that line.
+    """
     (totals,) = statement["totals"]
     total = totals["amount"]
     assert _nanos(total) == sum(_nanos(line["amount"]) for line in statement["lines"])
@@ -132,9 +136,10 @@ def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> 
             quantities[record["meter"]] += record["quantity"]
     billed: Counter[str] = Counter()
     for line in statement["lines"]:
-        billed[line["meter"]] += int(line["quantity"])
+        if not line["sku"].endswith(LATE_CANCEL_SUFFIX):
+            billed[line["meter"]] += int(line["quantity"])
     assert set(billed) == BILLED
-    assert billed == {meter: quantities[meter] for meter in billed}
+    assert billed == {meter: quantities[meter] for meter in billed}, (quantities, statement)
 
 
 def _nanos(amount: Mapping[str, Any]) -> int:

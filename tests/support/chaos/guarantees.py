@@ -54,10 +54,11 @@ async def check_guarantees(
     records = await logs.until_ended(set(runs))
     await logs.verify(frozenset({ErrorCode.CLOCK_ANOMALY} if wrong_clocks else ()))
     check_usage(records, runs)
-    statement = await biller.metering.statement(ended[0].project)
-    check_statement(json.loads(statement.statement), await logs.pull())
+    statement = json.loads((await biller.metering.statement(ended[0].project)).statement)
+    check_statement(statement, await logs.pull())
+    credited = sum(line["kind"] == "credit" for line in statement["lines"])
     states = ", ".join(f"{n} {state}" for state, n in Counter(t.state.value for t in ended).items())
     return (
         f"{states}; {len(runs)} runs, {len(lifetimes)} processes, {len(records)} records in"
-        f" {len(origins)} log(s)"
+        f" {len(origins)} log(s), {credited} credit lines"
     )
