@@ -105,7 +105,9 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
             key = (record["task"], record["rank"], record["meter"])
             if record["start_ms"] < record["end_ms"]:
                 assert held.add(key, record["start_ms"], record["end_ms"]) is None, record
-            metered[run_of(record)] += record["boot_ms"] if "cpu" in record["meter"] else 0
+            # A few milliseconds of a part of a core round to zero, and so have no CPU record.
+            if record["meter"] == "mem.held_mib_ms":
+                metered[run_of(record)] += record["boot_ms"]
     for record in records:
         if record["kind"] != "run_end" or run_of(record) not in runs:
             continue
