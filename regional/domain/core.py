@@ -388,6 +388,7 @@ class RegionCore:
         """Apply one event, schedule the queued runs, and return the resulting effects."""
         self.breaker.detect_pause(now, lambda: self.deadline)
         self._effects.begin(now)
+        self._tracker.detect_clock_step()
         self._dispatch(event)
         self._scheduling.schedule()
         self.queue_reporter.update_timer()

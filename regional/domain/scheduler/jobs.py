@@ -6,6 +6,7 @@ Timestamps are UTC milliseconds by the region's clock.
 
 from collections.abc import Sequence
 
+from intertie.base.interfaces import Now
 from intertie.base.values import Value
 from intertie.model.arrays import array_id_of
 from intertie.model.pool import WHOLE, NodeCapability, ResourceRequest
@@ -21,10 +22,13 @@ from intertie.rules.scheduling.order import (
 )
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import excluded_nodes
+from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.resources import Claim
 
 OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
+MIN_CLOCK_STEP_MS = 1_000
+"""The scheduler ignores smaller steps of the wall clock."""
 PREEMPTIONS_BEFORE_BACKOFF = 4
 """After this many preemptions, a job's minimum run time doubles with each further one."""
 _RESTART_HOURS, _LONG_HOURS = 1 / 6, 24.0
@@ -186,7 +190,7 @@ def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
 
 
 def running_job_of(
-    ranks: Sequence[RegionRun], notice_ms: int, before: RunningJob | None, now_ms: int
+    ranks: Sequence[RegionRun], notice_ms: int, before: RunningJob | None, now: Now
 ) -> RunningJob | None:
     """Return what a run holds, or None if no rank is on a node. `before` is the last result."""
     placed = [rank for rank in ranks if rank.node and rank.is_live]
@@ -195,9 +199,10 @@ def running_job_of(
     job = job_of(ranks, notice_ms)
     placement = placed[0].placement
     stop = placed[0].stop
-    started_ms, stop_by_ms = placement.created_ms + placement.staging_ms, 0
+    started_ms = _placed_ms(placed[0], now) + placement.staging_ms
+    stop_by_ms = 0
     if stop is not None:
-        stop_by_ms = now_ms + (stop.notice_ms if stop.notice_ms >= 0 else job.grace_ms)
+        stop_by_ms = now.utc_ms + (stop.notice_ms if stop.notice_ms >= 0 else job.grace_ms)
         if before is not None and before.stop_by_ms:
             stop_by_ms = min(stop_by_ms, before.stop_by_ms)
     return RunningJob(
@@ -211,3 +216,10 @@ def running_job_of(
         backfill_for=placement.backfill_for,
         occupied=placement.occupied_rate,
     )
+
+
+def _placed_ms(run: RegionRun, now: Now) -> int:
+    """Return the UTC time of a placement, corrected for later steps of the wall clock."""
+    recorded_ms = run.placement.created_ms
+    corrected_ms = now.utc_ms - placement_age_ms(run, now)
+    return corrected_ms if abs(corrected_ms - recorded_ms) >= MIN_CLOCK_STEP_MS else recorded_ms

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
@@ -11,7 +12,7 @@ from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRun, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.fragmentation import TaskMix
-from regional.domain.scheduler.jobs import job_of, running_job_of
+from regional.domain.scheduler.jobs import MIN_CLOCK_STEP_MS, job_of, running_job_of
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.run_times import MeanRunTime
@@ -48,6 +49,7 @@ class JobTracker:
     def __post_init__(self) -> None:
         self._started_ms = self.effects.now.utc_ms
         self._usage_saved_ms: dict[str, int] = {}
+        self._clock_offset_ms = _clock_offset_ms(self.effects.now)
 
     def load(self, row: ProjectUsage) -> None:
         """Load a stored row, before or after the project's runs."""
@@ -63,6 +65,16 @@ class JobTracker:
         if ranks[0].key == key:  # At startup, rank 0 may be loaded last.
             self._update_running(key, ranks)
             self._update_queue(key, ranks)
+
+    def detect_clock_step(self) -> None:
+        """Keep the age of running jobs when the wall clock steps. It decides their preemption."""
+        offset_ms = _clock_offset_ms(self.effects.now)
+        if abs(offset_ms - self._clock_offset_ms) < MIN_CLOCK_STEP_MS:
+            return
+        self._clock_offset_ms = offset_ms
+        for key in list(self.running.by_key):
+            if run := self.runs.get(key):
+                self._update_running(key, self.runs.ranks(run))
 
     def _update_queue(self, key: str, ranks: Sequence[RegionRun]) -> None:
         # A run that is in doubt after a restore stays out: it would block the rest of its class.
@@ -81,7 +93,7 @@ class JobTracker:
 
     def _update_running(self, key: str, ranks: Sequence[RegionRun]) -> None:
         now_ms, before = self.effects.now.utc_ms, self.running.by_key.get(key)
-        after = running_job_of(ranks, self.notice_ms, before, now_ms)
+        after = running_job_of(ranks, self.notice_ms, before, self.effects.now)
         if before is not None:
             if after is None:
                 self.queue.record_end(before, now_ms)
@@ -108,3 +120,7 @@ class JobTracker:
             means = self.queue.run_times.of_project(project)
             row = ProjectUsage(project=project, usage_ms=usage_ms, at_ms=now_ms, run_times=means)
             self.effects.emit(Write(SHARD, USAGE, project, row))
+
+
+def _clock_offset_ms(now: Now) -> int:
+    return now.utc_ms - now.boot_ns // NS_PER_MS

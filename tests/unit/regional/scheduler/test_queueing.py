@@ -194,6 +194,15 @@ def test_less_served_run_preempts_after_the_quantum_and_keeps_its_turn(pool: Reg
     assert not sent(out + wait(pool, 10 * MINUTE), StopRun)
 
 
+@pytest.mark.parametrize("step_s", [3600, -3600])
+def test_step_of_the_wall_clock_does_not_change_the_quantum(pool: Region, step_s: int) -> None:
+    served = start(pool, job(8, interruptible=True))
+    pool.clock_off_ms = 1000 * step_s
+    _, out = pool.assign(job(8, interruptible=True))
+    assert not sent(out + wait(pool, 10 * MINUTE - 1), StopRun)
+    assert tasks(wait(pool, 1), StopRun) == [served.task]
+
+
 def test_restart_during_preemption_stops_no_further_run(pool: Region) -> None:
     pool.attach("n2", capability=NODE)
     commands = [start(pool, job(8, priority=OPPORTUNISTIC)) for _ in range(2)]
