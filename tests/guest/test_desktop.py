@@ -59,7 +59,7 @@ def test_dev_up_runs_a_task(terminal: Terminal) -> None:
 
 
 class TestWithNativeArithmetic:
-    """Under QEMU, the training of the demo takes hours. User-mode Linux has the same disk."""
+    """Boots the same disk image in User-mode Linux, because the demo takes hours under QEMU."""
 
     @pytest.fixture(scope="class")
     def guest(self) -> Iterator[Guest]:

@@ -732,5 +732,8 @@ def _has_results(task: Task, region: str, n: int) -> bool:
 
 
 def _limit_key(task: Task) -> tuple[str, bool]:
-    """Count tasks with checkpoints apart, so that a colleague's sweep cannot displace them."""
+    """Return the group in which a waiting task counts: its project, and if it has a checkpoint.
+
+    A colleague's sweep without checkpoints then cannot take the place of a training.
+    """
     return task.project, task.checkpoint is not None

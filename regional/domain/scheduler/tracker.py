@@ -67,7 +67,7 @@ class JobTracker:
             self._update_queue(key, ranks)
 
     def detect_clock_step(self) -> None:
-        """Keep the age of running jobs when the wall clock steps. It decides their preemption."""
+        """Correct start times after a step of the wall clock, so that preemption is on time."""
         offset_ms = _clock_offset_ms(self.effects.now)
         if abs(offset_ms - self._clock_offset_ms) < MIN_CLOCK_STEP_MS:
             return
