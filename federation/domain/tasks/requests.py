@@ -30,6 +30,7 @@ from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import (
     apply_retry,
     change_workspace,
+    retry_applies_to,
     retry_array,
     retry_member,
     with_disk_for_home,
@@ -209,12 +210,12 @@ class TaskRequests:
         """Check everything first, so that a rejected request changes nothing."""
         now_ms = self._effects.now.utc_ms
         members = [member for member in event.members if member.id not in self._tasks.live]
-        held = [m for m in self._arrays.live_members(array) if m.state is TaskState.HELD]
-        after = retry_array(array, event, now_ms, has_members=bool(members or held))
+        live = [m for m in self._arrays.live_members(array) if retry_applies_to(m, event)]
+        after = retry_array(array, event, now_ms, has_members=bool(members or live))
         self._admission.check_reopen(after, len(members))
         if array.is_final:
             after = self._dependencies.link(after, event.upstream, must_not_fail=True)
-        retried = [(m, retry_member(m, after, event, now_ms)) for m in (*members, *held)]
+        retried = [(m, retry_member(m, after, event, now_ms)) for m in (*members, *live)]
         for _, member in retried:
             if problem := untrusted_writer_error(member, self._router):
                 raise problem

@@ -111,11 +111,20 @@ def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool
     return changed(lifecycle.reopen_array(array, now_ms), spec=spec, failure_class=None, message="")
 
 
+def retry_applies_to(member: Task, event: RetryTask) -> bool:
+    """Return whether the retry of an array changes this live member."""
+    if member.state is TaskState.PENDING:
+        return event.limits != RetryLimits()
+    return member.state is TaskState.HELD
+
+
 def retry_member(member: Task, array: Task, event: RetryTask, now_ms: int) -> Task:
     """Return a member as PENDING with the spec of its retried array, unless it has its own."""
-    if member.spec_ref:
-        return changed(lifecycle.retry(member, now_ms), spec=array.spec)
-    return apply_retry(member, event, now_ms)
+    if not member.spec_ref:
+        return apply_retry(member, event, now_ms)
+    if member.state is TaskState.PENDING:
+        return changed(lifecycle.clear_exclusions(member, now_ms), spec=array.spec)
+    return changed(lifecycle.retry(member, now_ms), spec=array.spec)
 
 
 def _roll_back_checkpoint(task: Task) -> Task:

@@ -61,8 +61,9 @@ def retry(
 ) -> None:
     """Restart a failed, timed-out or held task from its checkpoint, and reset its attempts.
 
-    For an array, retry its failed and held members. Tasks that failed because they depend on this
-    one wait for it again. For a pending task, apply --set and lift all exclusions from regions.
+    For an array, retry its failed and held members. --set also applies to its pending members, but
+    not to those that a region has. Tasks that failed because they depend on this one wait for it
+    again. For a pending task, apply --set and lift all exclusions from regions.
     A task that waits for its checkpoint tries again at once, or gives it up with --from-start.
     With --wait, exit as `submit --wait` does.
 

@@ -200,6 +200,21 @@ def test_a_task_that_waits_for_its_budget_starts_when_it_is_raised(harness: Core
     assert 60_000 < parse_grant(assigned.grant).budget_ms <= 100_000
 
 
+def test_the_pending_members_of_an_array_get_its_raised_budget(harness: CoreHarness) -> None:
+    harness.connect()
+    spec = make_spec(budget=total(20), estimate=Estimate(duration=60_000), array=3, max_parallel=2)
+    array = harness.submit(spec)
+    harness.advance(1)
+    assert harness.place() == []
+    harness.retry(array, limits=RetryLimits(budget=total(10_000)))
+    first, _ = harness.place()
+    harness.end(first.task)
+    assert len(harness.place()) == 1
+    harness.restart()
+    assert {present(m.spec).budget for m in harness.members(array)[1:]} == {total(10_000)}
+    harness.check_invariants()
+
+
 def test_spent_money_still_counts_after_a_retry_with_a_larger_budget(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(budget=total(20)))
     harness.advance(15)
