@@ -16,8 +16,8 @@ from tests.support.cluster import RealCluster
 from tests.support.waiting import eventually_sync
 from tools.environment import ROOT
 
-OLD_COMMIT = "HEAD"
-"""The commit from which an upgrade is tested. Once 0.4.0 is released, it is the last release."""
+OLD_COMMIT = "267f1febe14e2b1aafb3188a3f8961bda9e3489e"
+"""The commit from which an upgrade is tested: the last release, 0.4.0."""
 
 TIMEOUT_S = 120
 PLAN = """
