@@ -732,7 +732,7 @@ def _has_results(task: Task, region: str, n: int) -> bool:
 
 
 def _limit_key(task: Task) -> tuple[str, bool]:
-    """Return the group in which a waiting task counts: its project, and if it has a checkpoint.
+    """Return (project, has a checkpoint). Tasks that wait for copies are limited per such pair.
 
     A colleague's sweep without checkpoints then cannot take the place of a training.
     """

@@ -99,7 +99,10 @@ def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool
     if event.previous_checkpoint or event.from_start:
         field = "from_start" if event.from_start else "previous_checkpoint"
         raise invalid(field, "applies to one task", remedy="Retry NAME[INDEX].")
-    if array.state is TaskState.CANCELLING or not (has_members or array.failure_class):
+    assert array.members is not None, "an array counts its members"
+    has_future_members = array.members.uncreated > 0 and not array.is_final
+    has_effect = has_members or (has_future_members and event.limits != RetryLimits())
+    if array.state is TaskState.CANCELLING or not (has_effect or array.failure_class):
         raise error(
             Reason.WRONG_STATE,
             f"{array.name} is {array.state.value} and has no failed or held member to retry.",
@@ -112,7 +115,7 @@ def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool
 
 
 def retry_applies_to(member: Task, event: RetryTask) -> bool:
-    """Return whether the retry of an array changes this live member."""
+    """Return True for a held array member, and for a pending one if the retry sets new limits."""
     if member.state is TaskState.PENDING:
         return event.limits != RetryLimits()
     return member.state is TaskState.HELD
@@ -121,10 +124,23 @@ def retry_applies_to(member: Task, event: RetryTask) -> bool:
 def retry_member(member: Task, array: Task, event: RetryTask, now_ms: int) -> Task:
     """Return a member as PENDING with the spec of its retried array, unless it has its own."""
     if not member.spec_ref:
-        return apply_retry(member, event, now_ms)
+        limits = _keep_higher_limits(event.limits, lifecycle.spec_of(member))
+        return apply_retry(member, changed(event, limits=limits), now_ms)
     if member.state is TaskState.PENDING:
         return changed(lifecycle.clear_exclusions(member, now_ms), spec=array.spec)
     return changed(lifecycle.retry(member, now_ms), spec=array.spec)
+
+
+def _keep_higher_limits(limits: RetryLimits, spec: TaskSpec) -> RetryLimits:
+    """Raise the requested limits to a member's own, such as memory that grew after an OOM kill."""
+    sizes = spec.resources.filled()
+    return changed(
+        limits,
+        timeout_ms=limits.timeout_ms and max(limits.timeout_ms, spec.run.timeout),
+        deadline_ms=limits.deadline_ms and max(limits.deadline_ms, spec.tolerance.deadline),
+        memory_bytes=limits.memory_bytes and max(limits.memory_bytes, sizes.memory),
+        disk_bytes=limits.disk_bytes and max(limits.disk_bytes, sizes.disk),
+    )
 
 
 def _roll_back_checkpoint(task: Task) -> Task:

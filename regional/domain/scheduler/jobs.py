@@ -28,7 +28,7 @@ from regional.domain.scheduler.resources import Claim
 
 OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
 MIN_CLOCK_STEP_MS = 1_000
-"""The scheduler ignores smaller steps of the wall clock."""
+"""The smallest jump of the wall clock for which the start times of running jobs are corrected."""
 PREEMPTIONS_BEFORE_BACKOFF = 4
 """After this many preemptions, a job's minimum run time doubles with each further one."""
 _RESTART_HOURS, _LONG_HOURS = 1 / 6, 24.0

@@ -6,6 +6,7 @@ from federation.domain.effects import SendAssignment
 from federation.domain.tasks.arrays import MAX_HELD, MIN_WINDOW
 from intertie.base.values import changed
 from intertie.model.arrays import format_summary, member_id, new_member
+from intertie.model.retry import RetryLimits
 from intertie.model.spec import Tolerance
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Task
@@ -210,3 +211,20 @@ def test_allow_failed_members_needs_a_member_that_succeeded(
     for member in place(harness):
         fail(harness, member)
     assert harness.task(task).failure_class is FailureClass.UPSTREAM
+
+
+def test_a_member_keeps_a_limit_above_the_new_one_of_its_array(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=2))
+    harness.retry(harness.members(array)[0], limits=RetryLimits(memory_bytes=16 << 30))
+    harness.retry(array, limits=RetryLimits(memory_bytes=8 << 30))
+    sizes = [present(member.spec).resources.memory for member in harness.members(array)]
+    assert sizes == [16 << 30, 8 << 30]
+
+
+def test_an_array_gets_new_limits_while_it_waits_for_a_task(harness: CoreHarness) -> None:
+    first = harness.submit()
+    array = harness.submit(make_spec(array=2, depends_on=(first.id,)))
+    harness.retry(array, limits=RetryLimits(memory_bytes=2 << 30))
+    harness.end(place_one(harness))
+    assert [present(task.spec).resources.memory for task in place(harness)] == [2 << 30] * 2
+    harness.check_invariants()
