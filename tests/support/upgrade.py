@@ -16,7 +16,7 @@ from tests.support.cluster import RealCluster
 from tests.support.waiting import eventually_sync
 from tools.environment import ROOT
 
-OLD_COMMIT = "267f1febe14e2b1aafb3188a3f8961bda9e3489e"
+OLD_COMMIT = "eab07173de55745aa07223ffea13d9142972355d"
 """The commit from which an upgrade is tested: the last release, 0.4.0."""
 
 TIMEOUT_S = 120
