@@ -92,6 +92,8 @@ class SourceVersion(Value, frozen=True, kw_only=True):
     id: str = ""
     size: int = 0
     is_file: bool = False
+    is_checked: bool = True
+    """Whether the origin has confirmed that the run may read every file."""
     region: str = ""
     """The region of the bucket, after a `CheckMount`."""
 

@@ -12,7 +12,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -150,6 +150,9 @@ class RemoteInputs:
 
     async def _get_current(self, request: _Request) -> Path:
         version = await self._resolve(request)
+        if not version.is_checked:  # The caches may supply only what these credentials have read.
+            own = request.source.credentials
+            request.source = replace(request.source, key=own, family=own)
         try:
             if version.id:
                 return await self._get(request, version.id)

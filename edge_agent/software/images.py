@@ -45,6 +45,7 @@ from intertie.model.pool import Device
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 
 QUERY_TIMEOUT_S = 60
+ACCESS_CHECK_S = 15
 STALL_S = 300
 RETRY_DELAYS_S = (1, 3)
 HOST_DIRECTORY = Path("/etc/containers")
@@ -148,19 +149,23 @@ class ImageStep:
             # For a multi-architecture image this is the index, which is the same on every node.
             manifest = await self._inspect(source, "--raw")
             image = changed(image, digest=digest_of(manifest))
+        elif execution.image_pull_secret:
+            manifest = await self._check_access(source)
         run.pin_image(image.digest)
         has_owners = self._sandbox.has_image_users
         is_shared = scope != "project"
         describe = partial(self._describe, replace(source, image=image), manifest)
-        identity = ("manifest", scope, str(image))
+        identity = ("manifest", scope, str(image), digest_of(source.auth))
         entry = await self._cache.get(
             run, "run.image", identity, describe, shared=is_shared, sealed=True
         )
         description: ImageDescription = msgspec.json.decode(
             (entry / "image.json").read_bytes(), type=ImageDescription
         )
-        # Anyone can name any digest in a manifest on a registry of their own.
-        origin = (scope, image.registry, "all owners" if has_owners else "one owner")
+        # Anyone can name any digest in a manifest on a registry of their own. Colleagues have
+        # different credentials for one registry, which grants access by repository.
+        location = image.registry if is_shared else f"{image.registry}/{image.path}"
+        origin = (scope, location, "all owners" if has_owners else "one owner")
         pull = _Pull(
             # Only the description gets the image's cache key.
             run=replace(run, command=changed(run.command, cache_keys={})),
@@ -203,6 +208,20 @@ class ImageStep:
             return "operator", json.loads(Path(settings.auth_file).read_bytes())["auths"]
         except (OSError, ValueError, LookupError, TypeError):
             raise OSError(0, "images.auth_file is not a readable JSON file with `auths`") from None
+
+    async def _check_access(self, source: _Source) -> bytes:
+        """Return the manifest, or raise the registry's refusal.
+
+        Without an answer, return b"". The cache then serves only credentials that were accepted.
+        """
+        try:
+            return await asyncio.wait_for(self._inspect(source, "--raw"), ACCESS_CHECK_S)
+        except TimeoutError:
+            return b""
+        except IntertieError as exc:
+            if exc.reason is not Reason.UNREACHABLE:
+                raise
+            return b""
 
     async def _describe(self, source: _Source, manifest: bytes, entry: Path) -> None:
         manifest = manifest or await self._inspect(source, "--raw")

@@ -427,6 +427,7 @@ class FederationCore:
         tasks = self.tasks
         registry, router = self.registry, self.router
         self.members = ProjectMembers(effects)
+        router.approval_error = self.members.approval_error
         self.admission = Admission(
             effects,
             registry,
@@ -725,8 +726,13 @@ class FederationCore:
             self.generations.check_mark(event.mark, "etcd")
 
     def _set_member(self, event: events.SetMember) -> None:
+        member = event.member
+        before = self.members.role(member.project, member.name)
         self.members.set(event)
-        self._notifications.on_member_change(event.member.project, event.member.name)
+        self._notifications.on_member_change(member.project, member.name)
+        if before not in (None, member.role):
+            self.trust.review()
+            self.preparations.review()
 
     def _change_policy(self, event: events.PolicyChanged) -> None:
         self.router.policy = event.policy

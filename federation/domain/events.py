@@ -87,6 +87,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
         array: The array that the task is a member of.
         members: FAILED members of the task, if it is an array.
         upstream: The tasks in `waits_for` of a FAILED task, or those of a workspace's new inputs.
+        is_dependent: The actor has named only an upstream task, so this approves nothing.
     """
 
     failed: Task | None = None
@@ -96,6 +97,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
     limits: RetryLimits = RetryLimits()
     previous_checkpoint: bool = False
     from_start: bool = False
+    is_dependent: bool = False
     accept_writers: tuple[str, ...] = ()
     workspace: WorkspaceChanges = WorkspaceChanges()
 

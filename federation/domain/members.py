@@ -8,6 +8,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.events import SetMember
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.members import MemberRole, ProjectMember
+from intertie.model.task import Task
 
 MEMBER = "member"
 """Row kind of members, in the global shard."""
@@ -46,6 +47,21 @@ class ProjectMembers:
             Reason.WRONG_STATE,
             f"member: {name} is the last manager of project {project}.",
             remedy="Appoint another first: intertie project member update NAME --manager",
+        )
+
+    def approval_error(self, task: Task) -> IntertieError | None:
+        """Return CONSENT_REQUIRED if a task's user was removed, and no current manager approves."""
+        if self.role(task.project, task.user) is not MemberRole.REMOVED:
+            return None
+        path, _, approver = task.approved_by.rpartition("/")
+        is_admin = bool(path) and not path.endswith(f"/project/{task.project}")
+        if is_admin or self.role(task.project, approver) is MemberRole.MANAGER:
+            return None
+        return error(
+            Reason.CONSENT_REQUIRED,
+            f"{task.user} was removed from project {task.project}, so their work gets no new run.",
+            remedy="To run it with the project's current secrets, a manager can run "
+            f"`intertie task retry {task.group or task.id}`.",
         )
 
     def add_if_new(self, project: str, name: str) -> None:

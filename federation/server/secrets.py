@@ -158,6 +158,13 @@ class Secrets(pb_grpc.SecretServiceServicer):
             raise not_found(name)
         self._tasks.check_trusted(task.project, region)
         secrets = await self._of_task(task.project, task.user, task.spec)
+        if problem := self._tasks.core.members.approval_error(task):
+            # A restarted agent asks again for the values that a started run already has.
+            known_until_ms = 0
+            if run is not None and is_run and run.state in (RunState.RUNNING, RunState.STOPPING):
+                known_until_ms = run.assigned_ms
+            if any(each.secret.updated_ms > known_until_ms for each in secrets):
+                raise problem
         if run is not None and is_run:  # A preparation executes nothing from the checkpoint.
             self._check_writers(task.spec, secrets, run.inherited_writers, task.id)
         response = pb.GetRunSecretsResponse()

@@ -19,6 +19,7 @@ from federation.domain.events import (
     RetryTask,
     SessionClosed,
     SessionOpened,
+    SetMember,
 )
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.rows import DONE, GRANT, LIVE, SPEC
@@ -44,6 +45,7 @@ from intertie.model.federation_session import (
     RunUpdate,
 )
 from intertie.model.gateway import Gateway
+from intertie.model.members import MemberRole, ProjectMember
 from intertie.model.names import task_id
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.project import DEFAULT_QUOTAS
@@ -247,6 +249,10 @@ class CoreHarness:
             )
         )
 
+    def set_role(self, name: str, role: MemberRole) -> list[object]:
+        member = ProjectMember(project=PROJECT, name=name, role=role)
+        return self.handle(SetMember(member=member, force=True))
+
     def retry(self, task: Task, **more: Any) -> list[object]:
         """Retry a task, with the final rows that the server would read."""
         self._count += 1
@@ -258,7 +264,7 @@ class CoreHarness:
                 id=task.id,
                 project=task.project,
                 reason="fixed",
-                actor="ann",
+                actor=more.pop("actor", "ann"),
                 request_id=f"request-{self._count}",
                 request_digest="d",
                 failed=task if task.state is TaskState.FAILED else None,

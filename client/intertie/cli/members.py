@@ -107,7 +107,7 @@ def remove(
 
 def removal_lines(removal: MemberRemoval, project: str, name: str, *, end_work: bool) -> list[str]:
     """Describe what the removal of a member does to their keys and their work."""
-    fate = "end" if end_work else "continue"
+    fate = "end" if end_work else "get no new run"
     unlisted = removal.task_count - len(removal.tasks)
     groups = {
         "API keys that stop working": removal.keys,
@@ -119,7 +119,8 @@ def removal_lines(removal: MemberRemoval, project: str, name: str, *, end_work: 
     lines = [f"{title}: {', '.join(names)}" for title, names in groups.items() if names]
     command = f"intertie project member remove {name} --project {project} --end-work --reason TEXT"
     if not end_work and (removal.tasks or removal.workspaces or removal.services):
-        lines.append(f"This work is still billed. To end it, run: {command}")
+        lines.append(f"Started runs continue and are billed. To end them, run: {command}")
+        lines.append("To allow new runs of a task, run: intertie task retry ID")
     if removal.was_last_manager:
         lines.append(f"warning: {project} has no manager now. See: intertie project member update")
     return lines

@@ -388,6 +388,7 @@ class Task(Value, frozen=True, kw_only=True):
     when a member was created or the last upstream task succeeded; its age in queues starts then.
     A replica of a service runs only in its `pinned_region`. `price_epoch` is the number of price
     increases before the task was submitted; later ones do not apply to it at once.
+    `approved_by` is the SPIFFE ID of whoever has let it continue after its `user` was removed.
     """
 
     project: str
@@ -399,6 +400,7 @@ class Task(Value, frozen=True, kw_only=True):
     principal: str = ""
     user: str = ""
     shared_with: tuple[str, ...] = ()
+    approved_by: str = ""
     resumes_home: bool = False
     next_start: WorkspaceChanges | None = None
     lineage: Lineage | None = None

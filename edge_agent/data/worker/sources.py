@@ -4,6 +4,7 @@ import hashlib
 import os
 import socket
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property, partial
 from operator import attrgetter
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES = 1 << 20
 MAX_FILES = 1_000_000
+MAX_CHECKED_OBJECTS = 256
+"""Up to this many objects of a prefix cost one request each, whenever a run starts."""
+_CHECK_THREADS = 16
 MAX_REDIRECTS = 50
 """The limit of curl."""
 TIMEOUT_S = 30
@@ -62,6 +66,7 @@ class SourceListing:
     files: Sequence[ListedFile]
     version: str
     is_file: bool = False
+    is_checked: bool = True
 
 
 class Sources:
@@ -140,13 +145,16 @@ class Sources:
         is_prefix = not key or uri.endswith("/")
         files = _objects_below(store, key) if is_prefix else _find_objects(store, key)
         is_file = len(files) == 1 and files[0].name == key
+        is_checked = len(files) <= MAX_CHECKED_OBJECTS
         if files and not is_file:
             # A cache may supply all bytes, and the permission to list is not that to read.
-            _is_absent(store, max(files, key=attrgetter("size")).name)
+            probed = files if is_checked else [max(files, key=attrgetter("size"))]
+            with ThreadPoolExecutor(_CHECK_THREADS) as pool:
+                list(pool.map(partial(_is_absent, store), (f.name for f in probed if f.size)))
         version = hashlib.sha256(endpoint_of(os.environ).encode())
         for file in files:
             version.update(repr((file.name, file.size, file.version)).encode())
-        return SourceListing(files, version.hexdigest(), is_file)
+        return SourceListing(files, version.hexdigest(), is_file, is_checked)
 
     def _list_hub(self, uri: str) -> SourceListing:
         import huggingface_hub as hub  # The import takes longer than most S3 jobs

@@ -75,7 +75,12 @@ class Transfer:
                 if job.target:
                     write_listing(Path(job.target), listing.files)
                 size = sum(file.size or 0 for file in listing.files)
-                return SourceVersion(id=listing.version, size=size, is_file=listing.is_file)
+                return SourceVersion(
+                    id=listing.version,
+                    size=size,
+                    is_file=listing.is_file,
+                    is_checked=listing.is_checked,
+                )
             case Download() if job.uri.startswith(HTTPS) and not job.version:
                 self._max_bytes = job.max_bytes
                 self._download(Path(job.target, FILES), self._sources.stream(job.uri))

@@ -5,7 +5,7 @@ the fleet and does not change tasks.
 """
 
 import random
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import numpy as np
 
@@ -43,6 +43,7 @@ from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
 from intertie.base.values import Value
+from intertie.errors import IntertieError
 from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of
@@ -92,6 +93,7 @@ class Router:
         self.policy: Policy = EMPTY_POLICY
         self.weights = DEFAULT_WEIGHTS
         self.device_quota: DeviceQuota = no_quota
+        self.approval_error: Callable[[Task], IntertieError | None] = lambda _task: None
         self.rejections = Rejections()
         self.places: dict[str, str] = {}
         self.classes = SchedulingClasses(self.history, self.places, fleet.cached)

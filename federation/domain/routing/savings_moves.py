@@ -146,6 +146,8 @@ class SavingsMoves:
         run = task.runs[-1]
         if task.checkpoint is None or task.checkpoint.token != run.token:
             return "this run has not saved a checkpoint yet"
+        if self.router.approval_error(task):
+            return "its user was removed, so its next run needs a manager's consent"
         if task.duplicate_run is not None or run.wait or not self.fleet.session_of(run.region):
             return "its node or region is unreachable"
         if len(task.runs) >= lifecycle.MAX_RUNS:

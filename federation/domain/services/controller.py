@@ -120,6 +120,8 @@ class ServiceController:
             is_stopped = before is not None and before.state is TaskState.CANCELLING
             if after.group and after.state in _ENDED and not is_stopped:
                 observed.ended.append(after)
+            if before is not None and before.approved_by != after.approved_by:
+                observed.failures.clear()  # Its replicas were held until now.
 
     def on_load(self, region: str, report: ServiceLoadReport | None) -> None:
         """Replace a region's load. None means that its session has ended."""

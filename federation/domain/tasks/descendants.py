@@ -8,13 +8,13 @@ from collections.abc import Callable, Mapping
 
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.tasks.lifecycle import spec_of
-from intertie.base.values import changed
+from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import VOLUME, WRITE, items_of, volume_of
 from intertie.model.money import NANOS, Money, minor_digits
 from intertie.model.run_identity import NOT_ALLOWED, NOT_ALLOWED_REMEDY, CallingRun
 from intertie.model.secrets import secret_names
-from intertie.model.spec import Kind, Placement, Priority, Residency, TaskSpec
+from intertie.model.spec import FileRef, Kind, Placement, Priority, Residency, TaskSpec
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Lineage, Task
 from intertie.rules.residency import Policy
@@ -26,6 +26,40 @@ MAX_DEPTH = 5
 MAX_SUBMITTERS = 100
 """The descendants of one root that may submit in turn. Money does not limit free regions."""
 _FROM_OUTSIDE = "submit the task from your own machine"
+
+ALLOWED_FIELDS: Mapping[str, str] = {
+    "TaskSpec": "name project labels array indexes matrix max_parallel depends_on connect kind run "
+    "allow_failed_members resources gang requires placement latency data model_weights checkpoint "
+    "resume_from accept_writers allow_submit outputs residency tolerance objective budget estimate "
+    "priority payload",
+    "RunSpec": "command shell image entrypoint image_pull_secret python setup variants workdir "
+    "files env secrets secret_scope network timeout cwd user caches",
+    "Variant": "when command image resources name python setup env gang speed",
+    "PythonSpec": "requirements file version extras groups",
+    "Resources": "cpu memory disk shm architecture accelerators",
+    "Accelerators": "count memory model vendor fraction isolation min_bandwidth min_tflops "
+    "min_memory_bandwidth runtime",
+    "Gang": "nodes topology rdma",
+    "Placement": "only never prefer spill_after spread",
+    "Link": "task port local_port max_rtt keep_running",
+    "DataItem": "name uri size at data_class mode path files",
+    "CheckpointSpec": "uri interval settle write_time size portable if_unavailable copies restore "
+    "shards paths ignore",
+    "OutputSpec": "path uri",
+    "Residency": "within not_within data_class transfer_basis allow_relay",
+    "Tolerance": "interruptible on_disconnect move_after max_attempts retry_on_exit_codes deadline "
+    "hang_timeout max_memory",
+    "Budget": "total per_hour",
+    "PayloadRef": "sha256 regions salt",
+    "TransferBasis": "basis reference expires",
+    "Latency": "origin max_rtt allow_estimated measured",
+    "MeasuredRtt": "region p95",
+    "When": "vendor architecture software requires",
+    "Topology": "required preferred",
+    "Parameter": "name values",
+    "Estimate": "duration on",
+}
+"""The fields that a run may set, by class. Limit one that gives access in `child_spec` too."""
 
 
 def task_of_run(
@@ -110,10 +144,9 @@ def child_spec(spec: TaskSpec, parent: TaskSpec, policy: Policy) -> TaskSpec:
         IntertieError: PERMISSION_DENIED or RESIDENCY_VIOLATION if it asks for more.
     """
     # Their names are unique in the project, so a run could take or replace one of the user's.
-    if spec.kind in (Kind.SERVICE, Kind.WORKSPACE) or spec.service or spec.workspace:
+    if spec.kind in (Kind.SERVICE, Kind.WORKSPACE):
         raise _refusal("kind", "cannot create a service or a workspace")
-    if spec.submit_limit is not None:
-        raise _refusal("submit_limit", "shares its limit with all its descendants")
+    _check_allowed(spec)
     if not set(spec.accept_writers) <= set(parent.accept_writers):
         raise _refusal("accept_writers", "cannot consent for its user")
     if spec.priority is Priority.GUARANTEED and parent.priority is not Priority.GUARANTEED:
@@ -128,6 +161,18 @@ def child_spec(spec: TaskSpec, parent: TaskSpec, policy: Policy) -> TaskSpec:
     placement = _placement(spec.placement, parent.placement)
     spec = changed(spec, run=run, placement=placement, accept_writers=parent.accept_writers)
     return with_run_residency(spec, _residency(parent), policy)
+
+
+def _check_allowed(section: Value, path: str = "") -> None:
+    """Refuse each field that is set and is not in `ALLOWED_FIELDS`."""
+    allowed = ALLOWED_FIELDS.get(type(section).__name__, "").split()
+    for name in section.__struct_fields__:
+        value = getattr(section, name)
+        if name not in allowed and value:
+            raise _refusal(path + name, "cannot set this for a descendant")
+        for each in value if isinstance(value, tuple) else (value,):
+            if isinstance(each, Value) and not isinstance(each, (FileRef, Money)):
+                _check_allowed(each, f"{path}{name}.")
 
 
 def _check_secrets(spec: TaskSpec, parent: TaskSpec) -> None:

@@ -22,7 +22,7 @@ from federation.domain.tasks.checkpoint_waits import CheckpointWaits
 from federation.domain.tasks.deadlines import Deadlines, is_past_deadline
 from federation.domain.tasks.duplicates import duplicate_class
 from federation.domain.tasks.links import TaskLinks
-from federation.domain.tasks.provenance import untrusted_writer_error
+from federation.domain.tasks.provenance import missing_consent_error
 from federation.domain.tasks.queue import NEVER, DelayedTask, TaskQueue
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
@@ -78,6 +78,8 @@ class Enqueuer:
         """Queue a task that now needs a region, and remove one that no longer does."""
         if before is not None:
             if _keeps_waiting(before, after):
+                if before.approved_by != after.approved_by:
+                    self.requeue(after.id)
                 return
             self._queue.remove(after.id)
             self._checkpoints.on_dequeue(before)
@@ -126,7 +128,7 @@ class Enqueuer:
     def may_assign(self, task: Task, region: str) -> bool:
         """Return whether a region may get the task and its checkpoint. If not, requeue it."""
         router = self._router
-        refusal = router.refusal(task.project, region) or untrusted_writer_error(task, router)
+        refusal = router.refusal(task.project, region) or missing_consent_error(task, router)
         if not refusal and self._checkpoints.may_assign(task, region):
             return True
         self.reclassify(task.id)
@@ -167,7 +169,7 @@ class Enqueuer:
             self._queue.add_delayed(task.id, self._resync.block(task, scheduling_class))
         elif (wait := self._links.wait_of(task) or self._inputs.wait_of(task)) is not None:
             self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
-        elif problem := untrusted_writer_error(task, self._router):
+        elif problem := missing_consent_error(task, self._router):
             wait = Wait(reason=WaitReason.CHECKPOINT, detail=problem.message)
             self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
         elif (waiting := self._checkpoints.on_enqueue(task)) is not None:

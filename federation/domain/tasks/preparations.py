@@ -174,13 +174,17 @@ class TaskPreparations:
                 ]:
                     yield region, variant
 
+    def _may_prepare(self, task: Task, region: str) -> bool:
+        router = self.router
+        return router.may_hold(task, region, self.effects.now) and not router.approval_error(task)
+
     def _grant(self, task: Task, region: str, variant: int) -> bool:
         run = task.runs[-1]
         now = self.effects.now
         is_active = task.state in (TaskState.ASSIGNED, TaskState.RUNNING)
         if not is_active or task.id in self._granted or len(run.prepared_in) >= MAX_PREPARATIONS:
             return False
-        if not self.router.may_hold(task, region, now):
+        if not self._may_prepare(task, region):
             return False
         if (epoch := self.assigner.prepare(task, region, variant)) is None:
             return False
@@ -239,9 +243,7 @@ class TaskPreparations:
         """Cancel the preparations in regions that their tasks may no longer use."""
         for task_id, granted in self._granted.items():
             task = self.tasks.live.get(task_id)
-            if task is not None and not self.router.may_hold(
-                task, granted.region, self.effects.now
-            ):
+            if task is not None and not self._may_prepare(task, granted.region):
                 self._cancel(task, granted)
 
     def _cancel(self, task: Task, granted: _Granted) -> None:

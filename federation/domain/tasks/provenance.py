@@ -56,6 +56,11 @@ def consent_error(
     )
 
 
+def missing_consent_error(task: Task, router: Router) -> IntertieError | None:
+    """Return CONSENT_REQUIRED if a new run needs the consent of a manager or of the task's user."""
+    return router.approval_error(task) or untrusted_writer_error(task, router)
+
+
 def untrusted_writer_error(task: Task, router: Router) -> IntertieError | None:
     """Return CONSENT_REQUIRED if an untrusted region has written a task's checkpoint or input."""
     if not task.waits_for and (problem := untrusted_input_error(task, router)):

@@ -25,11 +25,12 @@ from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.descendants import child_lineage, task_of_run, with_submit_limit
 from federation.domain.tasks.fence import RunFences
-from federation.domain.tasks.provenance import untrusted_input_error, untrusted_writer_error
+from federation.domain.tasks.provenance import missing_consent_error, untrusted_input_error
 from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import (
     apply_retry,
     change_workspace,
+    has_options,
     retry_applies_to,
     retry_array,
     retry_member,
@@ -157,17 +158,41 @@ class TaskRequests:
         if task is None:
             return
         try:
-            if lifecycle.spec_of(task).service is not None:
+            if self._only_approves(task, event):
+                after = self._approve(task, event)
+            elif lifecycle.spec_of(task).service is not None:
                 message = f"{task.name} belongs to a service, which replaces its own replicas."
                 raise error(Reason.WRONG_STATE, message, remedy="See: intertie service show")
-            after = (
-                self._retry(task, event) if task.members is None else self._retry_array(task, event)
-            )
+            elif task.members is None:
+                after = self._retry(task, event)
+            else:
+                after = self._retry_array(task, event)
         except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, after)
+
+    def _only_approves(self, task: Task, event: RetryTask) -> bool:
+        """Return whether a retry names work of a removed user that has nothing to restart."""
+        if not self._router.approval_error(task) or task.is_final or has_options(event):
+            return False
+        is_held = any(t.state is TaskState.HELD for t in (task, *self._arrays.live_members(task)))
+        return task.is_service or not (is_held or event.members)
+
+    def _with_approval(self, task: Task, event: RetryTask) -> Task:
+        """Record a retry as the actor's consent, if the task's user was removed."""
+        if event.is_dependent or not self._router.approval_error(task):
+            return task
+        return changed(task, approved_by=event.actor, version=task.version + 1)
+
+    def _approve(self, task: Task, event: RetryTask) -> Task:
+        """Store the consent in a live task and its live members. Later members inherit it."""
+        for each in (task, *self._arrays.live_members(task)):
+            if (after := self._with_approval(each, event)) is not each:
+                self._tasks.update(each, after, "APPROVED")
+                self._tasks.record_event(each, after, "APPROVED", event.reason, actor=event.actor)
+        return self._tasks.live[task.id]
 
     def _change_workspace(self, task: Task, event: RetryTask) -> Task:
         after = change_workspace(task, event, self._effects.now.utc_ms)
@@ -182,14 +207,14 @@ class TaskRequests:
         is_started = task.is_workspace and task.state is not TaskState.HELD
         if is_started and event.workspace != WorkspaceChanges():
             return self._change_workspace(task, event)
-        after = apply_retry(task, event, self._effects.now.utc_ms)
+        after = apply_retry(self._with_approval(task, event), event, self._effects.now.utc_ms)
         if task.is_workspace:
             if task.state is TaskState.HELD:
                 after = with_disk_for_home(after)
             after = with_submit_limit(after, self._router.prices)
             self._admission.check_start(after)
             after = self._dependencies.relink(after, event.upstream)
-        if problem := untrusted_writer_error(after, self._router):
+        if problem := missing_consent_error(after, self._router):
             raise problem
         if task.is_final:
             self._admission.check_reopen(after)
@@ -212,12 +237,16 @@ class TaskRequests:
         members = [member for member in event.members if member.id not in self._tasks.live]
         live = [m for m in self._arrays.live_members(array) if retry_applies_to(m, event)]
         after = retry_array(array, event, now_ms, has_members=bool(members or live))
+        after = self._with_approval(after, event)
         self._admission.check_reopen(after, len(members))
         if array.is_final:
             after = self._dependencies.link(after, event.upstream, must_not_fail=True)
-        retried = [(m, retry_member(m, after, event, now_ms)) for m in (*members, *live)]
+        retried = [
+            (m, retry_member(self._with_approval(m, event), after, event, now_ms))
+            for m in (*members, *live)
+        ]
         for _, member in retried:
-            if problem := untrusted_writer_error(member, self._router):
+            if problem := missing_consent_error(member, self._router):
                 raise problem
         if after.spec != array.spec:
             after = self._tasks.share_spec(after)
@@ -225,7 +254,7 @@ class TaskRequests:
         for member, pending in retried:
             ref = after.spec_ref if pending.spec is after.spec else ""
             self._store_retry(member, changed(pending, spec_ref=ref), event)
-        return self._arrays.refresh(after)
+        return self._arrays.refresh(self._approve(after, event))
 
     def _store_retry(self, task: Task, after: Task, event: RetryTask) -> None:
         if not task.is_final:

@@ -27,6 +27,12 @@ def _retried_spec(spec: TaskSpec, event: RetryTask) -> TaskSpec:
     return changed(event.limits.applied_to(spec), accept_writers=accepted)
 
 
+def has_options(event: RetryTask) -> bool:
+    """Return whether a retry changes the task's settings or its checkpoint."""
+    has_settings = event.limits != RetryLimits() or event.workspace != WorkspaceChanges()
+    return any((has_settings, event.accept_writers, event.from_start, event.previous_checkpoint))
+
+
 def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
     """Return the task as PENDING, with the request's new limits and choice of checkpoint.
 

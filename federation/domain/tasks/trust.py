@@ -12,7 +12,7 @@ from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.router import Router
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.blobs import digests_of
-from federation.domain.tasks.provenance import untrusted_writer_error
+from federation.domain.tasks.provenance import missing_consent_error
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.errors import Reason, error
@@ -32,7 +32,7 @@ def eviction_reason(task: Task, run: Run, router: Router) -> str:
     if refusal := router.refusal(task.project, run.region):
         return refusal
     has_started = lifecycle.LIVE_STATE.get(run.state) is not TaskState.ASSIGNED
-    problem = None if has_started else untrusted_writer_error(task, router)
+    problem = None if has_started else missing_consent_error(task, router)
     return problem.message if problem else ""
 
 
@@ -89,8 +89,9 @@ class TrustController:
         return withheld - needed
 
     def on_task_change(self, _before: Task | None, after: Task) -> None:
-        """Check a task at the end of the event, unless its project trusts all regions."""
-        if self.router.classes.trust_of(after.project) != TRUST_ALL:
+        """Check a task at the end of the event, if trust or the removal of its user limits it."""
+        router = self.router
+        if router.classes.trust_of(after.project) != TRUST_ALL or router.approval_error(after):
             self._dirty[after.id] = None
 
     def on_region_change(self, before: RegionRecord | None, after: RegionRecord) -> None:
@@ -99,7 +100,7 @@ class TrustController:
             self.review()
 
     def review(self) -> None:
-        """Check all tasks, because trust, a zone or the location of a region has changed."""
+        """Check all tasks, because trust, a role, a zone or a region's location has changed."""
         for task in self.tasks.live.values():
             self.on_task_change(task, task)
 
@@ -120,8 +121,8 @@ class TrustController:
 
     def _hold_for_consent(self, task: Task) -> None:
         now = self.effects.now
-        problem = untrusted_writer_error(task, self.router)
-        if problem is None:
+        problem = missing_consent_error(task, self.router)
+        if problem is None or task.waits_for:  # A held task could not fail with its upstream task.
             return
         if self.is_blocked(task):
             self._due_ns.setdefault(task.id, now.boot_ns + _RESEND_NS)

@@ -176,6 +176,7 @@ class ManualRecovery:
                         actor=event.actor,
                         request_id=f"{event.request_id}/{other.id}",
                         request_digest=event.request_digest,
+                        is_dependent=True,
                     )
                 )
             except CallerError:

@@ -127,9 +127,9 @@ async def test_naming_a_digest_does_not_yield_its_layer(
         await node.stage(secret=secret, image=push(registry if secret else unlisted, private))
     image = push(registry, private, layer(entry("own")), name="thief")
     registry.blob_file(private).write_bytes(bytes(len(private.data)))
-    for own in ("", "thief:password"):
+    for project, own in (("thief", ""), ("thief", "thief:password"), ("vision", "bob:password")):
         with pytest.raises(IntertieError, match="Digest did not match"):
-            await node.stage("thief", secret=own, image=image)
+            await node.stage(project, secret=own, image=image)
 
 
 @pytest.mark.heavy

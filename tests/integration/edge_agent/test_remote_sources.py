@@ -16,7 +16,7 @@ from edge_agent.data.checkpoints import KEPT_MS, S3Snapshots
 from edge_agent.data.jobs import Download, Job, PutObjects, Resolve, SourceVersion
 from edge_agent.data.listing import read_listing
 from edge_agent.data.transfers import Transfers
-from edge_agent.data.worker import transfer
+from edge_agent.data.worker import sources, transfer
 from edge_agent.data.worker.sources import Sources
 from edge_agent.data.worker.transfer import Transfer
 from edge_agent.data.worker.web import WebFile
@@ -92,9 +92,17 @@ def test_credentials_may_cover_only_the_prefix_or_only_the_object(keys: list[str
 
 
 def test_the_permission_to_list_does_not_open_a_cached_prefix(keys: list[str]) -> None:
-    keys.append("set/denied")
+    keys += ["set/allowed", "set/denied"]
     with pytest.raises(CallerError, match="403"):
         run(Resolve(uri="s3://bucket/set/"))
+
+
+def test_a_large_prefix_is_unchecked(keys: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sources, "MAX_CHECKED_OBJECTS", 2)
+    keys += ["set/a", "set/b"]
+    assert run(Resolve(uri="s3://bucket/set/")).is_checked
+    keys.append("set/denied")
+    assert not run(Resolve(uri="s3://bucket/set/")).is_checked
 
 
 @pytest.mark.usefixtures("keys")

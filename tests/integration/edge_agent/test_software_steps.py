@@ -154,8 +154,17 @@ async def test_a_private_image_needs_credentials_even_if_cached(
         for project, secret in (("vision", CREDENTIALS), ("speech", config), ("own", "")):
             assert read_marker(await node.stage(project, secret=secret, image=image)) == "secret"
         for secret in ("", "alice:wrong"):
-            with pytest.raises(CallerError, match="unauthorized"):
-                await node.stage("thief", secret=secret, image=image)
+            for project in ("thief", "vision"):
+                with pytest.raises(CallerError, match="unauthorized"):
+                    await node.stage(project, secret=secret, image=image)
+        registry.stop()
+        assert read_marker(await node.stage(secret=CREDENTIALS, image=image)) == "secret"
+        with pytest.raises(IntertieError, match="cannot pull"):
+            await node.stage(secret="alice:wrong", image=image)
+        registry.start()
+        (tmp_path / "htpasswd").write_text("")
+        with pytest.raises(CallerError, match="unauthorized"):
+            await node.stage(secret=CREDENTIALS, image=image)
 
 
 class CuttingProxy:

@@ -265,6 +265,22 @@ async def test_console(scene: Scene) -> None:
         await assert_rows(scene, CONSOLE, send)
 
 
+async def test_the_run_of_a_leaver_gets_a_replaced_secret_only_with_consent(scene: Scene) -> None:
+    task = await scene.running(run={"command": ["true"], "secrets": [await scene.shared_secret()]})
+    fetch = "SecretService/GetRunSecrets"
+    await scene.call(
+        "manager", "EnrollmentService/RemoveMember", parent=DEMO, member="ann", reason="left"
+    )
+    assert await scene.outcome("eu", fetch, task=task, run=1) == "OK"
+    await scene.call(
+        "manager", "SecretService/SetSecret", parent=DEMO, secret="A", value="eQ==", shared=True
+    )
+    assert await scene.outcome("colleague", "TaskService/RetryTask", name=task) != "OK"
+    assert await scene.outcome("eu", fetch, task=task, run=1) == "CONSENT_REQUIRED"
+    await scene.call("admin", "TaskService/RetryTask", name=task)
+    assert (await scene.call("eu", fetch, task=task, run=1)).secrets[0].value == b"y"
+
+
 async def test_a_leaver_loses_their_keys_and_reading_their_files_is_audited(scene: Scene) -> None:
     home = {"name": await scene.workspace(), "sha256": DIGEST}
     service = f"{DEMO}/services/{await scene.service()}"

@@ -59,11 +59,13 @@ def test_a_manager_hands_over_and_leaves(harness: JoinHarness) -> None:
     run(harness, "mia", "project member update ann --manager")
 
     listed = run(harness, "ann", remove).stderr
-    assert f"tasks that continue: {task.rpartition('/')[2]}" in listed
+    assert f"tasks that get no new run: {task.rpartition('/')[2]}" in listed
     assert "need a new secret: ci" in listed
     assert "revoked" in run(harness, "ann", "auth credential list").stdout
     assert "revoked" in harness.join(spare, expect=6).output
     run(harness, "mia", "task list", Reason.BANNED)
+    assert harness.task_state(task) == "TASK_STATE_HELD"
+    run(harness, "ann", f"task retry {task}")
     assert harness.task_state(task) == "TASK_STATE_PENDING"
     run(harness, "ann", f"{remove} --end-work")
     assert harness.task_state(task) == "TASK_STATE_CANCELLED"

@@ -133,6 +133,30 @@ async def test_all_copies_of_inputs_must_fit_together(tmp_path: Path) -> None:
         await stage(tmp_path, Mock(run=transfer), data)
 
 
+@pytest.mark.parametrize("is_checked", [True, False])
+async def test_keys_share_a_prefix_only_if_it_was_checked(tmp_path: Path, is_checked: bool) -> None:
+    async def transfer(_command: object, _field: str, job: Job, **_: object) -> SourceVersion:
+        if isinstance(job, Resolve):
+            write_listing(Path(job.target), [])
+        return SourceVersion(id="1", is_checked=is_checked)
+
+    directories = Directories(tmp_path, None)
+    directories.prepare()
+    cache = DirectoryCache(directories, MIB, "boot")
+    site = partial(SiteInput, Mock(), Mock(), Mock())
+    remote = RemoteInputs(cache, Mock(run=transfer, uid=None), site, directories.trees)
+    command = start_command(TASK, ["true"], disk=MIB)
+    tree = TreePool(directories).create(key_of(command), 0)
+    paths = set()
+    for key in ("ann", "bob", "ann"):
+        secrets = {"AWS_SECRET_ACCESS_KEY": key}
+        run = StagingContext(
+            command=command, directories=tree, uid=None, progress=Mock(), secrets=secrets
+        )
+        paths.add(await remote.fetch(run, "data[0]", "s3://bucket/set/"))
+    assert len(paths) == (1 if is_checked else 2)
+
+
 async def test_a_download_of_empty_directories_is_stopped(tmp_path: Path) -> None:
     async def transfer(_command: object, _field: str, job: Job, **_: object) -> SourceVersion:
         if isinstance(job, Resolve):

@@ -15,6 +15,7 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason
 from intertie.formats.policy_file import parse_policy
+from intertie.model.members import MemberRole
 from intertie.model.money import Money
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoutes
 from intertie.model.services import (
@@ -148,6 +149,18 @@ class World:
 @pytest.fixture
 def world() -> World:
     return World()
+
+
+def test_the_service_of_a_removed_member_gets_new_replicas_only_with_consent(world: World) -> None:
+    revision = world.deploy(service_spec(), 3)
+    world.harness.set_role("ann", MemberRole.REMOVED)
+    world.change(replicas=Replicas(min=2))
+    world.run(20)
+    assert set(world.ready_counts) == {1}
+    assert f"task retry {revision.id}" in world.service.revisions[0].message
+    world.harness.retry(revision, actor="spiffe://example/admin/root")
+    world.run(3)
+    assert world.ready_counts[-1] == 2
 
 
 def test_a_rolling_update_never_lowers_the_ready_count_and_can_be_rolled_back(world: World) -> None:
