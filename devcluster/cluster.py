@@ -33,6 +33,7 @@ from intertie.base.clock import SystemClock
 from intertie.base.timeouts import SCALE_VARIABLE, requested_scale
 from intertie.errors import Reason, error
 from intertie.formats.policy_file import load_policy
+from serverlib.store.ownership import claim_directory
 
 AGENTS = 2
 
@@ -142,11 +143,14 @@ class Cluster:
                 "replicas": requested.replicas,
                 "postgres": requested.kind == database.NAME,
             }
-            self.layout.save(
+            new = (
                 describe_plan(plan, **kind)
                 if plan is not None
                 else describe(agents or AGENTS, **kind)
             )
+            names = (*new.servers, "etcd", "ca", "identities", self.layout.context_file.name)
+            claim_directory("--state", self.layout.root, "development federation", names)
+            self.layout.save(new)
             return
         existing_store = StoreChoice(len(self.description.replicas), _kind(self.description))
         if store is not None and requested != existing_store:

@@ -25,10 +25,11 @@ from edge_agent.adapters.region.saves import save_now
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
-from edge_agent.data.inputs import InputStep, with_input_space, with_volumes
+from edge_agent.data.inputs import InputStep, with_input_space
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
 from edge_agent.data.transfers import Transfers
+from edge_agent.data.volumes import PathMonitor
 from edge_agent.devices.monitor import DeviceMonitor
 from edge_agent.diagnosis.activity import ActivityMonitor
 from edge_agent.diagnosis.failures import FailureDiagnoser
@@ -178,6 +179,7 @@ class Application:
         self._disk: DiskMonitor | None = None
         self._disk_checks: asyncio.Task[None] | None = None
         self._proxy = NodeProxy(settings, self._running)
+        self._paths = PathMonitor(settings.volumes, settings.sandbox.host_paths, self._use_paths)
         self._user_caches: UserCaches | None = None
         self._site: SiteMonitor | None = None
         self._links: LinkListeners | None = None
@@ -241,6 +243,7 @@ class Application:
             self._run_api,
             self._remote_inputs,
             self._site,
+            self._paths,
             self.supervisor,
             self._telemetry,
             self._commit_loop,
@@ -268,10 +271,12 @@ class Application:
         asyncio.get_running_loop().set_default_executor(ProjectExecutor(MAX_THREADS))
         await asyncio.to_thread(check_journal_format, directories.journal)
         await asyncio.to_thread(check_supervisor_format, directories.supervisor)
+        await asyncio.to_thread(directories.claim)
         await asyncio.to_thread(read_with_ballast, directories, settings.disk_reserve)
         await asyncio.to_thread(directories.prepare)
         self._store = await asyncio.to_thread(JournalStore, directories.journal)
         await asyncio.to_thread(self.directory_cache.load)
+        await self._paths.start()
         self._capability = await self._inspect_node()
         identity = self._load_identity()
         await self._build(self._store, self._capability, identity)
@@ -326,10 +331,7 @@ class Application:
         restrict(sandbox, support)
         if support.sandbox:
             directories.check_traversable()
-        if missing := [
-            path for path in settings.sandbox.host_paths if not os.access(path, os.F_OK)
-        ]:
-            _log.warning("sandbox.host_paths are not mounted until they exist", paths=missing)
+        self._use_paths()  # They may have changed during the self-test.
         self._refresh = asyncio.create_task(sandbox.refresh_policy())
         self._site_protection = sandbox.protect_site(directories, self._clock)
         node = apply_limits(
@@ -352,10 +354,19 @@ class Application:
                 _log.info("tasks cannot yield to the owner", part=part, reason=why)
         if node.problems:
             _log.warning("some parts of the node do not work", **node.problems)
-        node = with_volumes(node, settings.volumes)
         node = with_input_space(node, self.directory_cache.capacity_bytes)
         await asyncio.to_thread(self._find_addresses)
         return await asyncio.to_thread(self._proxy.open, node)
+
+    def _use_paths(self) -> None:
+        """Pass the state of the operator's paths to self-tests, new sandboxes and the region."""
+        resolved = dict(self._paths.resolved)
+        section = changed(self.settings.sandbox, resolved_paths=resolved)
+        self.settings = changed(self.settings, sandbox=section)
+        if self.sandbox is not None:
+            self.sandbox.settings = changed(self.sandbox.settings, resolved_paths=resolved)
+        if self.session is not None:
+            self.session.reconnect()
 
     def _find_addresses(self) -> None:
         """Find the address to advertise, and the one that ranks on the host's network use."""
@@ -615,7 +626,7 @@ class Application:
             blobs,
             transfers,
             self._remote_inputs,
-            settings.volumes,
+            self._paths,
             partial(list_input_files, connection),
             has_sandbox=not self.support.sandbox,
         )
@@ -815,7 +826,7 @@ class Application:
         if core := self._core():
             listed += core.orphans.inventory
         assert self._site is not None, "not started"
-        capability = self._site.advertise(self._capability)
+        capability = self._paths.advertise(self._site.advertise(self._capability))
         if not self.support.sandbox:
             tags = {**capability.sandbox_tags, LINKS: "true"}
             capability = changed(capability, sandbox_tags=tags)

@@ -455,8 +455,8 @@ class VolumeSection(Section):
 
     @model_validator(mode="after")
     def _check_path(self) -> Self:
-        if not (self.path.is_absolute() and self.path.is_dir()):
-            raise ValueError(f"path: {self.path} is not the absolute path of a directory")
+        if not self.path.is_absolute():
+            raise ValueError(f"path: {self.path} is not an absolute path")
         return self
 
 

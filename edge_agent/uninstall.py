@@ -11,9 +11,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from edge_agent.config import Config
+from edge_agent.devices.monitor import ORDER_FILE
 from edge_agent.domain.state import RUN, SAMPLE, SHARD
 from edge_agent.drivers.accounts import remove_accounts
-from edge_agent.run_files.directories import PAUSE_FILE, Directories
+from edge_agent.run_files.directories import OWNER, PAUSE_FILE, Directories
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import helper_cgroup_prefix, program
@@ -23,11 +24,13 @@ from edge_agent.supervisor.machine import tmpdir
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import kill_groups, machine_mounts
 from intertie.errors import Reason, error
-from intertie.identity.load import KEY, PENDING_KEY
+from intertie.identity.load import CERT, JOIN_ENDPOINTS, KEY, PENDING_KEY, REGION_TRUST, TRUST
 from serverlib.store.journal import JournalStore
 from serverlib.store.lock import StateDirLock
+from serverlib.store.ownership import OWNER_FILE, read_owner
 
 _REBOOT = "Repeat the command. If that fails too, reboot first."
+_FILES = (PAUSE_FILE, ORDER_FILE, "device-errors.json", "site-network.json", "trusted-cas.pem")
 _POLL_S = 0.1
 _STOP_TIMEOUT_S = 60
 
@@ -39,7 +42,7 @@ async def count_unsent(config: Config) -> int:
         IntertieError: STATE_DIR_IN_USE if the agent runs, or the error of a damaged journal.
     """
     journal = Directories(config.state_dir, None).journal
-    if not journal.exists():
+    if read_owner(config.state_dir) != OWNER or not journal.exists():
         return 0
     store = JournalStore(journal)
     try:
@@ -57,16 +60,16 @@ def remove_node(config: Config, file: Path) -> list[Path]:
     state = config.state_dir
     directories = Directories(state, None)
     paths = []
-    # Without a journal, no agent has run here, and `bin` or `cache` belong to someone else.
-    if directories.journal.exists():
+    # Otherwise no agent has run here, and `bin` or `cache` belong to someone else.
+    if read_owner(state) == OWNER:
         StateDirLock(directories.journal).release()
-        paths = [state / PAUSE_FILE, *directories.entries()]
-        paths.sort(key=lambda path: path == directories.journal)
-    if host.has_mounts_below(str(state), host.mount_table()):
+        paths = [*directories.entries(), *(state / name for name in _FILES), state / OWNER_FILE]
+    if host.has_mounts_below(str(state.resolve()), host.mount_table()):
         message = f"state_dir: another file system is mounted below {state}."
         raise error(Reason.WRONG_STATE, message, remedy="Unmount it, and repeat the command.")
-    _stop_supervisor(directories.supervisor)
-    _remove_cgroups(directories)
+    if paths:
+        _stop_supervisor(directories.supervisor)
+        _remove_cgroups(directories)
     tmpdir.remove_links_into(str(state))
     if os.geteuid() == 0:
         remove_accounts(state)
@@ -75,10 +78,8 @@ def remove_node(config: Config, file: Path) -> list[Path]:
                 veth.restore_forwarding(program("ip"))
 
     paths += [config.identity_dir / name for name in (KEY, PENDING_KEY)]
-    # `join` has created these. A directory of the operator's choice may also have other files.
-    for name, directory in (("state", state), ("identity", config.identity_dir)):
-        if directory.resolve() == file.parent.resolve() / name:
-            paths += directory.glob("*")
+    if config.identity_dir.resolve() == file.parent.resolve() / "identity":  # `join` wrote these.
+        paths += [config.identity_dir / n for n in (CERT, TRUST, REGION_TRUST, JOIN_ENDPOINTS)]
     for path in paths:
         remove_tree(str(path))
         if path.exists():

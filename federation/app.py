@@ -105,6 +105,7 @@ from serverlib.store.backup.schedule import BackupSchedule
 from serverlib.store.charges import open_charge_store
 from serverlib.store.open import open_store, scrub
 from serverlib.store.owner import claim_store
+from serverlib.store.ownership import claim_directory
 from serverlib.store.sweeper import Sweeper
 from serverlib.telemetry.alarms import INPUT_REPLACED, INTERNAL_ERROR
 from serverlib.telemetry.http import TelemetryServer
@@ -257,9 +258,11 @@ class Application(BaseApplication):
         self._charges = await open_charge_store(config.store_url)
         await self._charges.set_terms(config.settlement.as_terms())
         tasks = TaskReader(commit_loop, self._clock)
+        claim_directory("state_dir", config.state_dir, "federation", ("uploads",))
         blobs = BlobStore(
             config.blobs_url, staging=config.uploads_path, limits=config.blob.as_limits()
         )
+        await blobs.claim(f"federation of {config.trust_domain}")
         egress = self._egress(tasks)
         blob_access = FederationBlobAccess(
             commit_loop, tasks, blobs, self._clock, config.blob.retention, egress.may_send

@@ -106,6 +106,7 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import LoadedRow, LogEntry, Runtime
 from serverlib.store.backup.schedule import BackupSchedule
 from serverlib.store.open import open_store
+from serverlib.store.ownership import claim_directory
 from serverlib.store.sweeper import Sweeper
 from serverlib.telemetry.alarms import (
     INPUT_REPLACED,
@@ -235,6 +236,7 @@ class Application(BaseApplication):
     async def _start(self) -> None:
         config = self.config
         store = self._store = await asyncio.to_thread(open_store, config.store_url)
+        claim_directory("state_dir", config.state_dir, "region", ("payloads", "proxy", "uploads"))
         self._federation_bans.load()
         await asyncio.to_thread(self._services.open)
         identity = IdentityDirectory(config.identity_path, config.trust_domain)
@@ -253,6 +255,7 @@ class Application(BaseApplication):
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
         await replayer.start(is_standalone=self.publisher is None)
         blobs = BlobStore(config.blobs_url, staging=config.uploads_path, on_bytes=self._count_bytes)
+        await blobs.claim(f"region {config.region} of {config.trust_domain}")
         data = await self._make_data_plane(commit_loop, blobs, channels, stubs)
         shared = data.shared
         self._trail = auditing.trail

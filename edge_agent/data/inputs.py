@@ -1,9 +1,10 @@
 """The staging step that provides directories, remote inputs and volumes in the work directory."""
 
 import asyncio
+import errno
 import os
 import stat
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from edge_agent.data.input_tree import make_searchable
@@ -15,7 +16,7 @@ from edge_agent.data.jobs import (
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.transfers import Transfers
 from edge_agent.data.unpacked import TREE, recover_blob, write_index
-from edge_agent.domain.settings import Volume
+from edge_agent.data.volumes import PathMonitor
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import INSIDE
@@ -29,6 +30,7 @@ from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model import inputs
 from intertie.model.dependencies import INPUT_ROOT, TASK
+from intertie.model.evidence import Evidence
 from intertie.model.manifest import MAX_BYTES, decode_manifest, tree_size
 from intertie.model.names import TaskName
 from intertie.model.outputs import BUNDLE_PREFIX
@@ -44,6 +46,8 @@ from intertie.tree.paths import local_name, portable_name
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.tree.writer import TreeWriter
 
+_WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
+
 ListFiles = Callable[
     [StagingContext, str, str], Awaitable[tuple[list[FileRef], list[FileRef], list[str]]]
 ]
@@ -58,7 +62,7 @@ class InputStep:
         region: The region's blob service.
         transfers: Checks the destinations of outputs.
         remote: Fetches remote inputs.
-        volumes: The operator's volumes by name.
+        paths: Has the operator's volumes.
         list_files: Returns the entries, bundles and chunk lists of a `task:` input.
         has_sandbox: Whether runs get inputs as mounts. Otherwise they get symbolic links.
     """
@@ -70,7 +74,7 @@ class InputStep:
         region: RegionBlobs,
         transfers: Transfers,
         remote: RemoteInputs,
-        volumes: Mapping[str, Volume],
+        paths: PathMonitor,
         list_files: ListFiles,
         *,
         has_sandbox: bool = True,
@@ -81,7 +85,7 @@ class InputStep:
         self._download = region.download
         self._transfers = transfers
         self._remote = remote
-        self._volumes = volumes
+        self._paths = paths
         self._list_files = list_files
         self._has_sandbox = has_sandbox
 
@@ -105,7 +109,7 @@ class InputStep:
                     if item.mode != inputs.MOUNT:
                         await self._cached(run, field, item)
                 elif item.uri.startswith(inputs.VOLUME):
-                    mounts += self._attach_volume(run, field, item)
+                    mounts += await self._attach_volume(run, field, item)
                 elif item.mode == inputs.MOUNT:
                     bucket = await self._attach_bucket(run, field, item)
                     buckets.append(bucket)
@@ -260,40 +264,39 @@ class InputStep:
         if text_error(target):  # The configuration of a container can only hold UTF-8.
             target = f"{INSIDE.root}/inputs/{item.name}"
             _link(run, path, target)
-        elif source.is_dir():
+        elif item.uri.startswith(inputs.VOLUME) or source.is_dir():
             _create(run, FileRef(path=path, directory=True))
         else:
             _create(run, _empty_file(path))
         return [Mount(source=str(source), target=target, writable=item.mode == inputs.WRITE)]
 
-    def _attach_volume(self, run: StagingContext, field: str, item: DataItem) -> list[Mount]:
+    async def _attach_volume(self, run: StagingContext, field: str, item: DataItem) -> list[Mount]:
         name, path = inputs.volume_of(item)
-        volume, project = self._volumes.get(name), TaskName.parse(run.command.task).project
+        volume, project = self._paths.volumes.get(name), TaskName.parse(run.command.task).project
         if volume is None or not {"*", project} & set(volume.projects):
             raise error(Reason.NOT_FOUND, f"{field}: the node has no volume {name} for {project}.")
         if item.mode == inputs.WRITE and not volume.writable:
             raise error(Reason.PERMISSION_DENIED, f"{field}.mode: the volume {name} is read-only.")
-        root = Path(volume.path).resolve(strict=True)
-        source = Path(os.path.realpath(root / path))
-        if not source.is_relative_to(root) or not os.path.exists(source):  # noqa: PTH110 - never raises
-            raise error(Reason.NOT_FOUND, f"{field}: the volume {name} has no {path!r}.")
+        await self._paths.check(volume.path)
+        if problem := self._paths.problems.get(volume.path):
+            message = f"{field}: the volume {name} is unavailable: {problem}."
+            raise error(Reason.UNREACHABLE, message, metadata={Evidence.VOLUME: name})
+        root = Path(self._paths.resolved[volume.path])
         if not path:
-            return self._attach(run, item, source)
+            return [changed(each, is_external=True) for each in self._attach(run, item, root)]
+        try:
+            real, _ = await self._paths.probe(str(root / path))
+            relative = Path(real).relative_to(root)
+        except (OSError, ValueError) as exc:
+            if isinstance(exc, OSError) and exc.errno not in _WRONG_PATH:
+                raise error(Reason.UNREACHABLE, f"{field}: {item.uri}: {exc}.") from None
+            raise error(Reason.NOT_FOUND, f"{field}: the volume {name} has no {path!r}.") from None
         # Another task could replace the path with a link before it is mounted. A link to it is
         # safe, because it is followed inside the sandbox.
         target = f"{INSIDE.root}/volumes/{item.name}"
-        _link(run, inputs.path_of(item), portable_name(str(target / source.relative_to(root))))
-        return [Mount(source=str(root), target=target, writable=item.mode == inputs.WRITE)]
-
-
-def with_volumes(capability: NodeCapability, volumes: Mapping[str, Volume]) -> NodeCapability:
-    """Advertise volumes like software, so that routing and placement require them."""
-    offered = {
-        inputs.volume_capability(name, project): "rw" if volume.writable else "ro"
-        for name, volume in volumes.items()
-        for project in volume.projects
-    }
-    return changed(capability, software={**capability.software, **offered})
+        _link(run, inputs.path_of(item), portable_name(str(target / relative)))
+        writable = item.mode == inputs.WRITE
+        return [Mount(source=str(root), target=target, writable=writable, is_external=True)]
 
 
 def with_input_space(capability: NodeCapability, capacity_bytes: int) -> NodeCapability:

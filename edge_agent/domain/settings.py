@@ -26,6 +26,8 @@ class SandboxSettings(Value, frozen=True, kw_only=True):
     deny_egress: tuple[str, ...] = ()
     max_bandwidth: int = 0
     host_paths: Mapping[str, bool] = field(default_factory=dict)
+    resolved_paths: Mapping[str, str] | None = None
+    """In an agent, the real path of each of the `host_paths` that is available."""
     env: Mapping[str, str] = field(default_factory=dict)
 
     @property

@@ -264,7 +264,7 @@ def _create_mount_point(directories: RunDirectories, mount: Mount) -> None:
     path = _host_path(directories, mount.target)
     if path is None or path.relative_to(directories.root).parts[0] in TASK_DIRECTORIES:
         return
-    is_directory = Path(mount.source).is_dir()
+    is_directory = mount.is_external or Path(mount.source).is_dir()
     for directory in (*reversed(path.parents), *([path] if is_directory else [])):
         if not directory.exists():
             directory.mkdir()

@@ -90,6 +90,8 @@ class ExecProcess:
             with suppress(OSError), ExitStack() as stack:
                 handle = os.open(path, os.O_PATH)  # The task decides what this is, so look first.
                 stack.callback(os.close, handle)
+                if not Path(f"/proc/self/fd/{handle}").readlink().is_relative_to("/dev"):
+                    continue  # On a volume, fstat(2) could wait for the file server.
                 status = os.fstat(handle)
                 if stat.S_ISCHR(status.st_mode) and os.major(status.st_rdev) in _PTS_MAJORS:
                     fd = os.open(f"/proc/self/fd/{handle}", os.O_NOCTTY | os.O_NONBLOCK)

@@ -1,6 +1,7 @@
 """The layout and permissions of the agent's state directory.
 
     STATE/            0711   tasks can traverse it but not list it
+      intertie-owner  0600   shows that the following entries are the agent's
       bin/            0755   fallback commands, last in the PATH of tasks
       journal/        0700   the agent's runs and usage samples
       ballast/        0700   files that are deleted when the disk is full, for the journals
@@ -34,6 +35,7 @@ from edge_agent.domain.events import RunKey
 from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error
 from intertie.model.names import TaskName
+from serverlib.store.ownership import claim_directory
 from serverlib.telemetry import connection_log
 
 TRAVERSABLE = 0o711
@@ -42,6 +44,7 @@ UMASK = 0o022
 """The agent's umask. Tasks must read what it stages, and its private files have explicit modes."""
 TASK_DIRECTORIES = ("work", "out", "checkpoint", "scratch", "control")
 LOGS = "logs"
+OWNER = "agent"
 PAUSE_FILE = "paused"
 """In the state directory. While it exists, the node runs no guests."""
 
@@ -173,11 +176,17 @@ class Directories:
         self.runs = state / "runs"
         self.sandbox = state / "sandbox"
         self.selftest = state / "selftest"
+        self.proxy = state / "proxy"
+        self.probes = state / "probes"
 
     def entries(self) -> list[Path]:
         """Return all paths that this object names below the state directory."""
         paths = (each for each in vars(self).values() if isinstance(each, Path))
         return [path for path in paths if path != self.state]
+
+    def claim(self) -> None:
+        """Take the state directory. Raises CONFIG_INVALID if one of `entries` is someone else's."""
+        claim_directory("state_dir", self.state, OWNER, (path.name for path in self.entries()))
 
     def prepare(self) -> None:
         """Create the directories that all runs share."""

@@ -30,6 +30,8 @@ class Mount(Value, frozen=True, kw_only=True):
     writable: bool = False
     upper: str = ""
     """With this directory, the run may write to a read-only mount. The changes go there."""
+    is_external: bool = False
+    """`source` is a real path of the operator. It can hang, so the agent must not access it."""
 
 
 class BucketMount(Value, frozen=True, kw_only=True):

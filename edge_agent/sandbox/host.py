@@ -72,9 +72,20 @@ def mount_table() -> str:
     return read_text("/proc/self/mounts")
 
 
+def mount_of(path: str) -> tuple[int, str]:
+    """Return the ID and the mount point of the mount that has a real path, without accessing it."""
+    found = (0, "/")
+    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
+        fields = line.split(b" ")
+        point = os.fsdecode(fields[4].decode("unicode_escape").encode("latin-1"))
+        if len(point) >= len(found[1]) and f"{path}/".startswith(f"{point}/"):
+            found = (int(fields[0]), point)
+    return found
+
+
 def has_mounts_below(directory: str, table: str) -> bool:
-    """Return whether another file system is mounted somewhere below a directory."""
-    escaped = os.path.realpath(directory).replace(" ", "\\040")
+    """Return whether another file system is mounted somewhere below a real path."""
+    escaped = directory.replace(" ", "\\040")
     return f" {escaped}/" in table
 
 

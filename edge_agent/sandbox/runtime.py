@@ -65,6 +65,8 @@ MAX_OUTPUT_BYTES = 4 << 20
 REFRESH_S = 30
 SUBNET_POLL_S = 2
 _LAUNCHER = (sys.executable, "-I", "-S", str(Path(container.__file__).with_name("__main__.py")))
+_EXTERNAL = "intertie.external"
+"""`Mount.is_external` in an OCI mount. Runtimes ignore properties that they do not know."""
 _SLIRP = ("--configure", "--mtu=65520", f"--cidr={SUBNET}", "--enable-sandbox", "--enable-seccomp")
 _SYSCTL = {
     "net.ipv4.conf.all.route_localnet": "1",  # for allowed ports of the host's loopback
@@ -410,7 +412,7 @@ class Sandbox:
     def _hide_private(self, mounts: Sequence[oci.Config]) -> list[oci.Config]:
         hidden = []
         for mount in mounts if self._private else ():
-            source = os.path.realpath(mount["source"])
+            source = mount["source"] if _EXTERNAL in mount else os.path.realpath(mount["source"])
             hidden += [
                 oci.empty(str(mount["destination"] / path.relative_to(source)))
                 for path in self._private
@@ -422,11 +424,15 @@ class Sandbox:
         """Return the operator's `host_paths`. Unless `writable`, all of them are read-only."""
         shared = self.settings.host_paths
         table = host.mount_table() if shared else ""
-        return [
-            bind(Mount(source=path, target=path, writable=writable and is_writable), table)
-            for path, is_writable in shared.items()
-            if Path(path).exists()
-        ]
+        resolved = self.settings.resolved_paths
+        if resolved is None:
+            resolved = {path: os.path.realpath(path) for path in shared if Path(path).exists()}
+        mounts = (
+            Mount(source=resolved[path], target=path, writable=writable and rw, is_external=True)
+            for path, rw in shared.items()
+            if path in resolved
+        )
+        return [bind(mount, table) for mount in mounts]
 
     def enter_command(self, state_dir: str, argv: Sequence[str], *, tty: bool = False) -> list[str]:
         """Return a host command that runs `argv` in the running container of `state_dir`.
@@ -613,9 +619,12 @@ def bind(mount: Mount, mount_table: str = "") -> oci.Config:
     A caller with many mounts can pass `host.mount_table()`, so that it is read only once.
     """
     config = oci.bind(mount.source, os.path.normpath(mount.target), writable=mount.writable)
+    if mount.is_external:
+        config[_EXTERNAL] = True
     if mount.writable or KERNEL < (5, 12):
         return config
-    if host.has_mounts_below(mount.source, mount_table or host.mount_table()):
+    source = mount.source if mount.is_external else os.path.realpath(mount.source)
+    if host.has_mounts_below(source, mount_table or host.mount_table()):
         config["options"].append("rro")
     return config
 

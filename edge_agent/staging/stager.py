@@ -215,7 +215,7 @@ class Stager:
         except IntertieError as exc:
             message = mask_text(str(exc), secrets.values())
             failed = StagingFailed(key=request.key, message=message, evidence=_step_evidence(exc))
-            if failed.evidence is not Evidence.INPUT and (
+            if failed.evidence not in (Evidence.INPUT, Evidence.VOLUME) and (
                 why := await self._find_outage(overlap.failed_sources(), exc)
             ):
                 failed = changed(failed, evidence=Evidence.SITE_NETWORK, build_ms=overlap.build_ms)
@@ -326,6 +326,8 @@ class Stager:
 def _step_evidence(exc: IntertieError) -> Evidence:
     if Evidence.INPUT in exc.metadata:
         return Evidence.INPUT
+    if Evidence.VOLUME in exc.metadata:
+        return Evidence.VOLUME
     return Evidence.STAGING_USER if isinstance(exc, CallerError) else Evidence.STAGING_TRANSIENT
 
 

@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.base.interfaces import NS_PER_MS, Clock, Now
 from intertie.model.condition import Condition
+from intertie.model.inputs import VOLUME
 from intertie.model.providers import ProviderStatus
 from intertie.model.states import Reachability
 from regional.config import Config
@@ -223,6 +224,16 @@ def _shortages(node: PoolNode) -> Iterable[Condition]:
             passed=False,
             runbook="Disk full on a node",
         )
+    for part, text in sorted(node.hello.capability.problems.items()):
+        if part.startswith(VOLUME):
+            yield Condition(
+                subject=f"nodes/{node.id}",
+                name="volume",
+                need=f"{part} is available",
+                have=text,
+                passed=False,
+                runbook="A volume is unavailable",
+            )
     if missing := node.missing_devices:
         yield Condition(
             subject=f"nodes/{node.id}",

@@ -1,5 +1,6 @@
 """A blob root in an S3 bucket, which several replicas can share.
 
+PREFIX/intertie-owner       the service that uses this root
 PREFIX/XX/DIGEST            a blob; XX are the first two digits of its digest
 PREFIX/unverified/DIGEST    the project that a node wrote this blob for (see `direct`)
 PREFIX/scratch/NAME         a node's upload that is not yet committed
@@ -18,8 +19,9 @@ from obstore.exceptions import BaseError
 from typing_extensions import override
 
 from intertie.tree.s3 import open_bucket
-from serverlib.blobs.root import BlobFile, BlobRoot, blob_not_found, is_digest
+from serverlib.blobs.root import PREFIXES, BlobFile, BlobRoot, blob_not_found, is_digest
 from serverlib.blobs.upload_urls import forbid_copy, only_uploads
+from serverlib.store.ownership import OWNER_FILE, check_claim
 
 if TYPE_CHECKING:
     from obstore import ReadableFile
@@ -38,6 +40,27 @@ class BucketRoot(BlobRoot):
         self._store = open_bucket(bucket, os.environ)
         self._name = bucket
         self._secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY", "")
+        self._pending_owner = ""
+
+    @override
+    def claim(self, owner: str) -> None:
+        self._pending_owner = owner
+        with suppress(OSError):  # The service starts while S3 is down, and claims before it writes.
+            self._finish_claim()
+
+    def _finish_claim(self) -> None:
+        if not (owner := self._pending_owner):
+            return
+        key, recorded = f"{self._prefix}/{OWNER_FILE}".lstrip("/"), ""
+        with _as_os_error():
+            found = self._store.list_with_delimiter(self._prefix)["common_prefixes"]
+            with suppress(FileNotFoundError):
+                recorded = bytes(self._store.get(key).bytes()).decode(errors="replace").strip()
+            used = {Path(each).name for each in found} & {*PREFIXES, "scratch", "unverified"}
+            check_claim(f"blobs: s3://{self._name}/{self._prefix}", owner, recorded, used)
+            if not recorded:
+                self._store.put(key, f"{owner}\n".encode())
+        self._pending_owner = ""
 
     @override
     def stat(self, sha256: str) -> tuple[int, int] | None:
@@ -61,6 +84,7 @@ class BucketRoot(BlobRoot):
 
     @override
     def adopt(self, staged: Path, sha256: str) -> None:
+        self._finish_claim()
         with _as_os_error():
             self._store.put(self._key(sha256), staged, chunk_size=_part(staged.stat().st_size))
             self._store.delete(self._mark_key(sha256))
@@ -73,6 +97,7 @@ class BucketRoot(BlobRoot):
 
     def sign_scratch(self, name: str, lifetime: timedelta, *, forbids_copy: bool) -> str:
         """Return a presigned URL that writes a scratch object; see `upload_urls`."""
+        self._finish_claim()
         with _as_os_error():
             url = obstore.sign(self._store, "PUT", self._scratch_key(name), lifetime)
         return forbid_copy(url, self._secret_key) if forbids_copy else url
@@ -120,6 +145,7 @@ class BucketRoot(BlobRoot):
 
     @override
     def delete(self, sha256: str) -> bool:
+        self._finish_claim()
         existed = self.stat(sha256) is not None
         with _as_os_error():
             self._store.delete(self._key(sha256))
@@ -143,6 +169,7 @@ class BucketRoot(BlobRoot):
         return list(filter(is_digest, (path.rpartition("/")[2] for path in paths)))
 
     def _older_than(self, prefix: str, before_utc_ms: int) -> list[str]:
+        self._finish_claim()
         with _as_os_error():
             found = self._store.list(f"{self._prefix}/{prefix}".lstrip("/")).collect()
         old = (meta for meta in found if meta["last_modified"].timestamp() * 1000 < before_utc_ms)

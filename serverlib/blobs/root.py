@@ -15,7 +15,10 @@ from typing_extensions import override
 from intertie.base.interfaces import NS_PER_MS
 from intertie.errors import IntertieError, Reason, error
 from serverlib.store.durable import sync_directory
+from serverlib.store.ownership import claim_directory
 
+PREFIXES = tuple(f"{number:02x}" for number in range(256))
+UPLOADS = "uploads"
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
@@ -37,6 +40,9 @@ class BlobFile(Protocol):
 
 class BlobRoot(Protocol):
     """Stores each blob at `<root>/<first two digits>/<digest>`. All methods may raise OSError."""
+
+    def claim(self, owner: str) -> None:
+        """Take the root for a service, or raise CONFIG_INVALID. See `serverlib.store.ownership`."""
 
     def stat(self, sha256: str) -> tuple[int, int] | None:
         """Return a blob's size in bytes and its modification time in UTC ms, if it exists."""
@@ -67,6 +73,10 @@ class DirectoryRoot(BlobRoot):
         self._directory = directory
         self._synced: set[str] = set()
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+    @override
+    def claim(self, owner: str) -> None:
+        claim_directory("blobs", self._directory, owner, (*PREFIXES, UPLOADS))
 
     @override
     def stat(self, sha256: str) -> tuple[int, int] | None:

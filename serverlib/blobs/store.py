@@ -27,7 +27,7 @@ from weakref import WeakValueDictionary
 from intertie.base.background import in_order
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason, error, invalid
-from serverlib.blobs.root import BlobFile, BlobRoot, DirectoryRoot, is_digest
+from serverlib.blobs.root import PREFIXES, UPLOADS, BlobFile, BlobRoot, DirectoryRoot, is_digest
 from serverlib.blobs.uploads import UploadDirectory, offset_mismatch
 
 if TYPE_CHECKING:
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
 MAX_LOOKUPS = 8
 """Concurrent requests to an S3 root for one list of digests."""
-_UPLOADS = "uploads"
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -97,6 +96,10 @@ class BlobStore:
             self._uploads = UploadDirectory(directory)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._blob_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def claim(self, owner: str) -> None:
+        """Take the root for a service. Raises CONFIG_INVALID if it has the files of another."""
+        await in_thread(self._root.claim, owner)
 
     def lock(self, sha256: str) -> asyncio.Lock:
         """Return the lock to hold while a blob and its metadata must change together."""
@@ -265,10 +268,8 @@ class BlobStore:
 
     async def list_older_than(self, before_utc_ms: int) -> AsyncIterator[str]:
         """Yield the digests of all blobs last modified before the given time."""
-        for number in range(256):
-            for sha256 in await in_thread(
-                self._root.list_older_than, f"{number:02x}", before_utc_ms
-            ):
+        for prefix in PREFIXES:
+            for sha256 in await in_thread(self._root.list_older_than, prefix, before_utc_ms):
                 yield sha256
 
     async def _received(self, sha256: str, owner: str, project: str) -> int:
@@ -431,7 +432,7 @@ def _on_finished(task: asyncio.Task[Any]) -> None:
 def _open_bucket(url: str, staging: Path | None) -> tuple["BucketRoot | None", Path]:
     """Return the root if it is in S3, and the directory for its unfinished uploads."""
     if not url.startswith("s3://"):
-        return None, Path(url) / _UPLOADS
+        return None, Path(url) / UPLOADS
     if staging is None:
         raise invalid("staging", "is required if the blob root is not a local directory")
     from serverlib.blobs.bucket import BucketRoot  # obstore is slow to import

@@ -18,6 +18,7 @@ from intertie.model.task import Task
 from intertie.sdk.calls.upload import Progress
 from intertie.sdk.pool import PoolClient
 from tests.support.cluster import RealCluster, User, last_run, make_cluster
+from tests.support.silent_mount import silent_mount
 from tests.support.waiting import eventually
 from tests.support.web_server import WebServer
 
@@ -56,6 +57,7 @@ def cluster(web: WebServer) -> Iterator[RealCluster]:
     volumes: dict[str, Any] = {
         "shared": {"path": str(root / "shared"), "projects": ["*"]},
         "scratch": {"path": str(root / "scratch"), "projects": ["demo"], "writable": True},
+        "missing": {"path": str(root / "missing"), "projects": ["*"]},
         "private": {"path": str(root / "private"), "projects": ["other"]},
     }
     cluster.change("agent-2", "volumes", **volumes)
@@ -241,6 +243,29 @@ async def test_volumes_decide_the_node(
     assert await output(user, task) == "sharedshared read-only\n"
     assert last_run(task).node == "agent-2"
     assert (cluster.layout.root / "scratch" / task.id).exists()
+
+
+@pytest.mark.heavy
+async def test_only_tasks_that_need_a_volume_wait_for_it(user: User, cluster: RealCluster) -> None:
+    root, tasks = cluster.layout.root, []
+    with silent_mount(root / "shared"):
+        for name in ("shared", "missing"):
+            spec = user.spec("cat data/v/part/a", data=(DataItem(name="v", uri=f"volume:{name}"),))
+            once = changed(spec.tolerance, max_attempts=1)
+            tasks.append(await user.create(changed(spec, tolerance=once)))
+        other = await run(user, "cat data/v/a", DataItem(name="v", uri="volume:scratch/part"))
+        assert await output(user, other) == "scratch"
+        for task in tasks:
+            await user.wait_until(
+                task, lambda t: "volume:" in str(t.wait), "it waits for the volume"
+            )
+            explained = cluster.cli("task", "explain", task.id).stdout
+            assert "is unavailable on the closest node" in " ".join(explained.split())
+        assert "volume:missing, volume:shared" in cluster.cli("pool", "node", "list").stdout
+        assert "its file system does not respond" in cluster.cli("status", "--pool").stdout
+    (root / "missing").symlink_to(root / "shared")
+    for task in tasks:
+        assert await output(user, await user.wait(task, 120)) == "shared"
 
 
 async def test_volume_access_is_checked(user: User) -> None:

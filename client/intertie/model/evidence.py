@@ -19,6 +19,7 @@ class Evidence(StrEnum):
     STAGING_TRANSIENT = "staging_transient"  # A source is down, or a cache is full.
     SITE_NETWORK = "site_network"  # The node's own probe could not reach a source of the run.
     BUILD_MS = "build_ms"  # With SITE_NETWORK: how long the task's code may have run in a build.
+    VOLUME = "volume"  # The node found one of the run's volumes unavailable before its start.
     CONTAINER = "container"  # The runtime could not create the container of its image.
     CHECKPOINT = "checkpoint"  # No snapshot could be restored.
     INPUT = "input"  # The outputs of another task are unreachable.

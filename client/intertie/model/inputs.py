@@ -17,6 +17,8 @@ S3, HUB, HTTPS = "s3://", "hf://", "https://"
 REMOTE = (S3, HUB, HTTPS)
 """Schemes that the node fetches itself."""
 VOLUME = "volume:"
+VOLUME_UNAVAILABLE = "unavailable"
+"""The version with which a node lists a volume that it cannot use at present."""
 VOLUME_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 READ, COPY, MOUNT, WRITE = "read", "copy", "mount", "write"
 """Values of `DataItem.mode`. Empty means `READ`."""

@@ -10,6 +10,7 @@ import ctypes
 import fcntl
 import os
 import signal
+import struct
 import sys
 import time
 from collections.abc import Iterable
@@ -47,7 +48,8 @@ _IOPRIO_IDLE: Final = 3 << 13
 _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
 _AT_STATX_DONT_SYNC: Final = 0x4000
-_STATX_NLINK: Final = 4
+_STATX_BASIC_STATS: Final = 0x7FF
+_STATX: Final = struct.Struct("=16xIIIH2xQQQ80xII112x")
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
 _MOUNT_ATTR_IDMAP: Final = 0x100000
@@ -152,14 +154,15 @@ def bind_idmapped(source: str, target: str, user_namespace: str) -> None:
     _check(_LIBC.syscall(_SYS_MOVE_MOUNT, tree, b"", *place), "move_mount")
 
 
-def has_cached_links(path: str) -> bool:
-    """Return whether the kernel knows that a file has a name, without asking its server."""
+def cached_status(path: str) -> os.stat_result:
+    """Return what the kernel knows of a file, except its times, without asking its server."""
     if not hasattr(_LIBC, "statx"):
-        return False
-    status = (ctypes.c_uint32 * 64)()  # `struct statx`
-    result = _LIBC.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, _STATX_NLINK, status)
-    links = status[4]
-    return bool(result == 0 and links)
+        return os.stat(path)
+    buffer, name = ctypes.create_string_buffer(_STATX.size), os.fsencode(path)
+    _check(_LIBC.statx(_AT_FDCWD, name, _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS, buffer), "statx")
+    links, uid, gid, mode, inode, size, blocks, major, minor = _STATX.unpack(buffer.raw)
+    fields = (mode, inode, os.makedev(major, minor), links, uid, gid, size, 0, 0, 0)
+    return os.stat_result(fields, {"st_blocks": blocks})
 
 
 def quotactl(fd: int, command: int, identifier: int, data: bytes) -> bytes:

@@ -88,9 +88,7 @@ def _deleted_file(link: str) -> os.stat_result | None:
         if error.errno != errno.ENAMETOOLONG:
             return None
     try:
-        if linux.has_cached_links(link):  # On a mounted bucket, stat(2) could wait for the server.
-            return None
-        status = os.stat(link)
+        status = linux.cached_status(link)  # On a volume or a bucket, stat(2) could hang.
     except OSError:
         return None
     return status if status.st_nlink == 0 and stat.S_ISREG(status.st_mode) else None

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from federation.domain.routing.fitting import fits, format_count, has_link, largest_domain
-from intertie.model.inputs import VOLUME
+from intertie.model.inputs import VOLUME, VOLUME_UNAVAILABLE
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
     BUCKET_MOUNTS,
@@ -101,6 +101,9 @@ def capability_remedy(
             f"{region} has no schedulable node: its operator can check `intertie pool node list`."
         )
     largest_first = sorted(classes, key=lambda c: (-c.max_devices, -c.max_memory, -c.max_cpu))
+    # A node whose volume is down is closer than one that never had it.
+    if volume := next((each for each in requests[0].software if each.startswith(VOLUME)), ""):
+        largest_first.sort(key=lambda c: software.installed_version(volume, c.software) is None)
     # Among equally close nodes the first wins, and for a minimum figure that must be the fastest.
     for tag in _FIGURE_FIELDS:
         if any(each.startswith(tag) for request in requests for each in request.requires):
@@ -147,7 +150,12 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
             change = f"Add `{actual.partition(' (')[0]}` to" if actual else "Remove"
             yield f"{change} `{field}`: the closest node is not {' or '.join(accepted)}."
     for condition in request.software:
-        if not software.satisfies_software((condition,), c.software):
+        if software.installed_version(condition, c.software) == VOLUME_UNAVAILABLE:
+            yield (
+                f"`{condition}` is unavailable on the closest node at present: wait, or its "
+                "operator can check `intertie status --pool`."
+            )
+        elif not software.satisfies_software((condition,), c.software):
             remedy = _VOLUME_ADVICE if condition.startswith(VOLUME) else "add a variant without it."
             yield f"The closest node lacks `{condition}`: {remedy}"
     for condition in request.requires:

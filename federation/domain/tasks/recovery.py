@@ -20,7 +20,6 @@ from intertie.rules.failure.recovery import (
     Recovery,
     action_for,
     costs_no_attempt,
-    is_site_outage,
     max_free_attempts,
     plan_recovery,
     with_runtime,
@@ -168,7 +167,10 @@ def _retry(failure: Failure, recovery: Recovery, attempt: int, spec: TaskSpec, s
     cost = f"This used attempt {attempt} of {spec.tolerance.max_attempts}."
     if recovery.is_free:
         cause = "An expired lease" if failure.is_lease_expiry else "A hardware fault"
-        if recovery.action is Action.MATCH_DRIVER or is_site_outage(failure):
+        if (
+            recovery.action is Action.MATCH_DRIVER
+            or failure.failure_class is FailureClass.ENVIRONMENT
+        ):
             cause = "This"
         cost = f"{cause} costs no attempt."
     start = f"resumes from snapshot {step}" if step else "has no checkpoint and starts again"

@@ -101,6 +101,8 @@ def _unforced_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) ->
         return _measured_cause(update, EvidenceSource.KERNEL, problem.message)
     if why := evidence.get(Evidence.SITE_NETWORK):
         return _measured_cause(update, EvidenceSource.PROBE, "the site's network failed", why)
+    if why := evidence.get(Evidence.VOLUME):
+        return _measured_cause(update, EvidenceSource.KERNEL, "a volume is unavailable", why)
     errno = evidence.get(Evidence.ERRNO, "")
     if errno:
         text = evidence.get(Evidence.EXEC) or _ERRNO_MESSAGES.get(

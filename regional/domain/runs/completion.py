@@ -55,7 +55,7 @@ from serverlib.scheduling.blame import repeated_signature
 
 MAX_FAILURES = 16
 """How many of its latest failed placements a run keeps."""
-_SOURCE_EVIDENCE = frozenset({Evidence.STAGING_TRANSIENT, Evidence.SITE_NETWORK})
+_SOURCE_EVIDENCE = frozenset({Evidence.STAGING_TRANSIENT, Evidence.SITE_NETWORK, Evidence.VOLUME})
 _DISK_EVIDENCE = frozenset({Evidence.STAGING_SPACE, Evidence.NODE_DISK})
 _LOCAL_ACTIONS = frozenset({Action.OTHER_NODES, Action.EXCLUDE_HARDWARE})
 _FINAL_OUTCOMES = frozenset({Outcome.CANCELLED, Outcome.TIMED_OUT})

@@ -67,6 +67,20 @@ def _reason(caught: pytest.ExceptionInfo[IntertieError]) -> Reason:
     return caught.value.reason
 
 
+async def test_a_root_belongs_to_one_service(open_blobs: Open) -> None:
+    await open_blobs().claim("region eu")
+    await _upload(open_blobs())
+    await open_blobs().claim("region eu")
+    with pytest.raises(IntertieError, match="belongs to the region eu"):
+        await open_blobs().claim("federation")
+
+
+async def test_a_root_with_the_files_of_others_is_refused(blobs: BlobStore) -> None:
+    await _upload(blobs)
+    with pytest.raises(IntertieError, match=f"blobs: .* already has {_SHA[:2]}"):
+        await blobs.claim("region eu")
+
+
 async def test_an_upload_is_hashed_while_it_arrives(tmp_path: Path) -> None:
     upload = await BlobStore(str(tmp_path)).begin(_SHA, len(_DATA))
     await upload.append(0, _DATA)

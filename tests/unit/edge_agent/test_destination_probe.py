@@ -18,7 +18,7 @@ async def test_only_the_destination_must_be_writable(uri: str) -> None:
         if not job.objects[0].uri.startswith("s3://b/run/"):
             raise error(Reason.PERMISSION_DENIED, "the server answered 403.")
 
-    step = InputStep(Mock(), Mock(), Mock(), Mock(run=put), Mock(), {}, Mock())
+    step = InputStep(Mock(), Mock(), Mock(), Mock(run=put), Mock(), Mock(), Mock())
     exports = [OutputSpec(path="adapter", uri=uri)]
     command = Mock(exports=exports, checkpoint_uri="", data=(), model_weights=())
     command.execution.env = {}

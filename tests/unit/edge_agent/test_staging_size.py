@@ -116,7 +116,9 @@ async def stage(state: Path, transfers: Mock, data: Sequence[DataItem]) -> None:
     remote = RemoteInputs(
         cache, transfers, partial(SiteInput, Mock(), Mock(), Mock()), directories.trees
     )
-    await InputStep(cache, Mock(), Mock(), transfers, remote, {}, Mock()).prepare(run, Prepared())
+    await InputStep(cache, Mock(), Mock(), transfers, remote, Mock(), Mock()).prepare(
+        run, Prepared()
+    )
 
 
 async def test_all_copies_of_inputs_must_fit_together(tmp_path: Path) -> None:

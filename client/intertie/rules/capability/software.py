@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 
-from intertie.model.inputs import VOLUME
+from intertie.model.inputs import VOLUME, VOLUME_UNAVAILABLE
 
 _CONDITION = re.compile(r"([a-z][a-z0-9_.-]*)(?: ?(>=|<=|==|>|<) ?([0-9][0-9A-Za-z.+-]*))?")
 _LEADING = re.compile(r"[0-9]+(?:\.[0-9]+)*")
@@ -28,14 +28,19 @@ _COMPARISONS: Mapping[str, Callable[[_Version, _Version], bool]] = {
 def satisfies_software(conditions: Sequence[str], software: Mapping[str, str]) -> bool:
     """Return whether all requirements are satisfied. A malformed requirement never is."""
     for name, op, need in _parse(tuple(conditions)):
-        installed = software.get(name)
-        if installed is None and name.startswith(VOLUME):
-            installed = software.get(f"{name.partition('@')[0]}@*")
-        if installed is None or op == _NEVER:
+        installed = installed_version(name, software)
+        if installed is None or installed == VOLUME_UNAVAILABLE or op == _NEVER:
             return False
         if op and ((have := _version(installed)) is None or not _COMPARISONS[op](have, need)):
             return False
     return True
+
+
+def installed_version(name: str, software: Mapping[str, str]) -> str | None:
+    """Look up a name. A volume for all projects is also one for each of them."""
+    if name not in software and name.startswith(VOLUME):
+        name = f"{name.partition('@')[0]}@*"
+    return software.get(name)
 
 
 @lru_cache(maxsize=256)

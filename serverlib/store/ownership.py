@@ -1,0 +1,59 @@
+"""Mark a directory or a bucket prefix as belonging to one service.
+
+A service deletes what it does not recognize below the names that it uses. It may therefore take a
+location only if none of those names holds anything, and no other service has taken it.
+"""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from intertie.errors import Reason, error
+from intertie.identity.files import file_error, make_private_directory, write_private
+from serverlib.store.durable import sync_directory
+
+OWNER_FILE = "intertie-owner"
+
+
+def claim_directory(setting: str, directory: Path, owner: str, names: Iterable[str]) -> None:
+    """Create the directory if needed, and record that `names` in it belong to `owner`. Blocks.
+
+    Raises:
+        IntertieError: CONFIG_INVALID, which names `setting`. A refused directory is unchanged.
+    """
+    try:
+        recorded = read_owner(directory)
+        used = (name for name in names if _has_content(directory / name))
+        check_claim(f"{setting}: {directory}", owner, recorded, used)
+        if not recorded:
+            make_private_directory(directory)
+            write_private(directory / OWNER_FILE, f"{owner}\n".encode())
+            sync_directory(directory)
+    except OSError as exc:
+        raise file_error(directory, f"is unusable: {exc.strerror}", f"Check {setting}.") from exc
+
+
+def read_owner(directory: Path) -> str:
+    """Return the service that has claimed a directory, or "". Raises OSError."""
+    try:
+        return (directory / OWNER_FILE).read_text(errors="replace").strip()
+    except FileNotFoundError:
+        return ""
+
+
+def check_claim(location: str, owner: str, recorded: str, used: Iterable[str]) -> None:
+    """Raise CONFIG_INVALID if another owner is `recorded`, or none is and a name is `used`."""
+    if recorded == owner:
+        return
+    if recorded:
+        message = f"{location} belongs to the {recorded}, as its file {OWNER_FILE} says."
+        raise error(Reason.CONFIG_INVALID, message, remedy=f"Give the {owner} its own location.")
+    if found := ", ".join(sorted(used)[:10]):
+        message = f"{location} already has {found}, which the {owner} could delete or overwrite."
+        remedy = f"Choose an empty location. If you have moved its data, also move {OWNER_FILE}."
+        raise error(Reason.CONFIG_INVALID, message, remedy=remedy)
+
+
+def _has_content(path: Path) -> bool:
+    if path.is_dir():  # The operator may have mounted a new disk there.
+        return any(each.name != "lost+found" for each in path.iterdir())
+    return path.exists()

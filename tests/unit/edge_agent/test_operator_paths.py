@@ -1,0 +1,104 @@
+"""The agent neither deletes its operator's files nor waits for their mounts."""
+
+import asyncio
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from edge_agent.config import Config
+from edge_agent.data import volumes
+from edge_agent.domain.settings import SandboxSettings, Volume
+from edge_agent.run_files.directories import Directories
+from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.uninstall import count_unsent, remove_node
+from intertie.errors import IntertieError
+from serverlib.config import load
+from tests.support.silent_mount import silent_mount
+from tests.support.waiting import WAIT_TIMEOUT_S
+
+
+def create(path: Path) -> Path:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("mine")
+    return path
+
+
+async def uninstall(root: Path) -> None:
+    flags = ["node=n1", "region=eu", "trust_domain=example.org", "scheduler=127.0.0.1:1"]
+    flags += [f"state_dir={root}/state", f"identity_dir={root}/identity", "sandbox.veth=false"]
+    config = load(Config, flags=flags)
+    assert await count_unsent(config) == 0
+    remove_node(config, create(root / "config.toml"))
+
+
+def tree(root: Path) -> set[Path]:
+    return set(root.rglob("*"))
+
+
+@pytest.mark.parametrize("name", ["runs/exp1/a", "bin/a", "journal/a", "proxy/a", "crashes"])
+async def test_a_used_state_directory_is_refused_and_kept(tmp_path: Path, name: str) -> None:
+    create(tmp_path / "state" / name)
+    before = tree(tmp_path)
+    with pytest.raises(IntertieError, match=f"state_dir: .* already has {Path(name).parts[0]}"):
+        Directories(tmp_path / "state", None).claim()
+    await uninstall(tmp_path)
+    assert tree(tmp_path) == before
+
+
+async def test_uninstall_deletes_only_the_agents_files(tmp_path: Path) -> None:
+    create(tmp_path / "state" / "thesis.tex")
+    create(tmp_path / "identity" / "id_rsa")
+    before = tree(tmp_path)
+    directories = Directories(tmp_path / "state", None)
+    for _ in range(2):
+        directories.claim()
+        directories.prepare()
+    await uninstall(tmp_path)
+    assert tree(tmp_path) == before
+
+
+async def test_a_volume_must_be_more_than_a_mount_point(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "volume"
+    volume = Volume(path=str(path), projects=("*",), writable=True)
+    on_change = Mock()
+    monitor = volumes.PathMonitor({"v": volume}, (), on_change)
+
+    async def problem() -> str:
+        await monitor.check(volume.path)
+        return monitor.problems.get(volume.path, "")
+
+    assert "No such file" in await problem()
+    path.mkdir()
+    assert "it is empty" in await problem()
+    create(path / "a")
+    assert not await problem()
+    (path / "a").unlink()
+    assert not await problem()
+    assert on_change.call_count == 3
+    with monkeypatch.context() as patch:
+        patch.setattr(volumes, "mount_of", lambda real: (1, real))
+        assert not await problem()
+    create(path / "left-below-the-mount")
+    assert "no longer mounted" in await problem()
+
+
+async def test_a_silent_host_path_blocks_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = str(create(tmp_path / "shared data" / "a").parent)
+    monitor = volumes.PathMonitor({}, [path], Mock())
+    await monitor.check(path)
+    settings = SandboxSettings(host_paths={path: False}, resolved_paths=monitor.resolved)
+    sandbox = Mock(settings=settings)
+    with silent_mount(Path(path)), monkeypatch.context() as patch:
+        patch.setattr(volumes, "TIMEOUT_S", 0.2)
+        describing = asyncio.to_thread(Sandbox.host_mounts, sandbox, writable=False)
+        assert await asyncio.wait_for(describing, WAIT_TIMEOUT_S)
+        await monitor.check(path)
+        assert monitor.problems == {path: "its file system does not respond"}
+        assert not Sandbox.host_mounts(sandbox, writable=False)
+    await monitor.check(path)
+    assert monitor.resolved == {path: path}
