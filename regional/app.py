@@ -491,6 +491,7 @@ class Application(BaseApplication):
             self._backups,
             self._federation_state,
             self._services.conditions,
+            self.nodes.refusals,
         )
 
     def _count_bytes(self, direction: str, size: int) -> None:

@@ -105,6 +105,7 @@ from regional.domain.health.store import Quarantined
 from regional.domain.moves.delayed_stops import DelayedStops
 from regional.domain.moves.planner import PreparationPlanner
 from regional.domain.nodes.circuit_breaker import NodeCircuitBreaker
+from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.controller import NodeController
 from regional.domain.nodes.drains import NodeDrains
 from regional.domain.nodes.fencing import Fencing
@@ -699,7 +700,7 @@ class RegionCore:
             incarnation=self.site.incarnation,
             revision=revision,
             jurisdiction=self.site.jurisdiction,
-            classes=self.classes(),
+            classes=classes_for_summary(self.classes()),
             queued=len(self.queue),
             running=self.pool.placed_runs,
             health=self.health.store.region_score(),

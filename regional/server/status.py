@@ -1,7 +1,8 @@
 """A region's StatusService: its own conditions, its federation session and its nodes."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
@@ -12,6 +13,7 @@ from intertie.model.providers import ProviderStatus
 from intertie.model.states import Reachability
 from regional.config import Config
 from regional.domain.core import RegionCore
+from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
 from regional.domain.restore.status import RestoreMarker
 from serverlib.rpc.conditions import sources
@@ -70,6 +72,7 @@ def add_status(
     backups: BackupSchedule,
     federation_state: Callable[[], FederationState],
     service_ports: Callable[[Iterable[str]], Iterable[Condition]],
+    refusals: Callable[[], Mapping[str, str]],
 ) -> None:
     """Add StatusService to a server before it starts."""
     id_ = config.region
@@ -97,6 +100,7 @@ def add_status(
             *_node_versions(all_nodes),
             *(_node(node, now) for node in all_nodes),
             *(condition for node in all_nodes for condition in _shortages(node)),
+            *_left_out(core(), refusals()),
             *map(_missing, core().removal.absent_nodes()),
             *service_ports(node.id for node in all_nodes),
         ]
@@ -149,6 +153,21 @@ def _provider(provider: ProviderStatus) -> Condition:
         passed=not provider.problem,
         runbook="Pilots do not start",
     )
+
+
+def _left_out(core: RegionCore, refusals: Mapping[str, str]) -> Iterable[Condition]:
+    failed = partial(Condition, passed=False, runbook="A node is refused or left out")
+    for node, why in sorted(refusals.items()):
+        have = f"refused: {why}"
+        yield failed(subject=f"nodes/{node}", name="session", need="valid messages", have=have)
+    for node in sorted(core.pool.nodes):
+        if projects := core.pool.backoffs.projects(node):
+            have = f"keeps failing the runs of {', '.join(projects[:_MAX_LISTED])}"
+            yield failed(subject=f"nodes/{node}", name="runs", need="no backoff", have=have)
+    classes = core.classes()
+    if omitted := len(classes) - len(classes_for_summary(classes)):
+        have = f"{omitted} of {len(classes)} do not fit"
+        yield failed(subject=core.site.region, name="summary", need="all node classes", have=have)
 
 
 def _missing(node: str) -> Condition:

@@ -53,6 +53,7 @@ TAKEN_DELAY_S = 10.0
 """Delay after SESSION_TAKEN. Another agent uses this node's ID, which can last a long time."""
 MAX_MISSED_HEARTBEATS = 5
 """Reconnect after this many heartbeats in a row without a message from the region."""
+_INVALID_MESSAGE = (Reason.INVALID_FIELD, Reason.TOO_LARGE)
 
 _log = logger(__name__)
 
@@ -196,6 +197,8 @@ class SessionToRegion:
             _log.error("ALARM: the certificate has expired", error=str(self.last_error))
         elif self.last_error is not None and self.last_error.reason is Reason.VERSION_UNSUPPORTED:
             _log.error("the region has another version", error=str(self.last_error))
+        elif self.last_error is not None and self.last_error.reason in _INVALID_MESSAGE:
+            _log.error("ALARM: the region refuses this node", error=str(self.last_error))
         elif self.last_error is not None:
             _log.info(
                 "region unreachable",

@@ -80,6 +80,9 @@ class HealthController:
     def _on_device_error(self, node: PoolNode, device: Device, found: DeviceError) -> None:
         reason = f"device {device.index} ({device.model}) on {node.id}: {found.message}"
         incident = Incident(at_ms=self.effects.now.utc_ms, reason=reason, device=device.uuid)
+        if self.quarantines.limit_devices(node.id, device.uuid):
+            self._move_runs(node.id, incident, fatal=found.fatal)
+            return
         is_held = device.uuid in self.store.record(node.id).held
         if not is_held and (node.id, device.uuid) not in self.store.quarantines:
             self.store.add(node.id, incident)
@@ -181,6 +184,8 @@ class HealthController:
             return
         self._review_ns = now.boot_ns + min(REVIEW_MS, policy.quarantine_ms // 2) * NS_PER_MS
         self.quarantines.review()
+        if self.pool.backoffs.expire(now):
+            self.pool.on_capacity_change()
         self._compare_peers()
         for node in self.pool.nodes.values():
             if self.pool.count_connected_time(node):

@@ -27,6 +27,8 @@ V = TypeVar("V")
 
 MIN_NODES, MIN_DEVICES = 1, 2
 """The circuit breaker always allows this many automatic quarantines, however small the pool."""
+MAX_FAILED_DEVICES = 128
+"""For each node. A node names its own devices, so it could otherwise add records without end."""
 
 
 @dataclass(eq=False)
@@ -66,6 +68,19 @@ class Quarantines:
         self._start(node_id, device, self.site.region, cause.reason, now_ms + round(length_ms))
         kind = "device_quarantined" if device else "node_quarantined"
         self.effects.emit(Alarm(kind=kind, message=cause.reason, node=node_id))
+        return True
+
+    def limit_devices(self, node_id: str, device: str) -> bool:
+        """Quarantine a node for its operator if this failed device is one too many. Return that."""
+        record = self.store.record(node_id)
+        failed = {device, *record.held, *record.probation}
+        failed.update(uuid for node, uuid in self.store.quarantines if node == node_id)
+        if len(failed - {""}) <= MAX_FAILED_DEVICES:
+            return False
+        row = self.store.quarantines.get((node_id, ""))
+        if row is None or row.until_ms:
+            reason = f"over {MAX_FAILED_DEVICES} of its devices have failed"
+            self._start(node_id, "", self.site.region, reason, until_ms=0)
         return True
 
     def _is_breaker_open(self, *, for_devices: bool) -> bool:

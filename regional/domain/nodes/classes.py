@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from math import prod
 from typing import TypeVar
 
+from msgspec import msgpack
+
 from intertie.base.values import changed
 from intertie.model.pool import WHOLE, Location, NodeClass, NodesAt, ResourceRequest
 from regional.domain.scheduler.device_topology import reach_of
@@ -13,6 +15,12 @@ from regional.domain.scheduler.node_index import SHARE_STEP
 from regional.domain.scheduler.resources import NodeResources, NodeType
 
 K = TypeVar("K")
+
+_MAX_FREE_DISK = 1 << 62
+# These leave space for the rest of a summary within the limits of the federation's session.
+_MAX_CLASSES = 1_000
+_MAX_BYTES = 3 << 19
+_MAX_VALUES = 110_000
 
 
 @dataclass(slots=True)
@@ -84,6 +92,25 @@ class NodeClasses:
         )
 
 
+def classes_for_summary(classes: Sequence[NodeClass]) -> tuple[NodeClass, ...]:
+    """Drop the classes that take the most space for each node, until a summary holds the rest."""
+    shares = [_share_of_summary(each) for each in classes]
+    order = sorted(range(len(classes)), key=lambda i: shares[i] / classes[i].nodes)
+    kept: list[int] = []
+    left = 1.0
+    for index in order:
+        if shares[index] <= left and len(kept) < _MAX_CLASSES:
+            left -= shares[index]
+            kept.append(index)
+    return tuple(classes[index] for index in sorted(kept))
+
+
+def _share_of_summary(c: NodeClass) -> float:
+    entries = sum(map(len, (c.software, c.tags, c.declared, c.free_blocks, c.free_shares)))
+    values = 32 + 2 * entries + 10 * len(c.locations)  # See `serverlib.wire.counts`.
+    return max(values / _MAX_VALUES, len(msgpack.encode(c)) / _MAX_BYTES)
+
+
 def _per_device(
     node: NodeResources, owner: Sequence[ResourceRequest], disk: int
 ) -> tuple[int, int, int]:
@@ -127,7 +154,7 @@ def _node_class(kind: NodeType, totals: _Totals) -> NodeClass:
         link_bandwidth=kind.link_bandwidth,
         free_cpu=totals.free_cpu,
         free_memory=totals.free_memory,
-        free_disk=totals.free_disk,
+        free_disk=min(totals.free_disk, _MAX_FREE_DISK),
         free_blocks=dict(totals.blocks),
         free_shares=dict(totals.shares),
         locations=tuple(NodesAt(*item) for item in sorted(totals.locations.items())),

@@ -20,11 +20,13 @@ from intertie.model.states import Reachability
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
+from intertie.model.validate.limits import MAX_BYTES
 from intertie.rules.capability.derive import LONG_RUN_HOURS
 from intertie.rules.capability.simulated import is_simulated
 from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.admission.lending_rules import rank_quantity
 from regional.domain.effects import Alarm, EffectBuffer, ToNode
+from regional.domain.nodes.backoff import NodeBackoffs
 from regional.domain.nodes.classes import NodeClasses
 from regional.domain.nodes.load import NodeLoad, assess_load, assess_signals
 from regional.domain.nodes.locality import Locality
@@ -243,6 +245,7 @@ class NodePool:
         self._refuses_simulation = False
         self.mix = TaskMix()
         self.locality = Locality()
+        self.backoffs = NodeBackoffs()
         self._available = Placer(self.policy, self.mix)
         self._capacity = Placer(self.policy, self.mix)
         self._classes = NodeClasses()
@@ -306,9 +309,10 @@ class NodePool:
         node.topology_error = self._racks.conflict(location)
         if node.topology_error:
             location = changed(location, rack="", block="")
-        capability = hello.capability
+        disk = hello.capability.disk
         if node.telemetry.disk_capacity is not None:
-            capability = changed(capability, disk=node.telemetry.disk_capacity)
+            disk = node.telemetry.disk_capacity
+        capability = changed(hello.capability, disk=min(disk, MAX_BYTES))
         tags = {**node.tags, "guests": "false"} if node.load.is_paused else node.tags
         hardware = Hardware.of(node.id, capability, tags, hello.address, location, node.reliability)
         signals = None if node.signals == NO_SIGNALS else node.signals
@@ -316,7 +320,7 @@ class NodePool:
             hardware,
             saturated=node.load.saturated,
             signals=signals,
-            initial_disk=hello.capability.disk,
+            initial_disk=min(hello.capability.disk, MAX_BYTES),
         )
 
     def update_load(self, node: PoolNode, telemetry: NodeTelemetry) -> None:

@@ -28,6 +28,7 @@ from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.lifecycle import placement_age_ms, transition
 from regional.domain.runs.run import RegionRun, StopIntent, placement_id
 from regional.domain.runs.store import RunStore
+from regional.domain.runs.usage import clamp_start_ms
 
 
 @dataclass(eq=False)
@@ -117,6 +118,9 @@ class RunReconciler:
         if run is None or not run.is_live:
             self.stop_orphan(node.id, update.task, update.token, update.state)
             return
+        if update.started_ms:
+            started_ms = clamp_start_ms(run, update.started_ms, self.effects.now)
+            update = changed(update, started_ms=started_ms)
         if update.image_digest and not run.image_digest:
             self.controller.pin_image(run, update.image_digest)
             run = self.runs.by_key[run.key]

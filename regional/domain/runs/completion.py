@@ -57,6 +57,8 @@ MAX_FAILURES = 16
 """How many of its latest failed placements a run keeps."""
 _SOURCE_EVIDENCE = frozenset({Evidence.STAGING_TRANSIENT, Evidence.SITE_NETWORK, Evidence.VOLUME})
 _DISK_EVIDENCE = frozenset({Evidence.STAGING_SPACE, Evidence.NODE_DISK})
+_UNCLEAR_CLASSES = frozenset({FailureClass.INTERNAL, FailureClass.ENVIRONMENT})
+"""The node may have caused these failures, even where the task pays for them."""
 _LOCAL_ACTIONS = frozenset({Action.OTHER_NODES, Action.EXCLUDE_HARDWARE})
 _FINAL_OUTCOMES = frozenset({Outcome.CANCELLED, Outcome.TIMED_OUT})
 """Outcomes after which the task is not retried, so leftover processes cannot be duplicated."""
@@ -122,6 +124,9 @@ class RunCompletion:
             delay_ms = max(0, lifecycle.placement_age_ms(run, now) - observed.placement.run_ms)
             self._delays = min(self._delays + 1, 100)
             self.start_delay_ms += (delay_ms - self.start_delay_ms) / self._delays
+        if run.stop is None:
+            has_failed = cause.cause is not Party.TASK or cause.failure_class in _UNCLEAR_CLASSES
+            self.pool.backoffs.record(run, now, has_failed=has_failed)
         failure = None
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)

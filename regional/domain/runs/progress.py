@@ -149,6 +149,10 @@ class RunProgress:
         if run is None or not run.is_live:
             self._send_verdict(node.id, offer, rejection="STALE_TOKEN")
             return
+        # The next node counts on from this step. Under a fixed limit, it could have none left.
+        if offer.step > self.effects.now.utc_ms:
+            self._send_verdict(node.id, offer, rejection="INVALID_FIELD")
+            return
         latest = run.placement.offer
         if latest is None or offer.step > latest.step:
             after = run.with_placement(offer=offer, offer_pending=True).revised()

@@ -100,6 +100,11 @@ def clamp_sample(
     )
 
 
+def clamp_start_ms(run: RegionRun, reported_ms: int, now: Now) -> int:
+    """Return a node's start time of a run, within `MAX_SKEW_MS` of the time since its placement."""
+    return min(max(reported_ms, run.placement.created_ms - MAX_SKEW_MS), now.utc_ms + MAX_SKEW_MS)
+
+
 def _within_hour(start_ms: int, boot_ms: int, floor_ms: int) -> int:
     """Shift an interval so that it does not cross a UTC hour, earlier if possible.
 
@@ -216,6 +221,8 @@ def sample_error(sample: UsageSample) -> str:
         return "cpu_used_ms, memory_peak: are out of range"
     if min(sample.disk_bytes, sample.egress_total_bytes, sample.energy_mj) < 0:
         return "disk_bytes, egress_total_bytes, energy_mj: must not be negative"
+    if sample.egress_total_bytes >= 1 << 53:
+        return "egress_total_bytes: is too large for a usage record"
     return ""
 
 

@@ -116,6 +116,8 @@ class ClusterState:
     """What guest runs may still use, or None if lending is unrestricted."""
     may_start: Callable[[Job], bool] = lambda _: True
     """Whether the federation's lease and the restore status allow a job to start."""
+    failing_nodes: Callable[[str], Sequence[str]] = lambda _: ()
+    """Returns the nodes that keep failing the runs of a project."""
     preferences: Callable[[Job], tuple[Mapping[str, float], Sequence[str]]] = lambda _: ({}, ())
     """The part of a job's data that each node has cached, and the nodes to use only if need be."""
     may_preempt: bool = True

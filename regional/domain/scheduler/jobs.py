@@ -161,7 +161,8 @@ def occupied_rate(
         node_size = sum(device.partition or WHOLE for device in node.devices) / WHOLE
         node_size = node_size or node.cpu / 1000 / CORES_PER_DEVICE
         part = max(request.memory / max(1, node.memory), request.disk / max(1, node.disk))
-        rate += max(requested, part * node_size)
+        # A node can report a smaller size after the run was placed.
+        rate += max(requested, min(1.0, part) * node_size)
     return round(rate, 6)
 
 

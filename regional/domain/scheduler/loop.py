@@ -124,6 +124,7 @@ class SchedulingLoop:
             quota=self.quota(),
             may_start=self._may_start,
             preferences=lambda job: pool.locality.preferences(self.runs.get(job.key)),
+            failing_nodes=pool.backoffs.nodes,
             may_preempt=is_warm,
             pilots=pool.pilots,
         )

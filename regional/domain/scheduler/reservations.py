@@ -41,7 +41,12 @@ class Reservations:
     def excluded(self, job: Job) -> set[str]:
         """Return the nodes that a job must not use."""
         now_ms = self._state.now_ms
-        return {*job.excluded, *(n for n, p in self._pilots.items() if not admits(p, job, now_ms))}
+        nodes = {*job.excluded, *(n for n, p in self._pilots.items() if not admits(p, job, now_ms))}
+        failing = self._state.failing_nodes(job.project)
+        # A job that no other node could run gains nothing by waiting.
+        if failing and self._state.capacity.fits(job.resources, excluded=nodes.union(failing)):
+            nodes.update(failing)
+        return nodes
 
     def add(self, reservation: Reservation) -> None:
         """Make later jobs respect a reservation."""

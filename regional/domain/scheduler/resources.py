@@ -142,11 +142,11 @@ class Hardware:
         software, tag_items = sorted(capability.software.items()), sorted(tags.items())
         host = (capability.architecture, tuple(software), tuple(tag_items))
         kinds: dict[NodeType, tuple[Device, ...]] = {}
-        is_mixed = len(set(map(_product, capability.devices))) > 1
+        is_mixed = len(set(map(device_kind, capability.devices))) > 1
         products: dict[tuple[str, str, int, int], list[Device]] = {}
         for d in capability.devices:
             if d.healthy and d.index not in reliability.quarantined:
-                products.setdefault(_product(d), []).append(d)
+                products.setdefault(device_kind(d), []).append(d)
         for (vendor, model, partition, _), alike in products.items():
             # Readings differ between equal devices, so a kind promises the lowest one.
             memory = min(d.memory for d in alike)
@@ -161,7 +161,7 @@ class Hardware:
         return cls(node_id, capability, tags, address, location, devices, reliability, unified)
 
 
-def _product(device: Device) -> tuple[str, str, int, int]:
+def device_kind(device: Device) -> tuple[str, str, int, int]:
     """Return what the devices of one rank must have in common."""
     return device.vendor, device.model, device.partition, nominal_memory(device.memory)
 

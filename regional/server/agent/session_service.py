@@ -88,11 +88,12 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         """Serve one session until the agent, a ban or a shutdown ends it."""
         requests = aiter(request_iterator)
         first = await read_first_batch(requests, self._hello_timeout_s)
-        check_value_count(first[0])
-        hello = agent_message_from_pb(first[0])
-        if not isinstance(hello, AgentHello):
-            raise invalid("messages[0]", "must be the hello")
-        protocol = check_hello(hello, caller(), self._jurisdiction)
+        with self._sessions.validating(caller().name):
+            check_value_count(first[0])
+            hello = agent_message_from_pb(first[0])
+            if not isinstance(hello, AgentHello):
+                raise invalid("messages[0]", "must be the hello")
+            protocol = check_hello(hello, caller(), self._jurisdiction)
         hello = changed(hello, address=hello.address or peer_address(context))
         if not (self._has_service_gateway and 0 < hello.service_port < 1 << 16):
             tags = {k: v for k, v in hello.capability.sandbox_tags.items() if k != SERVICES}
@@ -134,10 +135,11 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     ) -> None:
         self._sessions.on_message(session)
         for envelope in envelopes:
-            check_value_count(envelope)
-            message = agent_message_from_pb(envelope)
-            check_message(message)
-            check_telemetry(message, session.hello)
+            with self._sessions.validating(session.hello.node):
+                check_value_count(envelope)
+                message = agent_message_from_pb(envelope)
+                check_message(message)
+                check_telemetry(message, session.hello)
             if isinstance(message, CheckpointOffer):
                 self._on_offer(session.hello.node, message)
             if isinstance(message, UsageSample | AgentRunUpdate):

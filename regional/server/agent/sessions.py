@@ -6,7 +6,8 @@ alive. If the same process reconnects, its new session replaces the old one imme
 
 import asyncio
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from intertie.api.agent.v1 import session_pb2
@@ -21,6 +22,8 @@ from serverlib.wire.agent import scheduler_message_to_pb
 
 RESPONSE_MARGIN_S = scaled(5.0)
 """Time to wait for a log chunk in addition to the request's own `wait_ms`."""
+_REFUSAL_TTL_NS = 300_000 * NS_PER_MS
+"""A refused agent keeps trying, so one that has not tried for this long was stopped."""
 
 _log = logger(__name__)
 
@@ -53,6 +56,7 @@ class AgentSessions:
         self._max_nodes = max_nodes
         self._alarm = alarm
         self._by_node: dict[str, AgentSession] = {}
+        self._refusals: dict[str, tuple[int, str]] = {}
         self._numbers = itertools.count(1)
         self._reads: dict[tuple[str, int], asyncio.Future[AgentByteChunk]] = {}
         self._read_ids = itertools.count(1)
@@ -87,8 +91,24 @@ class AgentSessions:
                 raise _session_taken_error(before)
             before.outbox.close(_session_taken_error(before))
         session = AgentSession(next(self._numbers), hello, now_ns)
+        self._refusals.pop(hello.node, None)
         self._by_node[hello.node] = session
         return session
+
+    @contextmanager
+    def validating(self, node: str) -> Iterator[None]:
+        """Record an error that the block raises as the reason why a node is refused."""
+        try:
+            yield
+        except IntertieError as exc:
+            _log.warning("node refused", node=node, error=exc.message)
+            self._refusals[node] = (self._clock.now().boot_ns, exc.message[:300])
+            raise
+
+    def refusals(self) -> dict[str, str]:
+        """Return the reason for each node that was recently refused and has not attached since."""
+        since_ns = self._clock.now().boot_ns - _REFUSAL_TTL_NS
+        return {node: why for node, (at_ns, why) in self._refusals.items() if at_ns > since_ns}
 
     def on_message(self, session: AgentSession) -> None:
         """Record that a message arrived on a session."""

@@ -7,6 +7,7 @@ only from its certificate.
 
 import re
 
+from msgspec import msgpack
 from msgspec.structs import astuple
 
 from intertie.errors import IntertieError, PeerError, Reason, error
@@ -25,6 +26,7 @@ from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
 from intertie.model.pilots import PILOT_PREFIX, PilotStatus, is_pilot
+from intertie.model.pool import NodeCapability
 from intertie.model.requires import requirement_error
 from intertie.model.run_conditions import NODE_KINDS
 from intertie.model.states import RunState
@@ -32,14 +34,20 @@ from intertie.model.tags import SANDBOX_TAGS
 from intertie.model.task import StoredFile
 from intertie.model.telemetry import telemetry_error
 from intertie.model.token import Token
-from intertie.model.validate.limits import MAX_OUTPUTS
+from intertie.model.validate.limits import MAX_BYTES, MAX_CPU, MAX_OUTPUTS
 from intertie.rules.capability.topology import topology_error
 from intertie.rules.residency.cache_keys import is_valid_summary
 from intertie.transport.versions import negotiate
 from regional.domain.runs.usage import MAX_INSTANT_MS, sample_error
+from regional.domain.scheduler.resources import device_kind
 
 MAX_INCARNATION = 128
 MAX_DEVICES = 1_024
+MAX_DEVICE_KINDS = 32
+"""Each kind of device is a node class in the region's summary."""
+MAX_MEMORY = 1 << 46
+"""In bytes. The sum over the 100,000 nodes that a region may have fits into 63 bits."""
+MAX_CAPABILITY_BYTES = 1 << 20
 MAX_LOG_PIECES = 1_000
 MAX_TAGS = 256
 MAX_TEXT = 256
@@ -100,8 +108,7 @@ def _check_site(site: str, jurisdiction: str) -> None:
 
 def _check_capability(hello: AgentHello) -> None:
     capability = hello.capability
-    if min(capability.cpu, capability.memory, capability.disk) < 0:
-        raise _protocol_error("hello.capability: sizes must not be negative")
+    _check_sizes(capability)
     indices = [device.index for device in capability.devices]
     if len(indices) > MAX_DEVICES or len(set(indices)) != len(indices):
         raise _protocol_error("hello.capability.devices: too many devices, or a duplicate index")
@@ -118,12 +125,32 @@ def _check_capability(hello: AgentHello) -> None:
         raise _protocol_error(f"hello.capability: {problem}")
 
 
+def _check_sizes(capability: NodeCapability) -> None:
+    devices = capability.devices
+    for name, value, limit in (
+        ("cpu_millis", capability.cpu, MAX_CPU),
+        ("memory_bytes", capability.memory, MAX_MEMORY),
+        # A network file system can report any size, so the pool caps this one instead.
+        ("disk_bytes", min(capability.disk, MAX_BYTES), MAX_BYTES),
+        ("devices.memory_bytes", max((each.memory for each in devices), default=0), MAX_MEMORY),
+        ("the number of device kinds", len(set(map(device_kind, devices))), MAX_DEVICE_KINDS),
+        ("its size in bytes", len(msgpack.encode(capability)), MAX_CAPABILITY_BYTES),
+    ):
+        if not 0 <= value <= limit:
+            raise PeerError(
+                Reason.INVALID_FIELD,
+                f"hello.capability: {name} is {value}, but must be between 0 and {limit}.",
+                remedy="Correct [capacity] in the agent's configuration, or its device plugin.",
+            )
+
+
 def _check_texts(hello: AgentHello) -> None:
     capability = hello.capability
     texts = [hello.software, capability.architecture, capability.isolation, capability.deployment]
     texts += astuple(capability.location)
     for device in capability.devices:
         texts += (device.uuid, device.vendor, device.model, device.architecture, device.link)
+        texts.append(device.parent)
     for field in ("software", "sandbox_tags"):
         tags = getattr(capability, field)
         if len(tags) > MAX_TAGS:
@@ -222,7 +249,7 @@ def _check_offer(offer: CheckpointOffer) -> None:
     if offer.full_manifest and _SHA256.fullmatch(offer.full_manifest) is None:
         raise _protocol_error("checkpoint_offer.full_manifest: is not a SHA-256 digest")
     numbers = (offer.size, offer.full_size, offer.written_boot_ms, offer.save_period_ms)
-    if not 0 <= offer.step < MAX_STEP or min(numbers) < 0:
+    if not 0 <= offer.step < MAX_STEP or not all(0 <= each <= MAX_BYTES for each in numbers):
         raise _protocol_error("checkpoint_offer: a number is out of range")
 
 

@@ -116,12 +116,13 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         core = self._core()
         nodes = [*core.pool.nodes, *core.removal.absent_nodes()]
         names = sorted(name for name in nodes if name > after)
-        more = names[size - 1] if len(names) > size else ""
+        page = take_batch(
+            self._node(name) if name in core.pool.nodes else missing_node_to_pb(core, name)
+            for name in names[:size]
+        )
+        more = names[len(page) - 1] if len(names) > len(page) else ""
         return pb.ListNodesResponse(
-            nodes=[
-                self._node(name) if name in core.pool.nodes else missing_node_to_pb(core, name)
-                for name in names[:size]
-            ],
+            nodes=page,
             next_page_token=self._tokens.seal_page("nodes", (), more),
         )
 

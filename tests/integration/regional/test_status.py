@@ -4,6 +4,7 @@ from typing import Any
 
 from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
+from intertie.base.values import changed
 from intertie.model.spec import TaskSpec
 from intertie.wire.status import STATUS
 from serverlib.store.backup.archive import RESTORED
@@ -51,6 +52,21 @@ async def test_unreachable_node_fails_its_condition(harness: RegionHarness, spec
         return not found["nodes/n1", "node"].passed
 
     await eventually(is_failing, what="an unreachable node in the status")
+
+
+async def test_absurd_node_is_refused_and_named_until_it_is_fixed(harness: RegionHarness) -> None:
+    await harness.start()
+    agent = harness.make_agent()
+    honest = agent.capability
+    agent.capability = changed(honest, cpu=2**31 - 1)
+    agent.start()
+    await eventually(lambda: agent.problem, what="the refusal")
+    refused = (await conditions(harness))["nodes/n1", "session"]
+    assert not refused.passed
+    assert "cpu_millis is 2147483647" in refused.have
+    agent.capability = honest
+    await eventually(lambda: agent.is_attached, what="the fixed node attaches")
+    assert ("nodes/n1", "session") not in await conditions(harness)
 
 
 async def test_restored_region_fails_its_condition_until_it_has_resynced(
