@@ -400,6 +400,7 @@ class FederationCore:
             wait_of,
             cancel,
             self.scalers,
+            self.timing,
         )
 
     def _init_moves(self, delay_ms: int) -> None:

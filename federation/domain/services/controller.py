@@ -24,11 +24,13 @@ from federation.domain.services.scaling.policy import ScalingGoal
 from federation.domain.services.scaling.scaler import RegionScaler
 from federation.domain.services.scaling.store import ScalerStore
 from federation.domain.tasks.arrays import Arrays
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.lifecycle import is_moving_soon, lose_run, spec_of
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.store import TaskStore
+from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
+from intertie.model.federation_session import StartMove
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
 from intertie.model.services import (
     Replica,
@@ -39,7 +41,7 @@ from intertie.model.services import (
     ScalingRule,
     Service,
 )
-from intertie.model.states import FailureClass, RegionState, TaskState
+from intertie.model.states import FailureClass, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_SERVICE_REGIONS
@@ -68,6 +70,7 @@ class _Observed:
         full_until_ms: Until when a region counts as having no capacity, by region.
         desired: The last allocation, by revision number and region.
         update: The state of the revision that is being deployed beside a serving one.
+        to_keep: How many replicas had a node when the first had to leave, or 0 while none has to.
     """
 
     due_ms: int = 0
@@ -79,6 +82,7 @@ class _Observed:
     scalers: dict[str, RegionScaler] = field(default_factory=dict)
     desired: dict[int, dict[str, int]] = field(default_factory=dict)
     update: in_place.InPlaceUpdate | None = None
+    to_keep: int = 0
 
 
 @dataclass(slots=True)
@@ -96,6 +100,7 @@ class ServiceController:
     _wait_of: Callable[[Task, Now], Wait | None]
     _cancel: Callable[[str, str], None]
     _scalers: ScalerStore
+    _timing: Timing
     _observed: dict[str, _Observed] = field(default_factory=dict)
     _loads: dict[str, dict[str, ServiceLoad]] = field(default_factory=dict)
     """The last report in each region's current session, by region and `Service.path`."""
@@ -170,12 +175,14 @@ class ServiceController:
                 self._cancel(replica.task, "the service has no working revision")
             self._catalog.store(changed(service, regions=()))
             return
+        self._hand_over(service, observed, current, replicas)
         if update is not None and update is not current:
             updated = [r for r in replicas if r.revision == update.number]
             self._scale(service, observed, update, updated)
             replicas = [r for r in replicas if r.revision != update.number]
         regions = self._scale(service, observed, current, replicas)
         replicas = self._observe(service, observed)
+        self._give_up_lost(current, replicas)
         self._measure_starts(service, observed, replicas)
         regions = sorted({*regions, *(r.region for r in replicas if rollout.is_active(r))})
         self._store_regions(service, current, regions)
@@ -207,6 +214,8 @@ class ServiceController:
                 id_, region = member.id, member.pinned_region
                 is_ready = (region, str(member.name)) in ready if region in self._loads else None
                 state = rollout.state_of(member, is_ready)
+                if state is ReplicaState.STOPPING and not self._fleet.session_of(region):
+                    state = ReplicaState.LOST
                 since_ms[id_, state] = observed.since_ms.get((id_, state), now_ms)
                 age_ms = now_ms - since_ms[id_, state]
                 replica = Replica(
@@ -214,6 +223,8 @@ class ServiceController:
                 )
                 if observed.update and observed.update.revision == number:
                     replica = changed(replica, message=observed.update.notice)
+                if state is ReplicaState.EVICTED and is_ready:
+                    replica = changed(replica, message="its replacement; it still serves")
                 replicas.append(replica)
                 if rollout.is_stalled(replica) or state is ReplicaState.EVICTED:
                     observed.full_until_ms[region] = now_ms + _FULL_MS
@@ -336,6 +347,50 @@ class ServiceController:
 
     # --- replicas --------------------------------------------------------------------------------
 
+    def _hand_over(
+        self, service: Service, observed: _Observed, current: Revision, replicas: Sequence[Replica]
+    ) -> None:
+        """Let the regions stop the replicas that must leave, as their replacements become ready."""
+        tasks = (self._tasks.live[r.task] for r in replicas if r.state is ReplicaState.EVICTED)
+        leaving = list(filter(is_moving_soon, tasks))
+        placed = [
+            r for r in replicas if rollout.is_active(r) and r.state is not ReplicaState.PENDING
+        ]
+        if not leaving and not any(self._is_draining(replica.region) for replica in placed):
+            observed.to_keep = 0
+            return
+        _, high = current.replicas.bounds
+        observed.to_keep = min(observed.to_keep or len(placed) + len(leaving), high)
+        available = Counter(r.region for r in placed if rollout.is_available(r))
+        for region, count in available.items():  # A replacement has had no load of its own yet.
+            self._scaler(service, observed, region).reactive.hold(count, self._now_ms)
+        missing = max(0, observed.to_keep - available.total())
+        for task in leaving[missing:]:
+            # Unlike a cancel, this keeps the region's reason, which decides the bill.
+            self._effects.send(task.region, StartMove(task=str(task.name), epoch=task.epoch))
+
+    def _give_up_lost(self, current: Revision, replicas: Sequence[Replica]) -> None:
+        """End the replicas that have been unreachable for a lease, if a limit blocks a new one.
+
+        Their billing ends too, so the budget still holds. Without such a limit they stay, because
+        they may be serving in a region that has only lost the federation.
+        """
+        live, now = self._tasks.live, self._effects.now
+        timeout_ms = self._timing.lease_ms - self._timing.unknown_after_ms
+        lost = [r.task for r in replicas if r.state is ReplicaState.LOST and r.age_ms >= timeout_ms]
+        if not lost:
+            return
+        pending = (live[r.task] for r in replicas if r.state is ReplicaState.PENDING)
+        reasons = {wait.reason for task in pending if (wait := self._wait_of(task, now))}
+        is_at_limit = len(replicas) >= rollout.max_live(current.replicas.bounds[1])
+        if not is_at_limit and reasons.isdisjoint({WaitReason.BUDGET, WaitReason.QUOTA}):
+            return
+        message = "it was unreachable for a lease, and blocked its replacement"
+        for id_ in lost:
+            if spec_of(live[id_]).tolerance.on_disconnect is None:
+                self._cancel(id_, message)
+                self._tasks.update(live[id_], lose_run(live[id_], now.utc_ms, message), "LOST")
+
     def _scale(
         self, service: Service, observed: _Observed, revision: Revision, replicas: Sequence[Replica]
     ) -> list[str]:
@@ -352,6 +407,8 @@ class ServiceController:
             low = high = 1
         else:
             wanted = self._wanted_replicas(service, observed, revision, sites)
+            # The load is still where replicas must leave, so it would start none elsewhere.
+            low = max(low, min(observed.to_keep, sum(site.capacity for site in sites)))
         desired = observed.desired[revision.number] = autoscaling.allocate(sites, wanted, low, high)
         if any(wanted.values()):
             observed.due_ms = min(observed.due_ms, now_ms + _BUSY_MS)

@@ -7,6 +7,7 @@ without capacity for a replacement stops an outdated replica first, if another r
 from collections.abc import Callable, Mapping, Sequence
 from math import ceil
 
+from federation.domain.tasks.lifecycle import is_moving_soon
 from intertie.model.services import Replica, ReplicaState
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Task
@@ -29,6 +30,8 @@ def state_of(task: Task, is_ready: bool | None) -> ReplicaState:
         return ReplicaState.LOST
     if task.state is TaskState.CANCELLING:
         return ReplicaState.STOPPING
+    if is_moving_soon(task):
+        return ReplicaState.EVICTED
     if run.state is RunState.RUNNING and is_ready is not None:
         return ReplicaState.READY if is_ready else ReplicaState.NOT_READY
     return {
@@ -97,10 +100,14 @@ def plan(
             available -= is_available(replica)
             stops.append(replica)
 
-    # Lost and stopping replicas are limited too, because a region could misreport their state.
     counted = [r for r in replicas if is_active(r) or r.state is ReplicaState.STOPPING]
-    free = min(high - sum(not is_outdated(r) for r in counted), 2 * high + 4 - len(replicas))
+    free = min(high - sum(not is_outdated(r) for r in counted), max_live(high) - len(replicas))
     return starts[: max(0, free)], stops
+
+
+def max_live(high: int) -> int:
+    """Return the limit on replicas in all states, which a region could misreport."""
+    return 2 * high + 4
 
 
 def stop_order(replica: Replica) -> tuple[int, int]:

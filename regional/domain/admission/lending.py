@@ -225,7 +225,7 @@ class Lender:
             is_proven = node.hello.capability.isolation != "none"
             if not is_proven or run.token.epoch.n > RUNS_WITH_RECLAIM_ALLOWANCE:
                 intent = changed(intent, credit_percent=0)
-            self.stops.stop_within(run, intent, 0)
+            self.stops.give_notice(run, intent)
 
     def update_reclaims(self) -> None:
         """Update the progress of the reclaims that still wait for guests to end."""

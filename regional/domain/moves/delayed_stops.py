@@ -2,7 +2,7 @@
 
 It is stopped when the federation reports that the destination is ready or that there is none, and
 at the latest in time to save. Its nodes know that time too, so the owner's deadline does not depend
-on this process.
+on this process. A replica of a service goes on serving, and its destination is its replacement.
 """
 
 from collections.abc import Sequence
@@ -22,6 +22,7 @@ from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import DelayedStop, RegionRun, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.queue import RunQueue
+from regional.domain.serving import split_grace, takes_requests
 from regional.domain.session import FederationSession
 
 _REVIEW_MS = 1_000
@@ -67,6 +68,9 @@ class DelayedStops:
         self, run: RegionRun, intent: StopIntent, within_ms: int, *, node_ends: bool = False
     ) -> None:
         """Stop a run so that it has saved within a time. With `node_ends`, also uploaded."""
+        if takes_requests(run):
+            self._serve_within(run, intent, within_ms, is_final=node_ends)
+            return
         now = self.effects.now
         ranks = self.runs.ranks(run)
         if earlier := self._stops.get(run.key):
@@ -91,6 +95,38 @@ class DelayedStops:
             )
             self._store(rank, stop)
 
+    def give_notice(self, run: RegionRun, intent: StopIntent) -> None:
+        """Start a run's notice now. A task is signalled to save, and a replica serves during it."""
+        if takes_requests(run):
+            self._serve_within(run, intent, intent.notice_ms, is_final=True)
+        else:
+            self.controller.stop(run, intent)
+
+    def _serve_within(
+        self, run: RegionRun, intent: StopIntent, within_ms: int, *, is_final: bool
+    ) -> None:
+        """Let a replica take requests until one grace period before its earliest deadline."""
+        age_ms = placement_age_ms(run, self.effects.now)
+        end_age_ms = age_ms + within_ms
+        if earlier := self._stops.get(run.key):
+            end_age_ms = min(end_age_ms, earlier.end_age_ms)
+            # With two reasons to leave, the withdrawal of one must not let the replica stay.
+            is_final |= earlier.is_final or intent.outcome is not earlier.intent.outcome
+        signal_age_ms = end_age_ms - self.min_notice_ms
+        if signal_age_ms <= age_ms or not self.pool.connected(run.node):
+            self.controller.stop(run, intent)
+            return
+        if intent.notice_ms < 0:
+            intent = changed(intent, notice_ms=within_ms)
+        stop = DelayedStop(
+            intent=earlier.intent if earlier else intent,
+            signal_age_ms=signal_age_ms,
+            end_age_ms=end_age_ms,
+            is_final=is_final,
+        )
+        if stop != earlier:
+            self._store(run, stop)
+
     def _stop_again(
         self, run: RegionRun, earlier: DelayedStop, intent: StopIntent, within_ms: int
     ) -> None:
@@ -105,13 +141,13 @@ class DelayedStops:
         """Let a run stay whose drain was cancelled, unless it has been signalled."""
         for rank in self.runs.ranks(run):
             stop = self._stops.get(rank.key)
-            if stop is not None and stop.intent.outcome is Outcome.EVICTED:
+            if stop is not None and stop.intent.outcome is Outcome.EVICTED and not stop.is_final:
                 self._store(rank, None)
 
     def withdraw_reclaims(self) -> None:
         """Let the reclaimed runs stay that have not been signalled yet."""
         for key, stop in list(self._stops.items()):
-            if stop.intent.outcome is Outcome.RECLAIMED:
+            if stop.intent.outcome is Outcome.RECLAIMED and not stop.is_final:
                 self._store(self.runs.by_key[key], None)
 
     def on_run_change(self, run: RegionRun) -> None:
@@ -119,7 +155,7 @@ class DelayedStops:
         stop = run.placement.delayed_stop
         if stop is None or not run.node or run.state is not RunState.RUNNING:
             self._stops.pop(run.key, None)
-        elif run.key not in self._stops:
+        elif self._stops.get(run.key) != stop:
             self._stops[run.key] = stop
             self.deadline = self.effects.now.boot_ns
         if run.native and self._stops:
@@ -129,7 +165,7 @@ class DelayedStops:
         """Repeat the node's delayed stops, and the withdrawals that it may have missed."""
         for run in self.pool.runs_on(node_id):
             is_slow = run.key in self._stops or has_slow_staging(run.variant_spec, run.checkpoint)
-            if is_slow and run.state is RunState.RUNNING:
+            if takes_requests(run) or (is_slow and run.state is RunState.RUNNING):
                 self._notify_node(run)
 
     def on_start_move(self, message: StartMove) -> None:
@@ -149,7 +185,9 @@ class DelayedStops:
                 continue  # It was stopped with another rank.
             run = self.runs.by_key[key]
             left_ms = stop.signal_age_ms - placement_age_ms(run, now)
-            if left_ms <= 0 or not self._may_wait(self.runs.ranks(run)):
+            if left_ms > 0 and takes_requests(run):  # Its service starts the replacement.
+                next_ms = min(next_ms, left_ms)
+            elif left_ms <= 0 or not self._may_wait(self.runs.ranks(run)):
                 self.controller.stop(run, stop.intent)
             elif run.rank == 0:
                 next_ms = min(next_ms, left_ms)
@@ -177,7 +215,10 @@ class DelayedStops:
         message = ScheduleStop(task=run.task, token=run.token, is_withdrawn=stop is None)
         if stop is not None:
             age_ms = placement_age_ms(run, self.effects.now)
-            delay_ms = max(0, stop.signal_age_ms + _NODE_LAG_MS - age_ms)
+            lag_ms = _NODE_LAG_MS
+            if takes_requests(run):  # The gateway first waits for its open requests.
+                lag_ms, _ = split_grace(stop.intent.outcome, self.min_notice_ms, 0)
+            delay_ms = max(0, stop.signal_age_ms + lag_ms - age_ms)
             notice_ms = max(0, stop.end_age_ms - age_ms - delay_ms)
             message = changed(message, delay_ms=delay_ms, notice_ms=notice_ms)
         self.pool.send(run.node, message)

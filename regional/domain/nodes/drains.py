@@ -22,6 +22,7 @@ from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.runs.store import RunStore
+from regional.domain.serving import takes_requests
 from regional.domain.settings import Timing
 
 _SHUTDOWN = "its node is shutting down"
@@ -56,7 +57,8 @@ class NodeDrains:
             else:
                 # The host waits for its tasks, so each gets only the time that it normally gets.
                 write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
-                notice_ms = min(grace_ms(write_ms, self.timing.notice_ms), status.notice_ms)
+                needed_ms = run.request.notice_ms if takes_requests(run) else write_ms
+                notice_ms = min(grace_ms(needed_ms, self.timing.notice_ms), status.notice_ms)
                 self._preempt(run, _SHUTDOWN, notice_ms)
         self.close_if_drained(node)
 
@@ -94,5 +96,7 @@ class NodeDrains:
                 refunded = rank.with_attempts(retries_left=rank.attempts.retries_left + 1).revised()
                 self.runs.save(rank, refunded)
                 self.controller.stop_rank(refunded, changed(request, requeue=True))
+        elif may_wait:
+            self.stops.stop_within(run, request, notice_ms, node_ends=True)
         else:
-            self.stops.stop_within(run, request, notice_ms if may_wait else 0, node_ends=True)
+            self.stops.give_notice(run, request)

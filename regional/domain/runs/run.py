@@ -68,6 +68,8 @@ class DelayedStop(Value, frozen=True, kw_only=True):
     signal_age_ms: int
     end_age_ms: int
     node_ends: bool = False
+    is_final: bool = False
+    """Whether the stop of a replica stays when a reclaim or a drain is withdrawn."""
 
 
 class RunRequest(Value, frozen=True, kw_only=True):

@@ -126,4 +126,4 @@ class PlanApplier:
             # A lending policy promises guests its notice whenever the owner takes resources back.
             notice_ms=lending.notice if is_owner and lending.revision else -1,
         )
-        self.controller.stop(run, request)
+        self.lender.stops.give_notice(run, request)

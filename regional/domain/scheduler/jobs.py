@@ -206,6 +206,10 @@ def running_job_of(
         stop_by_ms = now.utc_ms + (stop.notice_ms if stop.notice_ms >= 0 else job.grace_ms)
         if before is not None and before.stop_by_ms:
             stop_by_ms = min(stop_by_ms, before.stop_by_ms)
+    elif (delayed := placement.delayed_stop) is not None and delayed.is_final:
+        left_ms = delayed.end_age_ms - placement_age_ms(placed[0], now)
+        if left_ms <= placed[0].request.notice_ms:  # Otherwise a preemption ends it sooner.
+            stop_by_ms = now.utc_ms + left_ms
     return RunningJob(
         job=job,
         ranks=tuple((rank.node, Claim.of(rank)) for rank in placed),

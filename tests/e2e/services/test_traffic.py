@@ -13,13 +13,23 @@ import httpx
 import pytest
 
 from devcluster.layout import describe
+from devcluster.plan import read_plan
 from intertie.base.values import changed
 from intertie.model.lending import Quantity
-from intertie.model.spec import Accelerators, Kind, Readiness, RunSpec, ServiceSpec, TaskSpec
-from intertie.model.states import RunState, TaskState
+from intertie.model.spec import (
+    Accelerators,
+    Kind,
+    Readiness,
+    Replicas,
+    RunSpec,
+    ServiceSpec,
+    TaskSpec,
+)
+from intertie.model.states import Outcome, RunState, TaskState
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
-from tests.support.cluster import SMALL, RealCluster, User, connect
+from tests.e2e.test_copies import EAST, WEST
+from tests.support.cluster import DEV_LEASES, SMALL, RealCluster, User, connect
 from tests.support.waiting import eventually
 
 SERVER = """
@@ -53,7 +63,8 @@ SPEC = TaskSpec(
 async def deployed(client: Client, spec: TaskSpec = SPEC) -> AsyncIterator[httpx.AsyncClient]:
     task = await client.create_task(spec)
     key = await client.create_service_key(SPEC.name)
-    [site] = (await client.wait_for_service(SPEC.name, task.id)).regions
+    service = await client.wait_for_service(SPEC.name, task.id)
+    [site] = [site for site in service.regions if service.count_ready(site.region)]
     async with httpx.AsyncClient(
         base_url=site.url,
         headers={"authorization": f"Bearer {key}"},
@@ -157,7 +168,9 @@ async def test_serving_survives_restarts_without_the_federation(
         async with PoolClient.from_context("dev", config=context) as pool:
             everything = Quantity(cpu=2_000)
             answer = await upload_during(
-                http, user.client, lambda: pool.create_reclaim(everything, "t", deadline_ms=60_000)
+                http,
+                user.client,
+                lambda: pool.create_reclaim(everything, "t", deadline_ms=60_000, immediate=True),
             )
         assert answer.endswith(b"xy")
     cluster.down()
@@ -192,3 +205,38 @@ async def test_a_slow_model_on_the_only_gpu_queues_requests_and_is_updated(
         )
         assert any("means downtime" in notice for notice in notices), notices
         assert (await client.get_task((await http.get("/")).text)).group == update.id
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_the_only_replica_is_reclaimed_and_no_request_is_lost(
+    new_cluster: Callable[[], RealCluster],
+) -> None:
+    cluster = new_cluster()
+    cluster.leases = DEV_LEASES
+    cluster.changes = {}
+    plan = cluster.layout.root / "regions.toml"
+    plan.write_text(f'federation = "east"\n{WEST}{EAST}')
+    cluster.up(plan=read_plan(plan))
+    # A start takes longer than a request can wait, as it does for a large model.
+    command = ("/usr/bin/python3", "-c", f"import time; time.sleep(10)\n{SERVER}")
+    settings = ServiceSpec(replicas=Replicas(min=1, max=1), request_timeout=8_000)
+    spec = changed(SPEC, run=changed(SPEC.run, command=command), service=settings)
+    async with connect(cluster) as user, deployed(user.client, spec) as http:
+        old = await user.client.get_task((await http.get("/")).text)
+
+        async def call_until_replaced(work_seconds: str) -> None:
+            is_replaced = False
+            while not is_replaced:
+                is_replaced = (await user.client.get_task(str(old.name))).is_final
+                answer = await http.get("/", headers={"work-seconds": work_seconds})
+                assert answer.status_code == 200, answer.text
+
+        context = cluster.layout.context_file
+        async with PoolClient.from_context(f"{old.region}-operator", config=context) as pool:
+            cpu = sum([node.capability.cpu async for node in pool.list_nodes() if node.capability])
+            reclaim = pool.create_reclaim(Quantity(cpu=cpu), "t", deadline_ms=3_600_000)
+            await asyncio.gather(*map(call_until_replaced, "0012"), reclaim)
+
+        assert (await user.client.get_task(str(old.name))).runs[0].outcome is Outcome.RECLAIMED
+        assert (await http.get("/")).headers["intertie-region"] != old.region

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import ChangeService, CreateDrain, PolicyChanged
+from federation.domain.events import ChangeService, CreateDrain, PolicyChanged, SetProject
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.services.in_place import replicas_to_stop
 from federation.domain.services.scaling.store import LOAD_DAY, SCALER
@@ -15,8 +15,11 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason
 from intertie.formats.policy_file import parse_policy
+from intertie.model.federation_session import StartMove
 from intertie.model.members import MemberRole
 from intertie.model.money import Money
+from intertie.model.project import ProjectSettings, Quotas
+from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoutes
 from intertie.model.services import (
     ReplicaState,
@@ -38,16 +41,34 @@ from intertie.model.spec import (
     ServiceProtocol,
     ServiceSpec,
     TaskSpec,
+    Tolerance,
 )
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState, TaskState
-from intertie.model.task import Task
+from intertie.model.states import (
+    FailureClass,
+    OnDisconnect,
+    Outcome,
+    Party,
+    RunState,
+    TaskState,
+    WaitReason,
+)
+from intertie.model.task import Task, Wait
 from intertie.wire.tasks import SERVICE, SPEC
 from serverlib.runtime.effects import Fail
-from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, one, present
+from tests.support.federation import (
+    CoreHarness,
+    make_gpu_class,
+    make_node_class,
+    make_spec,
+    messages,
+    one,
+    present,
+)
 from tests.support.scaling import GOAL, ScaledService
 
 PLACES = {"edge": "CN/CN-JS/park", "core": "CN/CN-JS/hall", "far": "DE/DE-HE/fra1"}
-NODES = (make_node_class(tags={"services": "true", "task_network": "filtered"}),)
+TAGS = {"services": "true", "task_network": "filtered"}
+NODES = (make_node_class(tags=TAGS), changed(make_gpu_class(), tags=TAGS))
 PATH = "demo/web"
 PRICES = PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 3_600)})
 STEP_S = 0.5
@@ -284,8 +305,35 @@ def test_reclaimed_and_lost_replicas_are_replaced_elsewhere(world: World) -> Non
     assert len(world.tasks()) == 1
 
 
-def test_a_drained_region_hands_its_replica_over(world: World) -> None:
-    world.deploy(service_spec(), 6)
+@pytest.mark.parametrize(("low", "count"), [(1, 1), (0, 1), (1, 3)])
+def test_a_reclaimed_replica_is_released_when_its_replacement_is_ready(
+    world: World, low: int, count: int
+) -> None:
+    world.load = {"core": {"in_flight": 2 * count}}
+    world.deploy(service_spec(replicas=Replicas(min=low, max=count)), 10)
+    old = world.tasks()
+    world.slots = dict.fromkeys(PLACES, 0)
+    moving = (RunCondition(kind=ConditionKind.MOVING_SOON),)
+    for task in old:
+        world.harness.update(task, RunState.RUNNING, "core", conditions=moving)
+    world.run(2)
+    world.slots["edge"] = count
+    world.run(2)
+    assert not messages(world.harness.effects, StartMove)
+    world.run(5)
+    released = {move.task for _, move in messages(world.harness.effects, StartMove)}
+    assert released == {str(task.name) for task in old}
+
+    for task in old:
+        world.harness.end(task, Outcome.RECLAIMED, region="core")
+    world.run(10)
+    assert world.ready == {"edge": count}
+    assert min(world.ready_counts) == len(world.tasks()) == count
+
+
+@pytest.mark.parametrize("low", [0, 1])
+def test_a_drained_region_hands_its_replica_over(world: World, low: int) -> None:
+    world.deploy(service_spec(replicas=Replicas(min=low, max=1)), 6)
     (region,) = world.ready
     world.harness.handle(CreateDrain(correlation_id=1, region=region, id="d", reason="", actor="a"))
     world.run(10)
@@ -611,3 +659,41 @@ def test_a_lost_replica_holds_the_hourly_budget_while_it_may_be_running(
     del world.harness.sessions["core"]
     world.run(60)
     assert sum(world.ready.values()) == ready
+
+
+@pytest.mark.parametrize("lost", ["region", "node"])
+@pytest.mark.parametrize("limit", ["budget", "quota", None])
+def test_a_lost_replica_is_given_up_after_a_lease_if_it_blocks_its_replacement(
+    lost: str, limit: str | None
+) -> None:
+    harness = CoreHarness(serves=True, price_list=PRICES)
+    world = World(harness)
+    spec = service_spec(budget=Budget(per_hour=Money("EUR", 3_600)) if limit == "budget" else None)
+    spec = changed(spec, tolerance=Tolerance())
+    if limit == "quota":
+        settings = ProjectSettings(quotas=Quotas(device_millis=1_000))
+        harness.handle(SetProject(correlation_id=0, id="demo", create=True, settings=settings))
+        spec = changed(spec, resources=Resources(accelerators=Accelerators(count=1)))
+    world.deploy(spec, 6)
+    (first,) = world.tasks()
+    if lost == "region":
+        harness.disconnect("core")
+        del harness.sessions["core"]
+    else:
+        harness.update(first, RunState.RUNNING, "core", wait=Wait(reason=WaitReason.STALE))
+    half_lease_s = harness.timing.lease_ms / 2000
+    world.run(half_lease_s)
+    assert bool(world.ready) == (limit is None)
+    world.run(half_lease_s + 4)
+    assert sum(world.ready.values()) == 1
+    is_billed = harness.core.ledger.find("core", first.id, first.epoch) is not None
+    assert is_billed == (first.id in harness.core.tasks.live) == (limit is None)
+
+
+def test_a_replica_that_is_lost_while_it_stops_does_not_count_toward_max(world: World) -> None:
+    world.deploy(service_spec(replicas=Replicas(min=1, max=1)), 6)
+    world.harness.cancel(world.tasks()[0])
+    world.harness.disconnect("core")
+    del world.harness.sessions["core"]
+    world.run(5)
+    assert world.ready == {"edge": 1}
