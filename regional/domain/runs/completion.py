@@ -55,8 +55,8 @@ from serverlib.scheduling.blame import repeated_signature
 
 MAX_FAILURES = 16
 """How many of its latest failed placements a run keeps."""
-_SOURCE_EVIDENCE = frozenset({Evidence.STAGING_TRANSIENT, Evidence.SITE_NETWORK, Evidence.VOLUME})
-_DISK_EVIDENCE = frozenset({Evidence.STAGING_SPACE, Evidence.NODE_DISK})
+_SOURCE_EVIDENCE = frozenset({Evidence.STAGING_TRANSIENT, Evidence.SITE_NETWORK})
+_DISK_EVIDENCE = frozenset({Evidence.STAGING_SPACE, Evidence.NODE_DISK, Evidence.VOLUME})
 _UNCLEAR_CLASSES = frozenset({FailureClass.INTERNAL, FailureClass.ENVIRONMENT})
 """The node may have caused these failures, even where the task pays for them."""
 _LOCAL_ACTIONS = frozenset({Action.OTHER_NODES, Action.EXCLUDE_HARDWARE})
@@ -345,9 +345,10 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
     if cause.outcome not in (Outcome.FAILED, Outcome.LOST):
         return None
     digest = ""
-    # A signature that repeats on other nodes blames the task, but several disks can be full.
-    is_disk_full = update is not None and not _DISK_EVIDENCE.isdisjoint(update.evidence)
-    if update is not None and cause.outcome is Outcome.FAILED and not is_disk_full:
+    # A signature that repeats on other nodes blames the task, but several disks can be full,
+    # and nodes can share a file server.
+    is_storage = update is not None and not _DISK_EVIDENCE.isdisjoint(update.evidence)
+    if update is not None and cause.outcome is Outcome.FAILED and not is_storage:
         tail = update.evidence.get(Evidence.TAIL, "")
         digest = signature(
             cause.failure_class, update.exit_code, update.signal, cause.message, tail
