@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Iterable, Sequence
 
+from federation.server.billing.metering.billing import Billing
 from federation.server.etcd_conditions import members
 from federation.server.region.conditions import RegionConditions
 from federation.server.services import ServiceDeps
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.base.interfaces import Now, StoreUnavailableError
-from intertie.billing.charges.store import ChargeStore
 from intertie.identity.spiffe import Role
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
@@ -21,7 +21,7 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.backup.schedule import BackupSchedule
 from serverlib.telemetry.registry import Metrics
 
-_DISPUTES_TIMEOUT_S = 2
+_BILLING_TIMEOUT_S = 2
 
 
 def add_status(
@@ -58,22 +58,35 @@ def add_status(
         RegionConditions(
             deps.commit_loop, deps.tasks, deps.sessions, deps.logs, deps.probes, deps.trust_domain
         ),
-        _disputes(deps.billing.store),
+        _billing(deps.billing),
     )
     servicer = StatusServicer("federation", id_, deps.clock, all_sources)
     add_StatusServiceServicer_to_server(servicer, server)
 
 
-def _disputes(store: ChargeStore) -> Source:
+def _billing(billing: Billing) -> Source:
     async def check(_: Now) -> Iterable[Condition]:
         if caller().role is Role.PROJECT:
             return []
         try:
-            async with asyncio.timeout(_DISPUTES_TIMEOUT_S):
-                counts = await store.count_open_disputes()
+            async with asyncio.timeout(_BILLING_TIMEOUT_S):
+                counts = await billing.store.count_open_disputes()
+                forged = await billing.forged_usage()
         except (TimeoutError, StoreUnavailableError):
             return []  # The store's own condition reports an outage.
-        return [
+        failed = [
+            Condition(
+                subject=f"regions/{region}",
+                name="usage",
+                need="no forged records",
+                have=f"refused as {', '.join(sorted(reasons))}: see `intertie bill reconcile`",
+                passed=False,
+                runbook="A region reports forged state",
+            )
+            for region, reasons in sorted(forged.items())
+            if caller().region in (None, region)
+        ]
+        return failed + [
             Condition(
                 subject=f"regions/{region}",
                 name="disputes",

@@ -5,11 +5,12 @@ from collections.abc import Iterable, Mapping
 from intertie.base.values import changed
 from intertie.model.service_routes import ServiceRoute, ServiceRoutes
 from intertie.model.states import Outcome, RunState
+from intertie.model.validate.defaults import MAX_DRAIN_MS
 from intertie.rules.residency import Hop, Policy, build_constraints, check_egress, decide
 from regional.domain.runs.run import RegionRun
 
-MIN_DRAIN_MS, MAX_DRAIN_MS = 30_000, 3_600_000
-"""Bounds on how long an update, a scale-down or a deletion waits for the requests of a replica."""
+MIN_DRAIN_MS = 30_000
+"""The lowest limit on how long a cancelled replica may finish its requests."""
 EXIT_MS = 1_000
 """The part of a grace period that is kept for the replica to exit after SIGTERM."""
 

@@ -113,6 +113,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     "/intertie.api.metering.v1.MeteringService/ClosePeriod": AuditRule(
         "period", details=("early",)
     ),
+    "/intertie.api.metering.v1.MeteringService/ImportInvoice": AuditRule("number"),
     _DISPUTES + "OpenDispute": AuditRule("task", details=("region",)),
     _DISPUTES + "RejectDispute": AuditRule("task", details=("region",)),
     _DISPUTES + "IssueCredit": AuditRule(

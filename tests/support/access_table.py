@@ -182,11 +182,11 @@ RPCS = [
     *_rows("MeteringService", "PullEntries GetLogCheckpoint GetStatement", ANYONE),
     *_rows("MeteringService", "GetReceipt FollowEntries", ANYONE, "NOT_FOUND"),
     # test_disputes.py checks that these concern only the charges of the caller's project.
-    *_rows("DisputeService", "OpenDispute", ANYONE, "INVALID_FIELD"),
+    *_rows("DisputeService", "OpenDispute RejectDispute", ANYONE, "INVALID_FIELD"),
     *_rows("DisputeService", "PullDisputes", ANYONE),
-    *_rows("DisputeService", "RejectDispute IssueCredit", NOBODY),
+    *_rows("DisputeService", "IssueCredit", NOBODY),
     *_rows("MeteringService", "GetWitnessed AddLogCheckpoint PushEntries", NOBODY),
-    *_rows("MeteringService", "ArchiveLogs PublishTariff ClosePeriod", NOBODY),
+    *_rows("MeteringService", "ArchiveLogs PublishTariff ClosePeriod ImportInvoice", NOBODY),
     *_rows("ReportService", "ReadReport", ANYONE, kind="REPORT_KIND_USAGE", group_by="user"),
 ]
 

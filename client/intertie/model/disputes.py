@@ -6,11 +6,12 @@ from intertie.base.values import Value
 
 
 class DisputeState(StrEnum):
-    """Whether a dispute was answered, and how."""
+    """Whether a dispute was closed, and how. An operator's answer leaves it open."""
 
     OPEN = "OPEN"
     CREDITED = "CREDITED"
     REJECTED = "REJECTED"
+    WITHDRAWN = "WITHDRAWN"
 
 
 class Dispute(Value, frozen=True, kw_only=True, omit_defaults=False):
@@ -21,7 +22,7 @@ class Dispute(Value, frozen=True, kw_only=True, omit_defaults=False):
         number: Counts the disputes of the task, from 1.
         charge: The net charge when the dispute was opened, such as `12.5 EUR`.
         created_ms: When it was opened, in UTC.
-        answer: The reason for the credit or the rejection.
+        answer: The reason for the latest credit or rejection.
         credit_note: The number of the credit note, if there is one.
     """
 

@@ -66,9 +66,8 @@ class RunTracker:
         """The token and revision of the newest update in this session, by region and task ID."""
 
     def on_session_open(self, region: str) -> None:
-        """Note late cancels, and reset the order of updates, which is valid in one session only."""
+        """Reset the order of updates, which is valid in one session only."""
         self._newest.pop(region, None)
-        self._ledger.on_session_open(region, self._tasks.live)
 
     def on_assign_ack(self, region: str, ack: AssignAck) -> None:
         """End the run if the region has rejected its assignment."""

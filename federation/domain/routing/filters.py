@@ -188,13 +188,13 @@ def _latency(s: FilterInput) -> tuple[str, str, bool] | Check:
 
 
 def usual_price_check(s: FilterInput) -> Check:
-    """Check a region's price against the limit for tasks without a budget."""
+    """Check a region's price against the limit for tasks without `budget.per_hour`."""
     limit = s.facts.price_limit(s.scheduling_class, s.facts.prices, s.facts.now)
     prices = s.facts.prices.of(s.region, s.scheduling_class.price_epoch)
     if limit is None or not prices.meters:
         return Check("budget", "any", "-", True)
     asked = typical_nanos(s.scheduling_class, prices, s.member.classes)
-    need = f"a `budget`, or a price of at most {Money.of_nanos(prices.currency, limit)} per hour"
+    need = f"`budget.per_hour`, or at most {Money.of_nanos(prices.currency, limit)} per hour"
     have = f"a price of {Money.of_nanos(prices.currency, asked)} per hour"
     if asked > limit:
         return Check("budget", need, have, False, CheckReason.UNUSUAL_PRICE)
@@ -203,8 +203,9 @@ def usual_price_check(s: FilterInput) -> Check:
 
 def _budget(s: FilterInput) -> tuple[str, str, bool] | Check:
     total, per_hour = s.scheduling_class.total, s.scheduling_class.per_hour
-    if total is None and per_hour is None:
-        return usual_price_check(s)
+    usual = usual_price_check(s)
+    if not usual.passed or (total is None and per_hour is None):
+        return usual
     bounds = [
         f"{m} {of}" for m, of in ((total, "in total"), (per_hour, "per hour")) if m is not None
     ]

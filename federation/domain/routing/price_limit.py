@@ -1,4 +1,4 @@
-"""The highest hourly price that a task without a budget accepts (docs/tasks/budgets.md).
+"""The highest hourly price that a task without `budget.per_hour` accepts (docs/tasks/budgets.md).
 
 The usual price is the median over the regions, so one region cannot move it far. A median cannot
 tell which of two regions is absurd, or whether a single one is. A reference price decides that.
@@ -51,8 +51,7 @@ class PriceLimits:
 
     def of(self, single: SchedulingClass, prices: Prices, now: Now) -> int | None:
         """Return the limit of a class with one variant, in nanos per hour, or None."""
-        has_budget = single.total is not None or single.per_hour is not None
-        if has_budget or not prices.by_region:
+        if single.per_hour is not None or not prices.by_region:
             return None
         revision = (prices.revision, self._fleet.hardware_revision, now.utc_ms // CACHE_MS)
         if revision != self._revision or len(self._cached) > _MAX_CACHED:

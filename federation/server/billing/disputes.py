@@ -84,7 +84,7 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
             rejected = []
             is_new = False
             async for dispute in self._store.disputes(_task_id(request.task)):
-                after = changed(dispute, state=DisputeState.REJECTED, answer=reason)
+                after = _rejected(dispute, reason)
                 may_reject = dispute.state is DisputeState.OPEN or dispute == after
                 if may_reject and _concerns_caller(dispute, request.region):
                     rejected.append(after)
@@ -93,8 +93,9 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
                 message = f"Task {request.task} has no open dispute that you may answer."
                 raise error(Reason.NOT_FOUND, message, remedy="List them: intertie bill disputes")
             await self._store.put_disputes(version, rejected)
-        if is_new:
-            line = f"The dispute of task {request.task} was rejected. See: intertie bill disputes"
+        if is_new and caller().role is not Role.PROJECT:
+            verb = "answered by the operator" if caller().region else "rejected"
+            line = f"The dispute of task {request.task} was {verb}. See: intertie bill disputes"
             await self._notify(rejected[0].project, line)
         return pb.RejectDisputeResponse(disputes=map(dispute_to_pb, rejected))
 
@@ -113,7 +114,13 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
             if note is None:
                 negative = reverse_charges(order, charges) if order.task else charges
                 note = await issue_credit_note(
-                    self._store, version, self._billing.issuer, order, negative, now_ms
+                    self._store,
+                    version,
+                    self._billing.issuer,
+                    order,
+                    negative,
+                    now_ms,
+                    closes_disputes=not caller().region,
                 )
         amount = f"{note.total.removeprefix('-')} {note.currency}"
         if order.task and earlier is None:
@@ -178,6 +185,14 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
         return None
 
 
+def _rejected(dispute: Dispute, reason: str) -> Dispute:
+    """Apply the caller's rejection. An operator cannot close a dispute of its own charge."""
+    if caller().role is Role.PROJECT:
+        return changed(dispute, state=DisputeState.WITHDRAWN)
+    state = DisputeState.OPEN if caller().region else DisputeState.REJECTED
+    return changed(dispute, state=state, answer=reason)
+
+
 def _order_of(request: pb.IssueCreditRequest) -> CreditOrder:
     own_region = caller().region
     bearer = request.borne_by or (CreditBearer.OPERATOR if own_region else CreditBearer.FEDERATION)
@@ -217,11 +232,15 @@ def _of_one_bill(charges: list[Charge], payer: str, order: CreditOrder) -> list[
 def _repeated(earlier: list[Dispute], reason: str) -> Dispute | None:
     """Return the dispute with this reason, or None if another one may be opened."""
     for dispute in earlier:
-        if dispute.reason == reason:
+        if dispute.reason == reason and dispute.state is not DisputeState.WITHDRAWN:
             return dispute
         if dispute.state is DisputeState.OPEN:
             message = f"The task has an open dispute with {dispute.region}: {dispute.reason}"
-            raise error(Reason.ALREADY_EXISTS, message, remedy="Wait for its answer.")
+            raise error(
+                Reason.ALREADY_EXISTS,
+                message,
+                remedy="Wait for the billing team, or close it with --withdraw.",
+            )
     if len(earlier) >= MAX_DISPUTES:
         message = f"The task has had {MAX_DISPUTES} disputes with {earlier[0].region}."
         raise error(Reason.QUOTA_EXCEEDED, message, remedy="Ask the federation's billing team.")

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 
+from intertie.model.validate.defaults import MAX_DRAIN_MS
 from intertie.rules.scheduling.order import service_rate
 from regional.domain.scheduler.interface import ClusterState, Reservation
 from regional.domain.scheduler.jobs import Job, RunningJob
-from regional.domain.serving import MAX_DRAIN_MS
 
 _SPREAD_NODES = 3
 """Replicas never end, so spreading them further would keep many nodes from large tasks."""

@@ -19,7 +19,6 @@ from intertie.billing.metering import records
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.trust import parse_trust
-from intertie.billing.metering.observation import CancelDelay
 from intertie.billing.metering.records import Body
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import ChargeKind, sum_by_line
@@ -378,27 +377,33 @@ async def test_invoice_without_the_future_usage_of_a_live_run_verifies_later(
     await assert_all_verify(month, store, tmp_path)
 
 
-@pytest.mark.parametrize("is_known_at_first_close", [True, False])
-async def test_late_cancel_is_credited_for_one_lease_whenever_it_becomes_known(
-    store: ChargeStore, tmp_path: Path, is_known_at_first_close: bool
+async def test_usage_after_the_cutoff_is_not_billed_although_the_grant_has_time_left(
+    store: ChargeStore, tmp_path: Path
 ) -> None:
     month = Month(tasks=1, minutes=30)
     ((digest, observed),) = month.observations.items()
-    cancel = CancelDelay(at_ms=month.start_ms + 12_000, delay_ms=1_500_000, lease_ms=600_000)
-    first = cancel if is_known_at_first_close else changed(cancel, delay_ms=0)
-    month.observations[digest] = replace(observed, ended=False, cancel=first)
+    month.observations[digest] = replace(observed, cutoff_ms=month.start_ms + 612_000)
     await month.rate(store, batch=7)
-    await close_period(store, "2026-01", month.issuer, observed.until_ms, early=True)
-    month.observations[digest] = replace(observed, cancel=cancel)
-    await month.rater(store).recheck(only_exceeded=True)
     await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
-
-    lines = [line for each in await issued(store) for line in each.lines if line.meter == CPU]
-    assert {n.sku: n.quantity for n in lines} == {CPU: 1_800_000, f"{CPU}/late_cancel": -600_000}
-    times = {c.sku: c.quantity async for c in store.totals(kinds=[ChargeKind.INFO])}
-    assert (times["late_cancel_ms"], times["late_cancel_uncredited_ms"]) == (1_500_000, 900_000)
+    assert quantity(await issued(store)) == 612_000
+    refused = {(c.meter, c.sku): c.quantity async for c in store.totals(kinds=[ChargeKind.REFUSED])}
+    assert refused[CPU, "after_cancel"] == 1_188_000
     await assert_all_verify(month, store, tmp_path)
     assert_follows_schema("observation", payload_of(month.observations[digest].sign(month.signer)))
+
+
+async def test_an_old_invoice_with_a_late_cancel_credit_verifies(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month = Month(tasks=1, minutes=30)
+    await month.rate(store)
+    await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+    (invoice,) = await issued(store)
+    cpu, memory = invoice.sums()
+    credit = changed(cpu, kind=ChargeKind.CREDIT, sku=f"{CPU}/late_cancel")
+    for nanos, is_valid in ((-(10**8), True), (10**8, False)):
+        old = invoice.with_sums([cpu, changed(credit, pricing_nanos=nanos), memory], ())
+        assert ((await verify(month, old, tmp_path)).errors == []) == is_valid
 
 
 @pytest.mark.parametrize("is_closed", [True, False])

@@ -10,7 +10,6 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from intertie.billing.charges.usage import LATE_CANCEL_SUFFIX
 from intertie.billing.metering.audit.overlaps import HeldIntervals
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import ErrorCode
@@ -124,10 +123,7 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
 
 
 def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> None:
-    """Check that a statement's lines add up to its total and match the quantities in the logs.
-
-    The federation credits a cancel that could not reach its region, so no log has that line.
-    """
+    """Check that a statement's lines add up to its total and match the quantities in the logs."""
     (totals,) = statement["totals"]
     total = totals["amount"]
     assert _nanos(total) == sum(_nanos(line["amount"]) for line in statement["lines"])
@@ -138,8 +134,7 @@ def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> 
             quantities[record["meter"]] += record["quantity"]
     billed: Counter[str] = Counter()
     for line in statement["lines"]:
-        if not line["sku"].endswith(LATE_CANCEL_SUFFIX):
-            billed[line["meter"]] += int(line["quantity"])
+        billed[line["meter"]] += int(line["quantity"])
     assert set(billed) == BILLED
     assert billed == {meter: quantities[meter] for meter in billed}, (quantities, statement)
 

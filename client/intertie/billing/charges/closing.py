@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from intertie.base.codec import encode
 from intertie.base.values import changed
@@ -10,6 +10,7 @@ from intertie.billing.charges.rater import decode_state
 from intertie.billing.charges.store import ChargeStore, SignedInvoice
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.intervals import month_of
+from intertie.billing.metering.observation import RunObservation, with_tolerance
 from intertie.billing.metering.record_ids import MONTH
 from intertie.billing.pricing.charges import Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import (
@@ -28,6 +29,7 @@ SETTLED_MS = 60_000
 
 _FINDINGS = {
     "over_grant": "usage above the limit of its grant",
+    "after_cancel": "usage too long after a cancel",
     "below_zero": "corrections that subtract more than was recorded",
     "duplicate_rid": "replayed records",
     "overlap": "records for time that was already recorded",
@@ -92,7 +94,7 @@ async def close_period(
     Raises:
         IntertieError: INVALID_FIELD if the month has not ended, or an earlier one is still open.
     """
-    early = _check_period(period, month_of(now_ms), early=early)
+    early = check_period(period, month_of(now_ms), early=early)
     version = await store.version()
     previous = next(iter(await store.closes(1)), None)
     first_open = previous.next_open if previous else ("", 1)
@@ -105,18 +107,29 @@ async def close_period(
             raise invalid("period", f"{charge.period} has usage and is still open", remedy=remedy)
     part = max((period, 1), first_open)[1]
     close = await describe_close(store, period, part, now_ms, early=early)
+    signed = await sign_invoices(store, issuer, close, previous)
+    if early and not signed:
+        return False
+    await store.add_close(version, close, signed)
+    return True
+
+
+async def sign_invoices(
+    store: ChargeStore, issuer: Issuer, close: PeriodClose, previous: PeriodClose | None = None
+) -> list[SignedInvoice]:
+    """Number and sign the invoices of a close that the store does not have."""
+    issued = {(i.payer, i.currency, i.close.part) async for i, _ in store.invoices(close.period)}
     first_serial = await issuer.next_serial(store)
     signed: list[SignedInvoice] = []
     async for sums in sums_by_payer(store, close):
         draft = changed(await issuer.draft(store, sums[0].payer, "", close), previous=previous)
         for currency in sorted({charge.currency for charge in sums}):
+            if (draft.payer, currency, close.part) in issued:
+                continue
             invoice = await with_amounts(changed(draft, currency=currency), sums, store)
             draft = changed(draft, drawn_before=drawn_after(draft.drawn_before, invoice.draws))
             signed.append(issuer.sign(invoice.numbered(first_serial + len(signed))))
-    if early and not signed:
-        return False
-    await store.add_close(version, close, signed)
-    return True
+    return signed
 
 
 async def describe_close(
@@ -132,13 +145,21 @@ async def describe_close(
         closed_ms=now_ms,
         logs={name: LogRoot(t.size, t.root().hex()) for name, t in (await store.rated()).items()},
         limits={grant: state.billable_ms for grant, state in states.items()},
-        cancel_delays={
-            grant: s.cancel_delay_ms for grant, s in states.items() if s.cancel_delay_ms
-        },
     )
 
 
-def _check_period(period: str, current: str, *, early: bool) -> bool:
+def observed_at(close: PeriodClose, observed: RunObservation, digest: str) -> RunObservation:
+    """Return the limit that applied at a close, from an observation that was made after it."""
+    if observed.ended and observed.until_ms < close.closed_ms - SETTLED_MS:
+        return observed
+    # The run was within its limit, unless the close lists it. The elapsed time bounds that limit.
+    elapsed_ms = with_tolerance(close.closed_ms + SETTLED_MS - observed.grant.assigned_ms)
+    billable_ms = close.limits.get(digest, max(observed.billable_ms, elapsed_ms))
+    until_ms = min(observed.until_ms, close.closed_ms)
+    return replace(observed, until_ms=until_ms, ended=False, billable_ms=billable_ms)
+
+
+def check_period(period: str, current: str, *, early: bool) -> bool:
     """Validate the month to close, and return whether it is still running."""
     if MONTH.fullmatch(period) is None or period > current:
         raise invalid(

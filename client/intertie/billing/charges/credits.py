@@ -11,7 +11,6 @@ from fractions import Fraction
 from intertie.base.values import changed
 from intertie.billing.charges.closing import Issuer, describe_close
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.charges.usage import LATE_CANCEL_SUFFIX
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import Charge, ChargeKind, sum_by_line
@@ -41,8 +40,7 @@ def reverse_charges(order: CreditOrder, charges: Sequence[Charge]) -> list[Charg
     net: dict[object, Charge] = {}
     for each in charges:
         if order.start_ms <= each.hour_ms < (order.end_ms or each.hour_ms + 1):
-            sku = each.sku.removesuffix(LATE_CANCEL_SUFFIX)
-            charge = changed(each, kind=ChargeKind.CREDIT, sku=sku, records=0)
+            charge = changed(each, kind=ChargeKind.CREDIT, records=0)
             key = (charge.task, charge.hour_ms, charge.line)
             net[key] = net[key].plus(charge) if key in net else charge
     selected = cost_of(net.values())
@@ -102,8 +100,10 @@ async def issue_credit_note(
     order: CreditOrder,
     charges: Sequence[Charge],
     now_ms: int,
+    *,
+    closes_disputes: bool = False,
 ) -> Invoice:
-    """Commit a credit note with its negative `charges`, and close the disputes that it answers.
+    """Commit a credit note with its negative `charges`, and note it in the open disputes.
 
     `version` is that of the store before the charges were read.
     """
@@ -121,8 +121,9 @@ async def issue_credit_note(
     draws = cover(draft.packages, used, HourlyCosts(charges))
     note = changed(draft, credit=order).with_sums(sum_by_line(charges), draws).numbered(serial)
     credited = {(task, c.region) for c in charges for task in (order.task, c.task)}
+    state = DisputeState.CREDITED if closes_disputes else DisputeState.OPEN
     answered: list[Dispute] = [
-        changed(each, state=DisputeState.CREDITED, answer=order.reason, credit_note=note.number)
+        changed(each, state=state, answer=order.reason, credit_note=note.number)
         async for each in store.disputes()
         if each.state is DisputeState.OPEN and (each.task, each.region) in credited
     ]

@@ -50,6 +50,17 @@ class Rater:
         self._version = -1
         self._first_open = ("", 1)
 
+    def replaying(
+        self, store: ChargeStore, adjust: Callable[[RunObservation, str], RunObservation]
+    ) -> "Rater":
+        """Return a rater for another store. `adjust` changes each observation, given its digest."""
+
+        async def find_grant(digest: str) -> RunObservation | None:
+            observed = await self._find_grant(digest)
+            return observed and adjust(observed, digest)
+
+        return Rater(store, find_grant, self._prices, self._clock)
+
     async def rate(
         self, region: str, tree: CompactRange, leaves: Sequence[Leaf], *, wait: bool = False
     ) -> CompactRange:

@@ -3,8 +3,7 @@
 `charges` has one row per task, SKU and hour. `charge_totals` sums them without task and hour, once
 for all tasks and once for each label and day. A report that reads it does not depend on the number
 of records or tasks. `charge_grants` holds each grant's `GrantState`. Its `exceeded_ms` is the time
-of the last observation if the grant is over its limit or has a cancel that may be late, and
-otherwise 0.
+of the last observation if the grant is over its limit, and otherwise 0.
 
 Every commit names the version of the tables that it has read, and fails if that has changed. A
 commit also stores how far each log is rated, so no entry is rated twice or skipped.
@@ -192,9 +191,18 @@ class ChargeStore:
             after = (rows[-1][0], rows[-1][1])
 
     async def count_open_disputes(self) -> dict[str, int]:
-        """Return the number of unanswered disputes, for each region that has any."""
+        """Return the number of open disputes, for each region that has any."""
         sql = "SELECT open_in, count(*) FROM disputes WHERE open_in <> '' GROUP BY open_in"
         return dict(map(tuple, await self._database.fetch(sql)))
+
+    async def open_quantities(self) -> Sequence[tuple[str, str, str, float]]:
+        """Sum the usage that no close covers by region, meter, and reason for a refusal or ""."""
+        sql = (
+            "SELECT region, meter, CASE WHEN kind = 'refused' THEN sku ELSE '' END,"
+            " sum(CAST(quantity AS DOUBLE PRECISION)) FROM charge_totals WHERE label = ''"
+            " AND (period, part) >= ($1, $2) AND kind IN ('usage', 'refused') GROUP BY 1, 2, 3"
+        )
+        return await self._database.fetch(sql, *await self.first_open())
 
     async def terms(self, period: str) -> SettlementTerms:
         """Return the settlement terms at a period's first invoice, or else the current ones.
@@ -324,6 +332,28 @@ class ChargeStore:
             ("INSERT INTO closes VALUES ($1, $2, $3)", [row]),
             _add_invoices(invoices),
         )
+
+    async def add_invoices(self, version: int, invoices: Sequence[SignedInvoice]) -> None:
+        """Commit further invoices of the last close."""
+        await self._commit(version, _add_invoices(invoices))
+
+    async def adopt(self, version: int, replayed: "ChargeStore", invoice: SignedInvoice) -> None:
+        """Commit an invoice, and replace all that is not closed with the rating of another store.
+
+        `replayed` has rated the logs up to the invoice's close. Rating continues from there.
+        """
+        is_open = ("WHERE part > 0 AND (period, part) >= ($1, $2)", await self.first_open())
+        tables: dict[str, tuple[str, Sequence[object]]] = {
+            **dict.fromkeys(("charges", "charge_totals", "closes"), is_open),
+            **dict.fromkeys(("charge_grants", "charge_logs"), ("", ())),
+        }
+        source = replayed._database  # noqa: SLF001 - the same class
+        writes = [_add_invoices([invoice])]
+        for table, (where, values) in tables.items():
+            writes.append((f"DELETE FROM {table} {where}", [values]))  # noqa: S608 - constants
+            if rows := await source.fetch(f"SELECT * FROM {table} {where}", *values):  # noqa: S608 - constants
+                writes.append((f"INSERT INTO {table} VALUES ({_marks(len(rows[0]))})", rows))  # noqa: S608 - constants
+        await self._commit(version, *writes)
 
     async def add_credit_note(
         self,

@@ -13,13 +13,12 @@ from typing import Any
 from msgspec import Struct, field
 
 from intertie.billing.metering.audit.runs import SKEW_MS, STEP_MS
-from intertie.billing.metering.canonical import MAX_INT
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.pricing import rating, skus
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.prices import PriceList, Sku
-from intertie.model.meters import CPU_METER, ENERGY_METER, TIME_METERS
+from intertie.model.meters import ENERGY_METER, TIME_METERS
 from intertie.model.preparations import is_preparation
 from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
@@ -29,19 +28,12 @@ RUN_TIMES = ("useful_ms", "staging_ms", "lost_ms", "reclaimed_ms")
 """The fields of a run_end that become charges of class INFO, with the field's name as SKU."""
 PREPARATION_CPU = "preparation_core_ms"
 """The SKU of the charges of class INFO that count the CPU time of preparations."""
-CANCEL_TIMES = ("late_cancel_ms", "late_cancel_uncredited_ms")
-"""The SKUs of class INFO for the run time during a `CancelDelay`, and its uncredited part."""
-LATE_CANCEL_SUFFIX = "/late_cancel"
-"""Added to the SKU of the credit for that time, which gives it its own line."""
 _DATES = ("start_ms", "end_ms", "lost_end_ms")
 _MAX_RUN_MS = 10 * 366 * 24 * HOUR_MS
 
 
 class _Bucket(Struct):
-    """The quantities of one SKU in one month. `hour_ms` is the hour of the latest record.
-
-    `held` has the recorded intervals of a time meter by `run/rank`, as in `GrantState.seen`.
-    """
+    """The quantities of one SKU in one month. `hour_ms` is the hour of the latest record."""
 
     month: str
     meter: str
@@ -50,16 +42,6 @@ class _Bucket(Struct):
     hour_ms: int
     recorded: dict[str, int] = field(default_factory=dict)
     charged: dict[str, int] = field(default_factory=dict)
-    held: dict[str, list[int]] = field(default_factory=dict)
-
-    def held_ms(self, since_ms: int, until_ms: int, *, with_staging: bool = True) -> int:
-        """Return the recorded time of all ranks between two UTC times."""
-        return sum(
-            max(0, min(end, until_ms) - max(start, since_ms))
-            for key, edges in self.held.items()
-            if with_staging or ".0/" not in key
-            for start, end in zip(edges[::2], edges[1::2], strict=True)
-        )
 
 
 class GrantState(Struct, omit_defaults=True):
@@ -73,7 +55,6 @@ class GrantState(Struct, omit_defaults=True):
         deferred: The index and JSON of each record with a future date. It is rated when the run
             reaches that date or ends, so that its price does not depend on when it arrives.
         misdated: The number of records whose dates were moved into the run.
-        cancel_delay_ms: The delay of a cancel that was last applied.
     """
 
     labels: dict[str, str]
@@ -83,7 +64,6 @@ class GrantState(Struct, omit_defaults=True):
     metered_ms: dict[str, int] = field(default_factory=dict)
     deferred: list[tuple[int, str]] = field(default_factory=list)
     misdated: int = 0
-    cancel_delay_ms: int = 0
 
 
 class GrantUsage:
@@ -106,12 +86,9 @@ class GrantUsage:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the region has recorded more, or later usage, than the grant allows so far.
-
-        A cancel that may be late counts too: the charges then also change without new records.
-        """
+        """Whether the region has recorded more, or later usage, than the grant allows so far."""
         is_over = any(bucket.charged.get("over_grant") for bucket in self.state.buckets.values())
-        return is_over or bool(self.state.deferred) or self.observed.cancel is not None
+        return is_over or bool(self.state.deferred)
 
     def add(self, seq: int, record: Record) -> list[Charge]:
         """Rate a record. Return one charge without quantity for each line that it belongs to."""
@@ -140,14 +117,10 @@ class GrantUsage:
             if is_preparation(Token.parse(f"{self.observed.grant.epoch}.0").epoch):
                 self.note(ChargeKind.INFO, PREPARATION_CPU, seq, record)
             sku = skus.sku_of(record, self.observed.grant, self._prices)
-            line = self._record(seq, kind, sku, record["start_ms"], record["quantity"])
-            start_ms, end_ms = record["start_ms"], record["end_ms"]
-            if kind is ChargeKind.USAGE and sku.meter in TIME_METERS and start_ms < end_ms:
-                held = self.state.buckets[f"{line.month}/{sku.id}"].held
-                _add_interval(
-                    held.setdefault(f"{record['run']}/{record['rank']}", []), start_ms, end_ms
-                )
-            return [line]
+            if late := self.observed.after_cutoff(record):
+                self.note(ChargeKind.REFUSED, "after_cancel", seq, record, late)
+            if not late or late != record["quantity"]:
+                return [self._record(seq, kind, sku, record["start_ms"], record["quantity"] - late)]
         return []
 
     def _within_run(self, utc_ms: int) -> int:
@@ -175,7 +148,6 @@ class GrantUsage:
 
     def _charge_difference(self) -> None:
         self.state.billable_ms = self.observed.billable_ms
-        self.state.cancel_delay_ms = self.observed.cancel.delay_ms if self.observed.cancel else 0
         for key, bucket, name, quantity in self._billable():
             before, seqs = bucket.charged.get(name, 0), self._pending.pop((key, name), [])
             if quantity != before or seqs:
@@ -203,25 +175,6 @@ class GrantUsage:
             yield key, bucket, ChargeKind.CREDIT, -min(wanted, billed)
             yield key, bucket, "over_grant", max(net - limit, 0)
             yield key, bucket, "below_zero", max(-net, 0)
-            if self.state.cancel_delay_ms and bucket.held:
-                for name, quantity in self._late_cancel(bucket, max(billed - wanted, 0)):
-                    yield key, bucket, name, quantity
-
-    def _late_cancel(self, bucket: _Bucket, max_credit: int) -> Iterator[tuple[str, int]]:
-        """Credit and itemise what the nodes recorded while a cancel could not reach the region."""
-        cancel = self.observed.cancel
-        assert cancel is not None, "there is a delay"
-        arrived_ms = cancel.at_ms + cancel.delay_ms
-        credit_end_ms = min(arrived_ms, cancel.at_ms + cancel.lease_ms)
-        # A build computes on the CPUs of a staging run, and its result is kept.
-        credited_ms = bucket.held_ms(
-            cancel.at_ms, credit_end_ms, with_staging=bucket.meter != CPU_METER
-        )
-        credit = bucket.recorded[ChargeKind.USAGE] * credited_ms // bucket.held_ms(0, MAX_INT)
-        yield LATE_CANCEL_SUFFIX, -min(credit, max_credit)
-        if bucket.meter == min(self.observed.grant.resources.keys() & TIME_METERS):
-            late_ms = bucket.held_ms(cancel.at_ms, arrived_ms)
-            yield from zip(CANCEL_TIMES, (late_ms, late_ms - credited_ms), strict=True)
 
     def _check_repeated(self, record: Record) -> str:
         """Remember a record. Return `duplicate_rid` or `overlap` if it repeats an earlier one."""
@@ -317,9 +270,7 @@ def _kind_and_sku(name: str, bucket: _Bucket) -> tuple[ChargeKind, str]:
     """Classify a key of `_Bucket.charged`."""
     if isinstance(name, ChargeKind):
         return name, bucket.sku
-    if name == LATE_CANCEL_SUFFIX:
-        return ChargeKind.CREDIT, bucket.sku + name
-    return ChargeKind.INFO if name in CANCEL_TIMES else ChargeKind.REFUSED, name
+    return ChargeKind.REFUSED, name
 
 
 def _add_interval(edges: list[int], start: int, end: int) -> bool:

@@ -6,10 +6,9 @@ without one allows nothing. See docs/billing/metering.md, "Limits on usage".
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from fractions import Fraction
+from typing import Any
 
-import msgspec
-
-from intertie.base.values import Value
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.billing.metering.grant import Grant
@@ -17,6 +16,12 @@ from intertie.errors import PeerError, Reason
 
 TYPE = "intertie.observation/v1"
 PAYLOAD_TYPE = "application/vnd.intertie.observation+json"
+STOP_ALLOWANCE_MS = 600_000
+"""How long a run stays billable after a cancel.
+
+It must not be below `SKEW_MS`, by which a record can be rated ahead of its date. A cancel then
+never changes a record that is already rated, so an offline verifier gets the same amounts.
+"""
 
 
 def with_tolerance(elapsed_ms: int) -> int:
@@ -29,20 +34,6 @@ def timeout_limit_ms(timeout_ms: int, placements: int) -> int:
     return (timeout_ms + 60_000) * placements if timeout_ms else 0
 
 
-class CancelDelay(Value, frozen=True, kw_only=True, omit_defaults=False):
-    """How long a cancel could not reach the region of a run.
-
-    Attributes:
-        at_ms: UTC time at which the federation accepted the cancel.
-        delay_ms: The time until the region was reachable again, or 0 if no delay is known.
-        lease_ms: The longest part of the delay that is credited.
-    """
-
-    at_ms: int
-    delay_ms: int
-    lease_ms: int
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunObservation:
     """How long the federation observed a run.
@@ -52,7 +43,7 @@ class RunObservation:
         until_ms: UTC time at which the federation learned of the end, or made this observation.
         ended: Whether the run has ended. If not, a later observation replaces this one.
         billable_ms: The longest time for which the resources may be billed.
-        cancel: Set if a cancel was late, or may still turn out to be.
+        cutoff_ms: The UTC time at which billing ends because of a cancel, or 0.
         labels: The task's labels, for reports. They are not signed.
     """
 
@@ -60,12 +51,20 @@ class RunObservation:
     until_ms: int
     ended: bool
     billable_ms: int
-    cancel: CancelDelay | None = None
+    cutoff_ms: int = 0
     labels: Mapping[str, str] = field(default_factory=dict, compare=False)
 
     def limit(self, meter: str) -> int:
         """Return the largest net quantity of a granted meter, in its base unit."""
         return self.grant.resources[meter] * self.billable_ms // 1000
+
+    def after_cutoff(self, record: Mapping[str, Any]) -> int:
+        """Return the part of the quantity of usage or a correction that is too late to bill."""
+        late_ms = record["end_ms"] - self.cutoff_ms
+        if not self.cutoff_ms or late_ms <= 0:
+            return 0
+        span_ms = max(record["end_ms"] - record["start_ms"], late_ms)
+        return int(Fraction(record["quantity"] * late_ms, span_ms))
 
     def sign(self, signer: StatementSigner) -> bytes:
         """Return a DSSE envelope that binds this observation to the digest of its grant."""
@@ -77,7 +76,7 @@ class RunObservation:
                 "ended": self.ended,
                 "billable_ms": self.billable_ms,
             }
-            | ({"cancel": msgspec.to_builtins(self.cancel)} if self.cancel else {})
+            | ({"cutoff_ms": self.cutoff_ms} if self.cutoff_ms else {})
         )
         return signer.sign(PAYLOAD_TYPE, payload)
 
@@ -92,10 +91,14 @@ def verify_observation(
     """
     fields = canonical.parse(open_envelope(envelope, PAYLOAD_TYPE, keys))
     if fields.get("type") == TYPE and fields.get("grant_sha256") == grant.sha256:
-        match fields:
-            case {"until_ms": int(until), "ended": bool(ended), "billable_ms": int(billable)}:
-                cancel = msgspec.convert(fields.get("cancel"), CancelDelay | None)
+        match {"cutoff_ms": 0, **fields}:
+            case {
+                "until_ms": int(until),
+                "ended": bool(ended),
+                "billable_ms": int(billable),
+                "cutoff_ms": int(cutoff),
+            }:
                 return RunObservation(
-                    grant=grant, until_ms=until, ended=ended, billable_ms=billable, cancel=cancel
+                    grant=grant, until_ms=until, ended=ended, billable_ms=billable, cutoff_ms=cutoff
                 )
     raise PeerError(Reason.GRANT_INVALID, f"observation: expected a {TYPE} of grant {grant.sha256}")

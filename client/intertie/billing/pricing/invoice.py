@@ -40,7 +40,6 @@ class PeriodClose(Value, frozen=True, kw_only=True, omit_defaults=False):
         closed_ms: The UTC time of the close.
         logs: The entries that had been rated, by region.
         limits: The billable time in ms by grant, for the running tasks that had exceeded it.
-        cancel_delays: The delay in ms of a late cancel by grant, for recent runs.
     """
 
     period: str
@@ -49,7 +48,6 @@ class PeriodClose(Value, frozen=True, kw_only=True, omit_defaults=False):
     closed_ms: int
     logs: Mapping[str, LogRoot]
     limits: Mapping[str, int] = field(default_factory=dict)
-    cancel_delays: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def is_partial(self) -> bool:
@@ -163,6 +161,22 @@ class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
     def is_borne_by_federation(self) -> bool:
         """Whether this is a credit note that reduces no operator's earnings."""
         return self.credit is not None and self.credit.borne_by is CreditBearer.FEDERATION
+
+    def sums(self) -> list[Charge]:
+        """Return the sum of charges that each line states."""
+        names = set(Line.__struct_fields__) & set(Charge.__struct_fields__)
+        return [
+            Charge(
+                period=self.close.period,
+                part=self.close.part,
+                payer=self.payer,
+                currency=self.currency,
+                price_nanos=int(Decimal(line.price).scaleb(9)),
+                pricing_nanos=int(Decimal(line.pricing_quantity).scaleb(9)),
+                **{name: getattr(line, name) for name in names},
+            )
+            for line in self.lines
+        ]
 
     def with_sums(self, sums: Sequence[Charge], draws: Sequence[Draw]) -> Self:
         """Return it with a line for each sum, these draws, and the totals that follow."""

@@ -11,7 +11,7 @@ import typer
 from intertie.base.clock import SystemClock
 from intertie.cli import accounts
 from intertie.cli.billing import disputes, metering, reports, tariff
-from intertie.cli.billing.invoices import close, invoice, invoices, trace, verify
+from intertie.cli.billing.invoices import close, import_invoices, invoice, invoices, trace, verify
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, parse_time
 from intertie.cli.printing import (
@@ -38,6 +38,7 @@ app = typer.Typer(
 
 for _command in (close, invoices, invoice, verify, trace):
     app.command()(_command)
+app.command("import")(import_invoices)
 
 
 app.add_typer(reports.app)
@@ -154,16 +155,6 @@ def _print_unbilled(body: dict[str, Any]) -> None:
         f"{meter}: adjustments subtract {quantity} more than was recorded"
         for meter, quantity in sorted(body["below_zero"].items())
     ]
-    for time in body["times"]:
-        if late_ms := time["late_cancel_ms"]:
-            rest = format_duration(time["late_cancel_uncredited_ms"])
-            result = (
-                f"{rest} of it is not credited: see `intertie bill dispute`" if rest else "credited"
-            )
-            messages.append(
-                f"{time['project']}: {format_duration(late_ms)} ran after a cancel, "
-                f"while the region was unreachable; {result}"
-            )
     if messages:
         print_lines(["", *messages])
 

@@ -62,6 +62,9 @@ def dispute(
     task: Annotated[str, typer.Argument(metavar="TASK", help="Name or ID of a task or array.")],
     reason: Why,
     region: Region = "",
+    withdraw: Annotated[
+        bool, typer.Option("--withdraw", help="Close your open dispute instead.")
+    ] = False,
     output: Output = Format.TABLE,
 ) -> None:
     """Dispute the charge of a task with the regions that ran it.
@@ -70,7 +73,8 @@ def dispute(
     """
 
     async def send(client: Client) -> list[Dispute]:
-        return await client.metering.dispute(await charged_task_id(client, task), reason, region)
+        call = client.metering.reject if withdraw else client.metering.dispute
+        return await call(await charged_task_id(client, task), reason, region)
 
     DISPUTES.print_list(call_api(open_client(ctx), send), output)
 
@@ -79,7 +83,7 @@ def dispute(
 def disputes(
     ctx: typer.Context,
     only_open: Annotated[
-        bool, typer.Option("--open", help="Only those without an answer.")
+        bool, typer.Option("--open", help="Only those that are not closed.")
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
@@ -100,7 +104,7 @@ def reject(
     region: Region = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Reject the open disputes of a task.
+    """Reject the open disputes of a task. An operator's answer leaves them open.
 
     Example: intertie bill reject TASK --reason 'the device ran at full speed'
     """

@@ -1,18 +1,19 @@
-"""`intertie bill close`, `invoices`, `invoice`, `verify` and `trace` (docs/billing/invoices.md)."""
+"""The `intertie bill` commands for invoices (docs/billing/invoices.md)."""
 
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
 import typer
-from msgspec import to_builtins
+from msgspec import DecodeError, to_builtins
 
 from intertie.base.clock import SystemClock
 from intertie.billing.charges.usage import Record
+from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.log.trust import parse_trust
 from intertie.billing.pricing.charges import Charge
-from intertie.billing.pricing.invoice import Invoice, Line
+from intertie.billing.pricing.invoice import Invoice, Line, decode_invoice
 from intertie.cli.clients import call_api, fetch_all, open_client, run
 from intertie.cli.options import Format, Output, TrustFile
 from intertie.cli.printing import (
@@ -25,7 +26,7 @@ from intertie.cli.printing import (
     print_text,
     should_show_progress,
 )
-from intertie.errors import Exit, invalid
+from intertie.errors import Exit, IntertieError, invalid
 from intertie.formats.invoice import (
     document_of,
     invoice_heading,
@@ -35,9 +36,10 @@ from intertie.formats.invoice import (
 )
 from intertie.formats.text import trim_zeros
 from intertie.model.days import day_of
+from intertie.sdk.client import Client
 from intertie.sdk.metering.directory import TRUST, read_file
 from intertie.sdk.metering.grants import KEYS, read_keys
-from intertie.sdk.metering.invoices import InvoiceVerifier, read_invoice
+from intertie.sdk.metering.invoices import InvoiceVerifier, read_document, read_invoice
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help="From `bill invoice NUMBER -o json`.")]
 Logs = Annotated[Path, typer.Option("--logs", metavar="DIR", help="From `bill metering pull`.")]
@@ -88,6 +90,35 @@ def invoices(
     """
     found = fetch_all(open_client(ctx), lambda client: client.metering.invoices(month, payer))
     _print_list([each for each, _ in found], output, {})
+
+
+def import_invoices(
+    ctx: typer.Context,
+    files: Annotated[
+        list[Path], typer.Argument(metavar="FILE...", help="From `bill invoice NUMBER -o json`.")
+    ],
+    output: Output = Format.TABLE,
+) -> None:
+    """Import signed invoices and credit notes that a restore lost. This is safe to repeat.
+
+    Example: intertie bill import INV-000007.json CN-000008.json
+    """
+    documents = []
+    for file in files:
+        envelope, _ = read_document(file)
+        try:
+            documents.append((decode_invoice(payload_of(envelope)), envelope))
+        except (DecodeError, IntertieError):
+            raise invalid(str(file), "has a damaged envelope") from None
+    documents.sort(key=lambda each: each[0].serial)
+
+    async def send(client: Client) -> None:
+        for document, envelope in documents:
+            is_new = await client.metering.import_invoice(envelope)
+            print_notice(f"{document.number}: {'imported' if is_new else 'already stored'}")
+
+    call_api(open_client(ctx), send)
+    _print_list([document for document, _ in documents], output, {})
 
 
 def _print_list(found: Sequence[Invoice], output: Format, extra: dict[str, object]) -> None:

@@ -111,7 +111,7 @@ def fence(
     It also works for a workspace. If the old run is still alive, the task runs twice. Intertie
     ignores its results, but cannot prevent its side effects, such as writes to other systems.
 
-    The old run stays billable, and counts against budgets and the device quota, until its end is
+    The old run stays billable for 10 minutes. It counts against the device quota until its end is
     reported. An administrator must pass --attest, which ends that at once.
 
     Example: intertie task fence finetune

@@ -17,6 +17,8 @@ from intertie.model.spec import CheckpointSpec, Kind, ServiceSpec, TaskSpec, Wor
 CHECKPOINT_INTERVAL_MS = 600_000
 HOME_INTERVAL_MS = 300_000
 CHECKPOINT_SETTLE_MS = 2_000
+MAX_DRAIN_MS = 3_600_000
+"""The longest that a cancelled replica may finish its requests."""
 MAX_NOTICE_MS = 600_000
 """The upper limit on the notice that a task gets through `checkpoint.write_time`."""
 

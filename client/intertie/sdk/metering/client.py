@@ -206,6 +206,14 @@ class MeteringClient:
         issued = [each async for each, _ in self.invoices(period, after=done.previous_serial)]
         return ClosedPeriod(done.closed, issued, list(done.warnings))
 
+    async def import_invoice(self, envelope: bytes) -> bool:
+        """Import a signed document that a restore lost. Return False if it was not lost."""
+        request = pb.ImportInvoiceRequest(envelope=envelope)
+        done = await self._connection.unary(
+            MeteringServiceStub, "ImportInvoice", request, ARCHIVE_TIMEOUT_S
+        )
+        return bool(done.imported)
+
     async def invoices(
         self, period: str = "", payer: str = "", *, number: str = "", after: int = 0
     ) -> AsyncGenerator[tuple[Invoice, bytes], None]:
@@ -241,7 +249,10 @@ class MeteringClient:
                 yield dispute_from_pb(response.dispute)
 
     async def reject(self, task: str, reason: str, region: str = "") -> list[Dispute]:
-        """Reject the open disputes of a task. Raises NOT_FOUND if there are none."""
+        """Reject the open disputes of a task. Raises NOT_FOUND if there are none.
+
+        A payer's call withdraws them. An operator's call only answers them, and they stay open.
+        """
         request = dispute_pb.RejectDisputeRequest(task=task, region=region, reason=reason)
         response = await self._connection.unary(DisputeServiceStub, "RejectDispute", request)
         return [dispute_from_pb(each) for each in response.disputes]

@@ -7,8 +7,7 @@ previous close, and then up to the invoice's close. Memory use does not depend o
 import json
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
-from decimal import Decimal
+from dataclasses import dataclass, field
 from functools import cache
 from itertools import islice, zip_longest
 from pathlib import Path
@@ -19,8 +18,8 @@ from msgspec import to_builtins
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.billing.charges.closing import (
-    SETTLED_MS,
     describe_refused,
+    observed_at,
     sums_by_payer,
     with_amounts,
 )
@@ -33,9 +32,9 @@ from intertie.billing.metering.dsse import StatementKey, open_envelope
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
 from intertie.billing.metering.log.trust import Trust
-from intertie.billing.metering.observation import RunObservation, with_tolerance
+from intertie.billing.metering.observation import RunObservation
 from intertie.billing.metering.verify import HiddenLeaf, Leaf, check_head, check_root, hash_of
-from intertie.billing.pricing.charges import Charge, ChargeKind
+from intertie.billing.pricing.charges import Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import (
     PAYLOAD_TYPE,
     CreditOrder,
@@ -66,15 +65,21 @@ class InvoiceVerdict:
     refused: list[str] = field(default_factory=list)
 
 
-def read_invoice(path: Path, keys: Sequence[StatementKey]) -> Invoice:
-    """Read the output of `intertie bill invoice -o json`, and verify its signature."""
+def read_document(path: Path) -> tuple[bytes, object]:
+    """Return the envelope and the readable copy in the output of `bill invoice -o json`."""
     try:
         document = json.loads(read_file(path))
-        envelope, shown = json.dumps(document["envelope"]).encode(), document["invoice"]
-        payload = open_envelope(envelope, PAYLOAD_TYPE, keys, len(envelope))
+        return json.dumps(document["envelope"]).encode(), document["invoice"]
     except (ValueError, KeyError, TypeError):
         remedy = "Save one with: intertie bill invoice NUMBER -o json"
         raise invalid(str(path), "is not an invoice", remedy=remedy) from None
+
+
+def read_invoice(path: Path, keys: Sequence[StatementKey]) -> Invoice:
+    """Read the output of `intertie bill invoice -o json`, and verify its signature."""
+    envelope, shown = read_document(path)
+    try:
+        payload = open_envelope(envelope, PAYLOAD_TYPE, keys, len(envelope))
     except IntertieError as exc:
         if exc.reason is not Reason.GRANT_INVALID:
             raise
@@ -129,6 +134,11 @@ class InvoiceVerifier:
                 refused = [c async for c in store.totals(close.period, kinds=[ChargeKind.REFUSED])]
             finally:
                 await store.close()
+        # Version 0.4 credited late cancels. Those lines favour the payer, and are taken as signed.
+        if credited := [
+            c for c in invoice.sums() if c.sku.endswith("/late_cancel") and c.cost <= 0
+        ]:
+            expected = invoice.with_sums(sum_by_line(expected.sums() + credited), invoice.draws)
         refused = [charge for charge in refused if charge.part == close.part]
         return InvoiceVerdict(_differences(invoice, expected), describe_refused(refused))
 
@@ -154,7 +164,7 @@ class InvoiceVerifier:
     async def _rate(self, store: ChargeStore, close: PeriodClose) -> None:
         async def find(digest: str) -> RunObservation | None:
             observed = load_grant(self.directory, digest, self.keys)
-            return observed and _as_of(close, observed, digest)
+            return observed and observed_at(close, observed, digest)
 
         prices = cache(lambda version: load_prices(self.directory, version, self.keys))
         rater, rated = (
@@ -175,20 +185,6 @@ def _only_marked(leaf: Leaf, mark: bytes) -> Leaf:
     return HiddenLeaf(leaf_hash(leaf)) if isinstance(leaf, bytes) and mark not in leaf else leaf
 
 
-def _as_of(close: PeriodClose, observed: RunObservation, digest: str) -> RunObservation:
-    """Return the limit that applied at a close, from an observation that was made after it."""
-    if observed.ended and observed.until_ms < close.closed_ms - SETTLED_MS:
-        return observed
-    # The run was within its limit, unless the close lists it. The elapsed time bounds that limit.
-    elapsed_ms = with_tolerance(close.closed_ms + SETTLED_MS - observed.grant.assigned_ms)
-    billable_ms = close.limits.get(digest, max(observed.billable_ms, elapsed_ms))
-    until_ms = min(observed.until_ms, close.closed_ms)
-    cancel = observed.cancel and changed(
-        observed.cancel, delay_ms=close.cancel_delays.get(digest, 0)
-    )
-    return replace(observed, until_ms=until_ms, ended=False, billable_ms=billable_ms, cancel=cancel)
-
-
 async def _credit_errors(note: Invoice, order: CreditOrder, store: ChargeStore) -> list[str]:
     """Check the sums of a credit note, and that its task was charged what each line returns."""
     charged = Counter[object]()
@@ -198,20 +194,10 @@ async def _credit_errors(note: Invoice, order: CreditOrder, store: ChargeStore) 
         if order.task in (charge.task, array_id_of(charge.task)):
             charged[changed(charge, kind=ChargeKind.CREDIT).line] += charge.pricing_nanos
     errors = []
-    sums = []
-    for number, line in enumerate(note.lines, 1):
-        names = set(line.__struct_fields__) & set(Charge.__struct_fields__)
-        credit = Charge(
-            period=note.close.period,
-            payer=note.payer,
-            currency=note.currency,
-            price_nanos=int(Decimal(line.price).scaleb(9)),
-            pricing_nanos=int(Decimal(line.pricing_quantity).scaleb(9)),
-            **{name: getattr(line, name) for name in names},
-        )
-        sums.append(credit)
+    sums = note.sums()
+    for number, credit in enumerate(sums, 1):
         if order.task and charged[credit.line] + credit.pricing_nanos < 0:
-            errors.append(f"line {number} (region {line.region}): exceeds the charge of the task")
+            errors.append(f"line {number} (region {credit.region}): exceeds the charge of the task")
     return errors + _differences(note, note.with_sums(sums, note.draws))
 
 

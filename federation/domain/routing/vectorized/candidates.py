@@ -345,7 +345,7 @@ def _is_near(scheduling_class: SchedulingClass, region: str, facts: RoutingInput
 class _BudgetFilter:
     """The budget filter of one variant, cached by price list and node kind.
 
-    `limit` is the highest hourly price in nanos, for a class that has no budget.
+    `limit` is the highest hourly price in nanos, for a class without `budget.per_hour`.
     """
 
     def __init__(
@@ -370,14 +370,16 @@ class _BudgetFilter:
         key = (prices.version, row if CU_METER in prices.meters or prices.models else kind)
         if key in self._known:
             return self._known[key]
+        passes = True
         if self._limit is not None:
             asked = typical_nanos(self._scheduling_class, prices, self._columns.classes[row])
-            self._known[key] = asked <= self._limit
-        else:
+            passes = asked <= self._limit
+        if passes and (self._limit is None or self._scheduling_class.total is not None):
             node = self._columns.kinds[kind] if kind != NO_KIND else None
             run_ms = estimate_time(self._scheduling_class, region, node, self._facts).run_ms
             request = self._scheduling_class.requests[0]
             classes, priority = self._columns.classes[row], self._scheduling_class.priority
             result = quote(request, prices, run_ms, classes, priority)
-            self._known[key] = within_budget(self._scheduling_class, result)
-        return self._known[key]
+            passes = within_budget(self._scheduling_class, result)
+        self._known[key] = passes
+        return passes

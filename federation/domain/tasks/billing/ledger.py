@@ -19,7 +19,7 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value, changed
 from intertie.billing.metering.grant import Grant
 from intertie.billing.metering.observation import (
-    CancelDelay,
+    STOP_ALLOWANCE_MS,
     RunObservation,
     timeout_limit_ms,
     with_tolerance,
@@ -29,10 +29,11 @@ from intertie.billing.pricing.skus import max_hourly_nanos
 from intertie.model.money import NANOS, Money
 from intertie.model.names import NAME_LABEL, USER_LABEL
 from intertie.model.spec import Budget
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
-from intertie.model.task import Task
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, TaskState
+from intertie.model.task import Run, Task
 from intertie.model.token import Epoch
 from intertie.model.units import HOUR_MS
+from intertie.model.validate.defaults import MAX_DRAIN_MS
 
 RESERVATION, SETTLEMENT, SPENT = "reservation", "settlement", "spent"
 """Row kinds: open and settled reservations by grant digest, and spent money by account."""
@@ -67,7 +68,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         boot_id: the boot during which it was assigned, if known.
         boot_ns: time of the assignment on that boot's clock.
         granted_ms: run time that may be billed; final once `ended_ms` is set.
-        max_ms: the limit that follows from `run.timeout`, 0 if there is none.
+        max_ms: the limit that follows from `run.timeout` or a cancel, 0 if there is none.
         ended_ms: UTC time of the settlement, 0 while it is open.
         account: the budget that pays, empty if there is none.
         root: the task whose `submit_limit` also pays, if there is one.
@@ -76,7 +77,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         resynced: whether it was rebuilt from a region's report after a restore.
         labels: the task's labels and its user. Reports need them after the task is deleted.
         fenced: set if a user has fenced the run, which may still compute.
-        cancel: set if the task was cancelled. Only a late cancel is kept in the settlement.
+        cutoff_ms: UTC time at which billing ends because of a cancel, or 0.
     """
 
     task: str
@@ -96,7 +97,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
     resynced: bool = False
     labels: Mapping[str, str] | None = None
     fenced: FencedDevices | None = None
-    cancel: CancelDelay | None = None
+    cutoff_ms: int = 0
 
     @property
     def accounts(self) -> tuple[str, ...]:
@@ -119,13 +120,6 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         observed_ms = with_tolerance(self.elapsed_ms(now))
         return min(observed_ms, self.max_ms or observed_ms)
 
-    def with_late_cancel(self, now: Now) -> "RunTimeReservation":
-        """Note that its cancel, if it has one, has not reached the region before now."""
-        if self.cancel is None:
-            return self
-        delay_ms = max(self.cancel.delay_ms, now.utc_ms - self.cancel.at_ms)
-        return changed(self, cancel=changed(self.cancel, delay_ms=delay_ms))
-
     def observe(self, grant: Grant, now: Now) -> RunObservation:
         """Return what can be billed at this moment. Time granted in advance does not count yet."""
         billable_ms = self.granted_ms
@@ -136,7 +130,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
             until_ms=self.ended_ms or now.utc_ms,
             ended=bool(self.ended_ms),
             billable_ms=billable_ms,
-            cancel=self.cancel,
+            cutoff_ms=self.cutoff_ms,
             labels=self.labels or {},
         )
 
@@ -181,7 +175,7 @@ class ReservationLedger:
 
     Args:
         effects: receives the writes to the store.
-        timing: how much run time is granted in advance, and the length of a lease.
+        timing: how much run time is granted in advance.
         funds: reserves the same run time from prepaid balances and monthly budgets.
         quotas: counts the devices of fenced runs, which their tasks no longer have.
     """
@@ -193,7 +187,6 @@ class ReservationLedger:
         self._funds = funds
         self._effects = effects
         self._ahead_ms = timing.grant_ahead_ms
-        self._lease_ms = timing.lease_ms
         self._open: dict[str, dict[tuple[str, Epoch], RunTimeReservation]] = {}
         self._accounts: dict[str, _Account] = {}
         self._woken: list[str] = []
@@ -217,8 +210,10 @@ class ReservationLedger:
             for region in before.regions:
                 if after.is_final or region not in after.regions:
                     self._settle_unreported(after, region)
-                elif after.state is TaskState.CANCELLING:
-                    self._note_cancel(after, region)
+        is_unwanted = after.is_final or after.state is TaskState.CANCELLING
+        for run in after.runs:
+            if is_unwanted or run.may_be_alive:
+                self._cut_off(after, run)
         self._track(after)
         if before is None or not after.is_workspace:
             return
@@ -234,26 +229,30 @@ class ReservationLedger:
         account = self._accounts.get(root + _DESCENDANTS)
         return account is not None and account.is_submit_withdrawn
 
-    def _note_cancel(self, task: Task, region: str) -> None:
-        run = task.run_at(region)
-        reservation = self.find(region, task.id, run.token.epoch) if run else None
-        if reservation is not None and reservation.cancel is None:
-            cancel = CancelDelay(
-                at_ms=self._effects.now.utc_ms, delay_ms=0, lease_ms=self._lease_ms
+    def _cut_off(self, task: Task, run: Run) -> None:
+        """End the billing of a run a fixed time from now, and release the money beyond that."""
+        reservation = self.find(run.region, task.id, run.token.epoch)
+        if reservation is None or reservation.cutoff_ms:
+            return
+        now = self._effects.now
+        allowance_ms = STOP_ALLOWANCE_MS
+        if (service := spec_of(task).service) is not None:
+            allowance_ms += min(service.request_timeout, MAX_DRAIN_MS)
+        # The region chooses the dates of its records, so the quantity needs a limit too.
+        max_ms = with_tolerance(reservation.elapsed_ms(now)) + allowance_ms
+        if (hold := self._funds.holds.get(reservation.grant_sha256)) is not None:
+            self._funds.put(changed(hold, granted_ms=min(hold.granted_ms, max_ms)))
+        self._remove(reservation)
+        self._write(
+            changed(
+                reservation,
+                cutoff_ms=now.utc_ms + allowance_ms,
+                max_ms=min(max_ms, reservation.max_ms or max_ms),
+                granted_ms=min(max_ms, reservation.granted_ms),
             )
-            self._remove(reservation)
-            self._write(changed(reservation, cancel=cancel))
-
-    def on_session_open(self, region: str, live: Mapping[str, Task]) -> None:
-        """Record the delay of the cancels that a region had not acted on when it was last seen."""
-        for reservation in self.open_at(region):
-            if reservation.cancel is None:
-                continue
-            task = live.get(reservation.task)
-            run = task.run_at(region) if task is not None else None
-            if run is None or run.state is not RunState.STOPPING:
-                self._remove(reservation)
-                self._write(reservation.with_late_cancel(self._effects.now))
+        )
+        for name in reservation.accounts:
+            self._wake(self._account(name))
 
     def _settle_unreported(self, task: Task, region: str) -> None:
         """Settle rejected and lost runs. One that may be alive waits for its region's report."""
@@ -284,7 +283,7 @@ class ReservationLedger:
         """Release what fenced runs hold in regions whose lease has expired (`is_lost`).
 
         A run that its lease or its grant has stopped is settled. Any other may still compute, so
-        it stays billable and releases only its devices. Return whether anything was released.
+        it stays open and releases only its devices. Return whether anything was released.
         """
         now = self._effects.now
         has_released = False
@@ -520,6 +519,8 @@ class ReservationLedger:
         if not reservation.limited or not (reservation.account or hold):
             return reservation.granted_ms
         granted_ms = min(needed_ms + self._ahead_ms, reservation.elapsed_ms(now) + MAX_GRANT_MS)
+        if reservation.cutoff_ms:
+            granted_ms = min(granted_ms, reservation.max_ms)
         if reservation.account:
             affordable_ms = self._affordable_ms(task, reservation.hourly_nanos, prices)
             unused_ms = max(0, reservation.granted_ms - needed_ms)
@@ -558,14 +559,10 @@ class ReservationLedger:
             billable_ms = min(billable_ms, reservation.granted_ms)
         if run_ms is not None and (reservation.limited or reservation.resynced):
             billable_ms = min(billable_ms, run_ms)
-        if run_ms is None:
-            reservation = reservation.with_late_cancel(now)
         self._close(reservation, billable_ms, now)
 
     def _close(self, reservation: RunTimeReservation, billable_ms: int, now: Now) -> None:
         settled = changed(reservation, granted_ms=billable_ms, ended_ms=now.utc_ms)
-        if settled.cancel is not None and not settled.cancel.delay_ms:
-            settled = changed(settled, cancel=None)
         task_id, key = settled.task, settled.grant_sha256
         self._remove(reservation)
         self._funds.settle(key, billable_ms)

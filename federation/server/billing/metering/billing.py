@@ -5,13 +5,21 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 
 from federation.domain.regions.registry import RegionRecord
+from federation.server.billing.metering.imports import InvoiceImporter
 from federation.server.billing.metering.logs import MeteringLogs
 from federation.server.region.validation import origin_of
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
-from intertie.billing.charges.closing import Issuer, close_period, describe_refused
+from intertie.billing.charges.closing import (
+    Issuer,
+    check_period,
+    close_period,
+    describe_refused,
+    sign_invoices,
+)
 from intertie.billing.charges.rater import Rater
 from intertie.billing.charges.store import ChargeStore
+from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.pricing.charges import ChargeKind
 from intertie.errors import IntertieError, Reason, error
@@ -19,6 +27,9 @@ from intertie.model.days import day_of
 from intertie.model.states import RegionState
 
 RATING_INTERVAL_S = 30.0
+_INNOCENT_REFUSALS = ("after_cancel", "seq_gap", "below_zero")
+_OVER_GRANT_SHARE = 0.01
+"""An honest region exceeds a grant slightly if a run is slow to stop."""
 _log = logger(__name__)
 
 
@@ -96,17 +107,47 @@ class Billing:
         Returns:
             The last serial number before the close, or -1 if nothing was closed, and the warnings.
         """
-        async with self.changing(recheck=True) as (_, now_ms):
+        async with self.changing(recheck=True) as (version, now_ms):
             serial = await self.store.last_serial()
-            previous = await self.store.closes(1)
+            closes = await self.store.closes(2)
+            is_restored = self.issuer.restored_ms() > (closes[0].closed_ms if closes else 0)
+            reissued = []
+            if is_restored and closes:  # An import may have returned only some of its invoices.
+                check_period(period, month_of(now_ms), early=early)
+                reissued = await sign_invoices(self.store, self.issuer, *closes)
+                await self.store.add_invoices(version, reissued)
             is_new = await close_period(self.store, period, self.issuer, now_ms, early=early)
         warnings = await self._warnings(period)
-        if is_new and self.issuer.restored_ms() > (previous[0].closed_ms if previous else 0):
+        warnings += [f"{each.number} replaces a lost invoice" for each, _ in reissued]
+        if is_new and is_restored:
             warnings.append(
-                "the federation was restored: invoices and credit notes issued between the backup "
-                "and the restore are void, and their usage is invoiced again under new numbers"
+                "the federation was restored: lost invoices and credit notes that were not "
+                "imported are void, and their usage is invoiced again under new numbers"
             )
-        return serial if is_new else -1, warnings
+        return serial if is_new or reissued else -1, warnings
+
+    async def import_invoice(self, envelope: bytes) -> tuple[str, bool]:
+        """Import a document that a restore lost (see `InvoiceImporter.run`)."""
+        importer = InvoiceImporter(self.store, self._rater, self._logs, self.issuer)
+        async with self.changing(recheck=False) as (version, _):
+            result = await importer.run(version, envelope)
+            await self._rate_logs()
+        return result
+
+    async def forged_usage(self) -> dict[str, set[str]]:
+        """Return why records were refused as false since the last close, by member region."""
+        rows = await self.store.open_quantities()
+        billed = {(region, meter): total for region, meter, reason, total in rows if not reason}
+        members = {record.id for record in self._regions() if not _is_gone(record)}
+        found: dict[str, set[str]] = {}
+        for region, meter, reason, total in rows:
+            if reason == "over_grant" and total <= _OVER_GRANT_SHARE * billed.get(
+                (region, meter), 0
+            ):
+                continue
+            if reason and reason not in _INNOCENT_REFUSALS and region in members:
+                found.setdefault(region, set()).add(reason)
+        return found
 
     async def _rate_logs(self) -> None:
         rated = await self.store.rated()

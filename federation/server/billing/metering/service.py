@@ -184,6 +184,12 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             closed=serial >= 0, previous_serial=max(serial, 0), warnings=warnings
         )
 
+    async def ImportInvoice(
+        self, request: pb.ImportInvoiceRequest, context: Context
+    ) -> pb.ImportInvoiceResponse:
+        number, is_new = await self._billing.import_invoice(request.envelope)
+        return pb.ImportInvoiceResponse(number=number, imported=is_new)
+
     async def PullInvoices(
         self, request: pb.PullInvoicesRequest, context: Context
     ) -> AsyncIterator[pb.PullInvoicesResponse]:

@@ -57,7 +57,12 @@ def test_dispute_is_credited_once_and_all_totals_agree(
     assert "no open dispute" in refusal(US, "reject", task)
     assert "no charge" in refusal(US, "credit", task)
     assert "only credits that eu bears" in refusal(EU, "credit", task, "--borne-by", "federation")
-    bill(EU, "reject", task, "--reason", "it was fast")
+    (answered,) = bill(EU, "reject", task, "--reason", "it was fast")["disputes"]
+    assert (answered["state"], answered["answer"]) == ("OPEN", "it was fast")
+    assert "no open dispute" in refusal("project/beta/bo", "dispute", task, "--withdraw")
+    bill(ACME, "dispute", task, "--withdraw", "--reason", "agreed")
+    bill(ACME, "dispute", task, "--reason", "slow")
+    bill(BILLING, "reject", task, "--reason", "no evidence")
     bill(ACME, "dispute", task, "--reason", "see the second hour")
 
     hour = ("credit", task, "--since", f"{day_of(billed.month.start_ms)}T01:00")
@@ -66,7 +71,7 @@ def test_dispute_is_credited_once_and_all_totals_agree(
     assert bill(EU, *hour, "--reason", "throttled") == issued | {"repeated": True}
     assert "no charge left" in refusal(EU, *hour)
     answers = [(each["state"], each["credit_note"]) for each in bill(ACME, "disputes")["disputes"]]
-    assert answers == [("REJECTED", ""), ("CREDITED", "CN-000001")]
+    assert answers == [("WITHDRAWN", ""), ("REJECTED", ""), ("OPEN", "CN-000001")]
 
     billed.close_month()
     closed = billed.rows("settlement")
@@ -74,6 +79,7 @@ def test_dispute_is_credited_once_and_all_totals_agree(
     assert "decimal places" in refusal(EU, "credit", task, "--amount", "0.006 EUR")
     assert "currency" in refusal(BILLING, "credit", task, "--amount", "1 USD")
     bill(BILLING, "credit", task, "--amount", "1 EUR", "--reason", "sorry", "--id", "t-1")
+    assert bill(ACME, "disputes")["disputes"][-1]["state"] == "CREDITED"
     assert "another credit" in refusal(BILLING, "credit", task, "--id", "t-1")
     assert bill(EU, "credit", task, "--reason", "the rest")["amount"] == "0.38 EUR"
     account = bill(ACME, "account", "show")
@@ -124,9 +130,9 @@ def test_both_parties_learn_of_a_dispute_and_its_decision(
         assert list(filter(sees_dispute, (EU, US, "project/beta/bo"))) == [EU]
         for verb in ("reject", "reject", "credit"):
             billed.harness.ok("bill", verb, task, "--reason=canary", identity=EU)
-        assert not sees_dispute(EU)
+        assert sees_dispute(EU)
         background.run(eventually(lambda: "CN-000001" in "".join(inboxes.posts)))
-        assert "".join(inboxes.posts).count("was rejected. See") == 1
+        assert "".join(inboxes.posts).count("by the operator. See") == 1
         assert "canary" not in "".join(inboxes.posts)
     finally:
         background.run(stack.aclose())
@@ -180,22 +186,89 @@ async def _assert_documents_follow_schemas(billed: BilledMonth) -> None:
         assert_follows_schema("record", leaf)
 
 
+async def _back_up(billed: BilledMonth, path: Path) -> None:
+    await billed.servers.close()
+    shutil.copytree(path / "state", path / "backup")
+    await billed.start()
+
+
+async def _restore(billed: BilledMonth, path: Path) -> None:
+    clock = SystemClock()
+    await billed.servers.close()
+    shutil.rmtree(path / "state")
+    shutil.copytree(path / "backup", path / "state")
+    store = open_store(f"sqlite:///{path}/state/store.sqlite")
+    generation = await start_generation(store, clock, "root", "test")
+    await store.close()
+    await billed.start()
+    second = generation.since_ms // 1000
+    await eventually(lambda: clock.now().utc_ms // 1000 > second, what="the next second")
+
+
+def test_lost_documents_are_imported_and_nothing_is_billed_twice(
+    billed: BilledMonth, tmp_path: Path, background: BackgroundLoop
+) -> None:
+    def bill(*arguments: str) -> Any:
+        return billed.harness.json("bill", *arguments, identity=BILLING)
+
+    def refusal(file: str) -> str:
+        return " ".join(billed.harness.cli("bill", "import", file, identity=BILLING).stderr.split())
+
+    def save_all() -> list[str]:
+        numbers = [each["number"] for each in bill("invoices")["invoices"]]
+        for number in numbers:
+            (tmp_path / number).write_text(json.dumps(bill("invoice", number)))
+        return [str(tmp_path / number) for number in numbers]
+
+    async def publish_corrections(count: int) -> None:
+        voids = [records.void(leaves[2 * n], n=1, reason="stalled") for n in range(count)]
+        month.tamper = lambda region, bodies: [*bodies, *voids] if region == "eu" else bodies
+        await month.publish("eu", billed.scheduler("eu"), len(leaves))
+
+    month = billed.month
+    leaves = list(month.leaves("eu"))
+    credit = ("credit", month.observation(0).grant.task, "--amount=1EUR", "--reason=slow")
+    background.run(_back_up(billed, tmp_path))
+    bill(*credit)
+    billed.close_month()
+    background.run(publish_corrections(1))
+    bill("close", "--early")
+    bill("credit", "--payer=acme", "--amount=5EUR", "--reason=outage")
+    files = save_all()
+    settlement = billed.rows("settlement")
+
+    background.run(_restore(billed, tmp_path))
+    assert "without a gap" in refusal(files[1])
+    forged = json.loads(Path(files[0]).read_text())
+    forged["envelope"]["signatures"] = json.loads(Path(files[1]).read_text())["envelope"][
+        "signatures"
+    ]
+    (tmp_path / "forged").write_text(json.dumps(forged))
+    assert "has signed" in refusal(str(tmp_path / "forged"))
+    bill("import", *files[:3])
+    assert "has not sent again" in refusal(files[3])
+    background.run(publish_corrections(2))  # The second one is on no invoice yet.
+    bill("import", *reversed(files))
+    assert save_all() == files
+    assert bill(*credit)["repeated"]
+    assert not bill("close", month.period)["closed"]
+    assert billed.rows("settlement") == settlement
+    _assert_totals_agree(billed)
+    assert [each["total"] for each in bill("close", "--early")["invoices"]] == ["-0.02"]
+    assert bill("reconcile")["rows"] == []
+    bill("metering", "pull", str(tmp_path / "logs"))
+    assert bill("verify", save_all()[-1], "--logs", str(tmp_path / "logs"))["ok"]
+
+    background.run(_restore(billed, tmp_path))
+    bill("import", *files[:2])
+    assert [each["payer"] for each in bill("close", month.period)["invoices"]] == ["beta"]
+    assert "is void" in refusal(files[2])
+    assert billed.rows("settlement") == settlement
+
+
 def test_restoring_one_backup_twice_reuses_no_number_and_hides_no_invoice(
     billed: BilledMonth, tmp_path: Path, background: BackgroundLoop
 ) -> None:
-    clock = SystemClock()
-
-    async def restore() -> None:
-        await billed.servers.close()
-        shutil.rmtree(tmp_path / "state")
-        shutil.copytree(tmp_path / "backup", tmp_path / "state")
-        store = open_store(f"sqlite:///{tmp_path}/state/store.sqlite")
-        generation = await start_generation(store, clock, "root", "test")
-        await store.close()
-        await billed.start()
-        second = generation.since_ms // 1000
-        await eventually(lambda: clock.now().utc_ms // 1000 > second, what="the next second")
-
     async def pull(after: int) -> list[Invoice]:
         async with billed.harness.client(BILLING) as client:
             return [each async for each, _ in client.metering.invoices(after=after)]
@@ -203,13 +276,11 @@ def test_restoring_one_backup_twice_reuses_no_number_and_hides_no_invoice(
     billed.harness.ok(
         "bill", "credit", "--payer=acme", "--amount=1EUR", "--reason=a", identity=BILLING
     )
-    background.run(billed.servers.close())
-    shutil.copytree(tmp_path / "state", tmp_path / "backup")
-    background.run(billed.start())
+    background.run(_back_up(billed, tmp_path))
     billed.close_month()
     seen = background.run(pull(0))
     for _ in range(2):
-        background.run(restore())
+        background.run(_restore(billed, tmp_path))
         assert background.run(pull(seen[-1].serial)) == []
         billed.close_month()
         seen += background.run(pull(seen[-1].serial))

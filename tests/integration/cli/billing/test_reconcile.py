@@ -45,12 +45,23 @@ def differences(billed: BilledMonth) -> set[tuple[str, str, str | None]]:
     return {(row["region"], row["reason"], row["task"]) for row in rows}
 
 
+def forgers(billed: BilledMonth, identity: str) -> list[str]:
+    status = json.loads(billed.harness.cli("status", "-o", "json", identity=identity).stdout)
+    return [
+        c["subject"] for c in status["conditions"] if c["name"] == "usage" and not c.get("passed")
+    ]
+
+
 def test_dropped_replayed_and_inflated_records(tmp_path: Path, background: BackgroundLoop) -> None:
     # Region `eu` drops one minute of its first task and all records of its last one.
     month = month_with({"eu": lambda b: b[2:-15], "us": lambda b: [*b, b[0]], "asia": inflate})
     task = [month.observation(n).grant.task for n in range(12)]
     with billed_month(month, tmp_path, background) as billed:
+        billed.bill("usage")  # A report rates the logs at once.
+        assert forgers(billed, "admin/root") == ["regions/asia", "regions/us"]
+        assert forgers(billed, "us:operator/uma") == ["regions/us"]
         billed.close_month()
+        assert forgers(billed, "admin/root") == []
         assert differences(billed) == {
             ("eu", "seq_gap", task[0]),
             ("eu", "missing_usage", task[0]),

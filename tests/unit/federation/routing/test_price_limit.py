@@ -1,4 +1,4 @@
-"""A task without a budget does not pay several times the usual price."""
+"""A task without `budget.per_hour` does not pay several times the usual price."""
 
 import json
 from dataclasses import replace
@@ -110,10 +110,13 @@ def test_only_regions_with_the_devices_count() -> None:
     assert accepted(harness, spec) == "ab"
 
 
-def test_a_task_waits_and_says_how_to_pay_more(capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("budget", [None, Budget(total=Money("EUR", 1_000))])
+def test_a_task_waits_and_says_how_to_pay_more(
+    budget: Budget | None, capsys: pytest.CaptureFixture[str]
+) -> None:
     harness = federation(tariff(cpu=0.04), tariff(cpu=3))
     harness.send_summary("a", classes=(make_node_class(free_cpu=0),))
-    task = harness.submit()
+    task = harness.submit(make_spec(budget=budget))
     assert not harness.place("b")
     plan = harness.core.explainer.explain(task, harness.clock.now())
     assert "--set 'budget.per_hour=3.00 EUR'" in plan.warnings[0]

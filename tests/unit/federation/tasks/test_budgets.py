@@ -74,6 +74,31 @@ def test_a_run_without_a_budget_is_granted_retroactively_after_an_outage(
     assert harness.state(task) is TaskState.RUNNING
 
 
+@pytest.mark.parametrize("budget", [None, total(100_000)])
+@pytest.mark.parametrize("is_connected", [True, False])
+@pytest.mark.parametrize(("stop_s", "billable_s"), [(30, 131), (50_000, 701)])
+def test_billing_ends_ten_minutes_after_a_cancel(
+    harness: CoreHarness, budget: Budget | None, is_connected: bool, stop_s: int, billable_s: int
+) -> None:
+    task = harness.run_task(make_spec(budget=budget))
+    (run,) = task.runs
+    harness.advance(100)
+    if not is_connected:
+        harness.disconnect()
+    harness.cancel(task)
+    cutoff_ms = harness.clock.now().utc_ms + 600_000
+    harness.clock.advance_ns(stop_s * 10**9)
+    assert observed(harness, run).billable_ms // 1_000 == billable_s
+    if not is_connected:
+        harness.restart()
+        harness.connect()
+    harness.update(task, RunState.STOPPING)
+    harness.end(task, Outcome.CANCELLED, run_ms=DAY_MS)
+    final = observed(harness, run)
+    assert final.ended
+    assert (final.billable_ms // 1_000, final.cutoff_ms) == (billable_s, cutoff_ms)
+
+
 def test_renewals_reach_a_day_ahead_and_never_past_the_budget(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(budget=total(100_000)))
     greedy = GrantRequest(task=str(task.name), epoch=task.epoch, needed_ms=2**62)

@@ -144,7 +144,7 @@ def test_devices_in_a_lost_region_are_released_with_its_lease(policy: OnDisconne
     if policy is OnDisconnect.STAY:
         harness.connect()
         harness.end(task, Outcome.SUPERSEDED, run_ms=100_000_000)
-        assert observed(harness, task.runs[0]).billable_ms >= 100_000_000
+        assert observed(harness, task.runs[0]).billable_ms // 60_000 == 10
         assert harness.core.quotas.usage(PROJECT).device_millis == 0
 
 

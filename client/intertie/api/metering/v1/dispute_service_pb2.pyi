@@ -13,10 +13,12 @@ class DisputeState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     DISPUTE_STATE_OPEN: _ClassVar[DisputeState]
     DISPUTE_STATE_CREDITED: _ClassVar[DisputeState]
     DISPUTE_STATE_REJECTED: _ClassVar[DisputeState]
+    DISPUTE_STATE_WITHDRAWN: _ClassVar[DisputeState]
 DISPUTE_STATE_UNSPECIFIED: DisputeState
 DISPUTE_STATE_OPEN: DisputeState
 DISPUTE_STATE_CREDITED: DisputeState
 DISPUTE_STATE_REJECTED: DisputeState
+DISPUTE_STATE_WITHDRAWN: DisputeState
 
 class Dispute(_message.Message):
     __slots__ = ("task", "number", "region", "project", "payer", "charge", "reason", "created_ms", "state", "answer", "credit_note")

@@ -78,14 +78,16 @@ class DisputeServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RejectDispute(self, request, context):
-        """Rejects the open disputes of a task. Idempotent.
+        """Rejects the open disputes of a task. A payer's call withdraws them. An operator's call only
+        answers them, and they stay open. Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def IssueCredit(self, request, context):
-        """Issues a signed credit note, and closes the disputes that it answers. Idempotent.
+        """Issues a signed credit note. Unless an operator calls, it closes the task's disputes.
+        Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -265,3 +265,17 @@ class ArchivedLog(_message.Message):
     size: int
     archived_size: int
     def __init__(self, origin: _Optional[str] = ..., size: _Optional[int] = ..., archived_size: _Optional[int] = ...) -> None: ...
+
+class ImportInvoiceRequest(_message.Message):
+    __slots__ = ("envelope",)
+    ENVELOPE_FIELD_NUMBER: _ClassVar[int]
+    envelope: bytes
+    def __init__(self, envelope: _Optional[bytes] = ...) -> None: ...
+
+class ImportInvoiceResponse(_message.Message):
+    __slots__ = ("number", "imported")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    IMPORTED_FIELD_NUMBER: _ClassVar[int]
+    number: str
+    imported: bool
+    def __init__(self, number: _Optional[str] = ..., imported: bool = ...) -> None: ...

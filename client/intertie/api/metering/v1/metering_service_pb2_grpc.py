@@ -101,6 +101,11 @@ class MeteringServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodResponse.FromString,
                 _registered_method=True)
+        self.ImportInvoice = channel.unary_unary(
+                '/intertie.api.metering.v1.MeteringService/ImportInvoice',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ImportInvoiceRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ImportInvoiceResponse.FromString,
+                _registered_method=True)
         self.PullInvoices = channel.unary_stream(
                 '/intertie.api.metering.v1.MeteringService/PullInvoices',
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesRequest.SerializeToString,
@@ -210,6 +215,14 @@ class MeteringServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ImportInvoice(self, request, context):
+        """Stores a signed invoice or credit note that a restore lost. Call it in the order of their
+        numbers, before any new one is issued. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def PullInvoices(self, request, context):
         """Streams signed invoices and credit notes, in the order of their numbers.
         """
@@ -291,6 +304,11 @@ def add_MeteringServiceServicer_to_server(servicer, server):
                     servicer.ClosePeriod,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodResponse.SerializeToString,
+            ),
+            'ImportInvoice': grpc.unary_unary_rpc_method_handler(
+                    servicer.ImportInvoice,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ImportInvoiceRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ImportInvoiceResponse.SerializeToString,
             ),
             'PullInvoices': grpc.unary_stream_rpc_method_handler(
                     servicer.PullInvoices,
@@ -656,6 +674,33 @@ class MeteringService(object):
             '/intertie.api.metering.v1.MeteringService/ClosePeriod',
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ImportInvoice(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/ImportInvoice',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ImportInvoiceRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ImportInvoiceResponse.FromString,
             options,
             channel_credentials,
             insecure,

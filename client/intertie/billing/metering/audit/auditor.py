@@ -195,7 +195,8 @@ class Auditor:
         if observed is None:
             return None
         key = (record["grant_sha256"], record["meter"])
-        total = self._used[key] = self._used.get(key, 0) + record["quantity"]
+        quantity = record["quantity"] - observed.after_cutoff(record)
+        total = self._used[key] = self._used.get(key, 0) + quantity
         if total > observed.limit(key[1]):
             self._over.setdefault(key, seq)
         elif total < 0:
