@@ -277,6 +277,14 @@ def test_an_exhausted_budget_stops_the_service() -> None:
     assert world.harness.core.tasks.live == {}
 
 
+def test_a_replica_that_ignores_its_stop_is_billed_only_for_its_drain(world: World) -> None:
+    revision = world.deploy(service_spec(request_timeout=300_000), 6)
+    (replica,) = world.tasks()
+    world.harness.cancel(revision)
+    (reservation,) = world.harness.core.ledger.open_at(replica.region)
+    assert reservation.cutoff_ms == world.harness.clock.now().utc_ms + 900_000
+
+
 def test_crashed_replica_is_replaced_in_its_region(world: World) -> None:
     world.deploy(service_spec(), 6)
     (first,) = world.tasks()

@@ -20,6 +20,7 @@ from msgspec.structs import astuple
 from intertie.base.codec import decoder, encode
 from intertie.base.values import changed
 from intertie.billing.charges.database import Database, Write
+from intertie.billing.charges.usage import INFLATED
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
@@ -195,14 +196,14 @@ class ChargeStore:
         sql = "SELECT open_in, count(*) FROM disputes WHERE open_in <> '' GROUP BY open_in"
         return dict(map(tuple, await self._database.fetch(sql)))
 
-    async def open_quantities(self) -> Sequence[tuple[str, str, str, float]]:
-        """Sum the usage that no close covers by region, meter, and reason for a refusal or ""."""
+    async def open_findings(self) -> Sequence[tuple[str, str]]:
+        """Return the region and reason of refused or inflated usage that no close covers."""
         sql = (
-            "SELECT region, meter, CASE WHEN kind = 'refused' THEN sku ELSE '' END,"
-            " sum(CAST(quantity AS DOUBLE PRECISION)) FROM charge_totals WHERE label = ''"
-            " AND (period, part) >= ($1, $2) AND kind IN ('usage', 'refused') GROUP BY 1, 2, 3"
+            "SELECT DISTINCT region, sku FROM charge_totals WHERE label = ''"
+            " AND (period, part) >= ($1, $2) AND (kind = 'refused' OR sku = $3)"
+            " AND (records > 0 OR CAST(quantity AS NUMERIC) > 0)"
         )
-        return await self._database.fetch(sql, *await self.first_open())
+        return await self._database.fetch(sql, *await self.first_open(), INFLATED)
 
     async def terms(self, period: str) -> SettlementTerms:
         """Return the settlement terms at a period's first invoice, or else the current ones.

@@ -28,6 +28,9 @@ RUN_TIMES = ("useful_ms", "staging_ms", "lost_ms", "reclaimed_ms")
 """The fields of a run_end that become charges of class INFO, with the field's name as SKU."""
 PREPARATION_CPU = "preparation_core_ms"
 """The SKU of the charges of class INFO that count the CPU time of preparations."""
+INFLATED = "inflated"
+"""The SKU of class INFO for the part of `over_grant` that a slow stop does not explain."""
+_SLOW_STOP_S = 30
 _DATES = ("start_ms", "end_ms", "lost_end_ms")
 _MAX_RUN_MS = 10 * 366 * 24 * HOUR_MS
 
@@ -174,6 +177,8 @@ class GrantUsage:
             yield key, bucket, ChargeKind.CORRECTION, billed - min(usage, limit)
             yield key, bucket, ChargeKind.CREDIT, -min(wanted, billed)
             yield key, bucket, "over_grant", max(net - limit, 0)
+            tolerated = self.observed.grant.resources[bucket.meter] * _SLOW_STOP_S
+            yield key, bucket, INFLATED, max(net - limit - tolerated, 0)
             yield key, bucket, "below_zero", max(-net, 0)
 
     def _check_repeated(self, record: Record) -> str:
@@ -270,7 +275,7 @@ def _kind_and_sku(name: str, bucket: _Bucket) -> tuple[ChargeKind, str]:
     """Classify a key of `_Bucket.charged`."""
     if isinstance(name, ChargeKind):
         return name, bucket.sku
-    return ChargeKind.REFUSED, name
+    return ChargeKind.INFO if name == INFLATED else ChargeKind.REFUSED, name
 
 
 def _add_interval(edges: list[int], start: int, end: int) -> bool:

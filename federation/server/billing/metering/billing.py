@@ -27,9 +27,8 @@ from intertie.model.days import day_of
 from intertie.model.states import RegionState
 
 RATING_INTERVAL_S = 30.0
-_INNOCENT_REFUSALS = ("after_cancel", "seq_gap", "below_zero")
-_OVER_GRANT_SHARE = 0.01
-"""An honest region exceeds a grant slightly if a run is slow to stop."""
+_INNOCENT_REFUSALS = ("after_cancel", "seq_gap", "below_zero", "over_grant")
+"""Honest regions have these too. A large `over_grant` is also reported as `inflated`."""
 _log = logger(__name__)
 
 
@@ -136,16 +135,10 @@ class Billing:
 
     async def forged_usage(self) -> dict[str, set[str]]:
         """Return why records were refused as false since the last close, by member region."""
-        rows = await self.store.open_quantities()
-        billed = {(region, meter): total for region, meter, reason, total in rows if not reason}
         members = {record.id for record in self._regions() if not _is_gone(record)}
         found: dict[str, set[str]] = {}
-        for region, meter, reason, total in rows:
-            if reason == "over_grant" and total <= _OVER_GRANT_SHARE * billed.get(
-                (region, meter), 0
-            ):
-                continue
-            if reason and reason not in _INNOCENT_REFUSALS and region in members:
+        for region, reason in await self.store.open_findings():
+            if reason not in _INNOCENT_REFUSALS and region in members:
                 found.setdefault(region, set()).add(reason)
         return found
 

@@ -80,3 +80,20 @@ async def test_postgres_and_sqlite_agree(
     assert all(found)
     assert found == await results("memory:")
     await (await open_charge_store(postgres_url)).close()  # The tables exist already.
+
+
+async def test_a_close_is_adopted_from_a_replay_in_sqlite(postgres_url: str) -> None:
+    month = Month(tasks=1, tamper=lambda _, bodies: list(bodies) * 2)
+    store = await open_charge_store(postgres_url)
+    replayed = await open_charge_store("memory:")
+    try:
+        await month.rate(store)
+        await month.rate(replayed)
+        assert list(map(tuple, await store.open_findings())) == [("eu", "duplicate_rid")]
+        await close_period(replayed, month.period, month.issuer, month.start_ms, early=True)
+        await store.adopt(await store.version(), replayed, await anext(replayed.invoices()))
+        assert [c async for c in store.charges()] == [c async for c in replayed.charges()]
+        assert await store.closes() == await replayed.closes()
+    finally:
+        await store.close()
+        await replayed.close()

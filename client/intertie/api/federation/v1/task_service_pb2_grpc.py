@@ -250,7 +250,7 @@ class TaskServiceServicer(object):
     def FenceRun(self, request, context):
         """Force-fences the latest run of a task: the caller attests that its processes are dead, so that
         the task can be rescheduled. Fails if there is evidence that the run is alive. A user attests
-        nothing, so that run stays billable until its end is known. Callers: the project, administrators.
+        nothing, so that run stays billable for 10 minutes. Callers: the project, administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
