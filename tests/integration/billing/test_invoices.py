@@ -402,7 +402,7 @@ async def test_an_old_invoice_with_a_late_cancel_credit_verifies(
     cpu, memory = invoice.sums()
     credit = changed(cpu, kind=ChargeKind.CREDIT, sku=f"{CPU}/late_cancel")
     for nanos, is_valid in ((-(10**8), True), (10**8, False)):
-        old = invoice.with_sums([cpu, changed(credit, pricing_nanos=nanos), memory], ())
+        old = invoice.with_sums([changed(credit, pricing_nanos=nanos), cpu, memory], ())
         assert ((await verify(month, old, tmp_path)).errors == []) == is_valid
 
 

@@ -34,7 +34,7 @@ from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
 from intertie.billing.metering.log.trust import Trust
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.metering.verify import HiddenLeaf, Leaf, check_head, check_root, hash_of
-from intertie.billing.pricing.charges import Charge, ChargeKind, sum_by_line
+from intertie.billing.pricing.charges import Charge, ChargeKind
 from intertie.billing.pricing.invoice import (
     PAYLOAD_TYPE,
     CreditOrder,
@@ -134,11 +134,7 @@ class InvoiceVerifier:
                 refused = [c async for c in store.totals(close.period, kinds=[ChargeKind.REFUSED])]
             finally:
                 await store.close()
-        # Version 0.4 credited late cancels. Those lines favour the payer, and are taken as signed.
-        if credited := [
-            c for c in invoice.sums() if c.sku.endswith("/late_cancel") and c.cost <= 0
-        ]:
-            expected = invoice.with_sums(sum_by_line(expected.sums() + credited), invoice.draws)
+        expected = _with_late_cancel_credits(invoice, expected)
         refused = [charge for charge in refused if charge.part == close.part]
         return InvoiceVerdict(_differences(invoice, expected), describe_refused(refused))
 
@@ -183,6 +179,15 @@ class InvoiceVerifier:
 
 def _only_marked(leaf: Leaf, mark: bytes) -> Leaf:
     return HiddenLeaf(leaf_hash(leaf)) if isinstance(leaf, bytes) and mark not in leaf else leaf
+
+
+def _with_late_cancel_credits(stated: Invoice, expected: Invoice) -> Invoice:
+    """Add the credits of version 0.4. They favour the payer, and are taken as they are signed."""
+    sums = expected.sums()
+    for at, line in enumerate(stated.sums()):
+        if line.sku.endswith("/late_cancel") and line.cost <= 0:
+            sums.insert(at, line)
+    return stated.with_sums(sums, stated.draws) if len(sums) > len(expected.lines) else expected
 
 
 async def _credit_errors(note: Invoice, order: CreditOrder, store: ChargeStore) -> list[str]:

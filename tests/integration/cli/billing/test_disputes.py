@@ -103,9 +103,8 @@ def test_dispute_is_credited_once_and_all_totals_agree(
 
     bill(ACME, "metering", "pull", str(tmp_path / "logs"))
     for each in bill(ACME, "invoices")["invoices"]:
-        (file := tmp_path / "note.json").write_text(
-            json.dumps(bill(ACME, "invoice", each["number"]))
-        )
+        file = tmp_path / "note.json"
+        file.write_text(json.dumps(bill(ACME, "invoice", each["number"])))
         assert bill(ACME, "verify", str(file), "--logs", str(tmp_path / "logs"))["ok"]
     background.run(_assert_documents_follow_schemas(billed))
 

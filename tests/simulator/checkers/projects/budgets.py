@@ -189,6 +189,8 @@ class BudgetChecker(Checker):
             recorded[record.get("grant_sha256", "")] += record["quantity"]
         for digest, reservation in self._reservations.items():
             granted_ms = reservation.granted_ms
+            if reservation.cutoff_ms and granted_ms == reservation.max_ms:
+                continue  # Its cancel arrived too late, and the operator bears the rest.
             is_unkillable = (reservation.task, reservation.epoch) in self._unkillable
             # The federation settles a preparation before its region notices a lost session.
             is_cut_off = is_preparation(reservation.epoch) and self._has_faults
