@@ -87,9 +87,9 @@ class EffectDispatcher:
                     self._scan(effect)
                 case CloseSession():
                     self._disconnect(effect)
-                case FederationAlarm(kind=kind, message=message, region=region):
+                case FederationAlarm(kind=kind, message=message, region=region, cause=cause):
                     self._metrics.counter(ALARMS, kind).inc()
-                    _log.error(f"ALARM: {kind}", error=message, region=region)
+                    _log.error(f"ALARM: {kind}", error=message, region=region, exc_info=cause)
                 case PublishMark(mark=mark):
                     self._save_mark(mark)
                 case CircuitBreakerChanged():

@@ -74,6 +74,7 @@ def replacement_for(event: events.MessageReceived) -> events.MessageReceived | N
         failure_class=FailureClass.INTERNAL,
         cause=Party.TASK,
         message=REPORT_FAILED,
+        started_ms=update.started_ms,
         run_ms=update.run_ms,  # It counts against the task's budget.
     )
     return changed(event, message=failed)

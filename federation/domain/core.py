@@ -45,6 +45,7 @@ from federation.domain.restore.federation_resync import FederationResync
 from federation.domain.restore.generation import GENERATION, Generation, Generations
 from federation.domain.restore.region_resync import RegionResync
 from federation.domain.restore.resync_tracker import ResyncTracker
+from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HistoryWriter
 from federation.domain.routing.latency import UNMEASURED, Latencies
@@ -172,6 +173,7 @@ class FederationCore:
         self.blob_usage = BlobUsage()
         self.timing = timing
         self.router = router = Router(fleet, timing, rng)
+        router.errors = RoutingErrors(lambda: effects.writes)
         router.prices = prices or Prices()
         router.price_limits.records = registry.records
         router.latencies = latencies
@@ -573,6 +575,8 @@ class FederationCore:
         """When the next `Tick` is needed (boot_ns), or None if no timer is running."""
         if self.generations.read_only_reason:
             return None
+        if self.router.errors.has_tasks:
+            return self.effects.now.boot_ns
         return earliest(
             self.queue.deadline,
             self._planner.deadline,
@@ -606,6 +610,7 @@ class FederationCore:
         if self._tariffs.is_pending:
             self._tariffs.announce()
         self._dispatch(event)
+        self._enqueuer.hold_unroutable()
         self.trust.reconcile()
         self.copies.reconcile()  # A task that can use a copy does not wait for its checkpoint.
         for task_id in self.checkpoints.reconcile():

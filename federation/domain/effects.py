@@ -142,12 +142,13 @@ class CloseSession(Value, frozen=True, gc=True, kw_only=True):
     error: IntertieError
 
 
-class FederationAlarm(Value, frozen=True, kw_only=True):
+class FederationAlarm(Value, frozen=True, kw_only=True, gc=True):
     """Report a problem that needs an operator. `kind` is the label of the alarm metric."""
 
     kind: str
     message: str
     region: str = ""
+    cause: Exception | None = None
 
 
 class PublishMark(Value, frozen=True, kw_only=True):
@@ -182,6 +183,8 @@ class EffectBuffer:
     def __init__(self, now: Now, session_of: Callable[[str], int], *, is_shared: bool) -> None:
         self.now = now
         self.is_shared = is_shared
+        self.writes = 0
+        """The number of rows written since the start."""
         self._session_of = session_of
         self._effects: list[Effect] = []
 
@@ -208,6 +211,7 @@ class EffectBuffer:
 
     def write_global(self, kind: str, key: str, value: object) -> None:
         """Store a row that belongs to no task."""
+        self.writes += 1
         self._effects.append(Write(GLOBAL_SHARD, kind, key, value))
 
     def erase_global(self, kind: str, key: str) -> None:
@@ -218,6 +222,7 @@ class EffectBuffer:
         self, task_id: str, kind: str, key: str, value: object, scope: str = "", order: str = ""
     ) -> None:
         """Store a row in the shard of a task. Lists select by `scope` and sort by `order`."""
+        self.writes += 1
         self._effects.append(Write(shard_of_id(task_id), kind, key, value, scope, order))
 
     def erase_with_task(self, task_id: str, kind: str, key: str) -> None:

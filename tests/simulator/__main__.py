@@ -5,7 +5,7 @@ import sys
 from collections.abc import Sequence
 
 from tests.simulator.swarm.fuzz import fuzz, replay, report
-from tests.simulator.swarm.generate import generate_plan
+from tests.simulator.swarm.generate import plan_of
 
 EXIT_VIOLATED = 1
 
@@ -34,7 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.command == "fuzz":
         seeds = range(options.first_seed, options.first_seed + options.seeds)
         return EXIT_VIOLATED if fuzz(seeds, jobs=options.jobs, write=_print_line).failed else 0
-    result = replay(generate_plan(options.seed), _print_line, trace=options.trace)
+    result = replay(plan_of(options.seed), _print_line, trace=options.trace)
     if result.violations:
         report(result, _print_line, shrink_plan=options.shrink)
     return EXIT_VIOLATED if result.violations else 0

@@ -281,6 +281,6 @@ def safe(chances: dict[str, float], work_h: float, waited_h: float) -> set[str]:
     result = set()
     for region, chance in chances.items():
         more = chance - min(chances.values())
-        if more <= 0.05 or work_h * more <= waited_h:
+        if more <= 0.05 or min(work_h * more, 24) <= waited_h:
             result.add(region)
     return result

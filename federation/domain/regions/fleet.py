@@ -27,7 +27,7 @@ class FleetMember(Value, frozen=True, kw_only=True):
 
     `session` is 0 while it is disconnected. `inflight` counts assignments since its last summary.
     `inventory_id` identifies the last inventory request. `is_unknown` is set once it has been
-    unreachable for `unknown_after_ms`.
+    unreachable for `unknown_after_ms`. Without a summary, `summary_ns` is when it first connected.
     """
 
     hello: RegionHello
@@ -86,7 +86,9 @@ class Fleet:
         assert session > 0, "session 0 means disconnected"
         before = self.members.get(hello.region)
         assert before is None or session > before.session, "session numbers must increase"
-        member = FleetMember(hello=hello, session=session, last_seen_ns=now.boot_ns)
+        member = FleetMember(
+            hello=hello, session=session, last_seen_ns=now.boot_ns, summary_ns=now.boot_ns
+        )
         if before is not None and before.hello.incarnation == hello.incarnation:
             # A scheduler that reloads its state keeps its incarnation, but counts from 1 again.
             summary = before.summary and changed(before.summary, revision=0)

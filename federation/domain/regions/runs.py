@@ -41,7 +41,13 @@ from intertie.model.token import Epoch, Token
 _PERMANENT_REJECTIONS = frozenset({"RESIDENCY_VIOLATION"})
 """Rejections that exclude the region. Lending rules can change, so a filter handles those."""
 _FAILING_REJECTIONS = {"PAYLOAD_INVALID": FailureClass.USER, "INTERNAL": FailureClass.INTERNAL}
-"""Rejections that fail the task, because the next region would have the same problem."""
+"""Rejections that fail the task if a second region agrees, or no other region is left."""
+_START_FAILURES = frozenset({FailureClass.INTERNAL, FailureClass.ENVIRONMENT})
+"""Failures that count as a refusal if they happen before the program starts."""
+_RECONNECT_BACKOFF = 9
+"""Gives other regions and their nodes about a minute to reconnect before a refusal is final."""
+_CLOCK_ERROR_MS = 600_000
+"""How much longer than the federation has observed a run may claim to have lasted."""
 
 
 class RunTracker:
@@ -80,20 +86,40 @@ class RunTracker:
         primary = lifecycle.with_primary_run(task, run)
         reason = shortened(ack.reason, MAX_NAME_BYTES)
         message = shortened(ack.message, MAX_MESSAGE_BYTES)
-        after = lifecycle.reject_run(primary, reason, message, now.utc_ms)
+        failure = _FAILING_REJECTIONS.get(ack.reason)
+        after = lifecycle.reject_run(primary, reason, message, failure, now.utc_ms)
         if ack.reason in _PERMANENT_REJECTIONS and not after.is_final:
             after = lifecycle.exclude_region(after, region)
-        if ack.reason in _FAILING_REJECTIONS and after.state is TaskState.PENDING:
+        if failure and after.state is TaskState.PENDING and self._is_final_refusal(after):
             after = lifecycle.transition(
                 after,
                 TaskState.FAILED,
                 now.utc_ms,
-                failure_class=_FAILING_REJECTIONS[ack.reason],
+                failure_class=failure,
                 message=message,
                 region=region,
             )
-        self._router.rejections.record(self._router.classes.of_task(after), region, now.boot_ns)
         self._tasks.update(task, after, "REJECTED", message, actor=region)
+        if task.state is not TaskState.CANCELLING:
+            self._record_refusal(after, region, reason)
+
+    def _is_final_refusal(self, task: Task) -> bool:
+        """Return whether a second region agrees with the last run's refusal, or none is left."""
+        last = task.runs[-1]
+        for run in reversed(task.runs):
+            if run.started_ms or run.n <= task.retried_run:
+                break
+            if run.region != last.region and run.failure_class is last.failure_class:
+                return True
+        others = self._router.alternatives(task, last.region, self._effects.now)
+        if others and task.state is TaskState.PENDING and task.backoff < _RECONNECT_BACKOFF:
+            return False
+        return not any(others.values())
+
+    def _record_refusal(self, task: Task, region: str, reason: str) -> None:
+        scheduling_class = self._router.classes.of_task(task)
+        now_ns = self._effects.now.boot_ns
+        self._router.refusals.record(scheduling_class, region, reason, task.backoff, now_ns)
 
     def on_update(self, region: str, update: RunUpdate) -> None:
         """Apply an update, which holds the full state of a run."""
@@ -109,6 +135,9 @@ class RunTracker:
         if self._is_out_of_order(region, task.id, update):
             return
         update = self._without_forged_checkpoint(task, update)
+        update = _with_possible_durations(update, self._effects.now.utc_ms - run.assigned_ms)
+        if update.started_ms and not run.started_ms:
+            self._router.refusals.on_run_started(region)
         if fallback := explain_fallback(task, run, update):
             self._tasks.record_event(task, task, "CHECKPOINT_FALLBACK", fallback, actor=region)
         if update.state is RunState.ENDED:
@@ -172,8 +201,13 @@ class RunTracker:
         primary = self._resync.with_lost_cancel(lifecycle.with_primary_run(task, run), update)
         recovery = choose_recovery(primary, update, self._router, self._effects.now)
         after = lifecycle.end_run(primary, update, recovery, now_ms)
+        is_refusal = _has_failed_to_start(run, update)
+        if is_refusal and after.state is TaskState.HELD and not self._is_final_refusal(after):
+            # One broken region must not use up the attempts of a task that another could run.
+            update = changed(update, outcome=Outcome.REJECTED, placements=1, failures=())
+            after = lifecycle.end_run(primary, update, recovery, now_ms)
         if update.outcome is Outcome.REJECTED and not after.is_final:
-            after = lifecycle.exclude_region(after, region)  # A node's own check rejected it.
+            after = lifecycle.exclude_region(after, region)
         texts = explain_retries(task, run, update), explain_end(run, update, recovery, after)
         reason, detail = str(update.outcome), " ".join(filter(None, texts))
         hourly_nanos = self.settle(region, update, is_current=True)
@@ -190,6 +224,8 @@ class RunTracker:
         notes = [f"run {other.n} at {other.region} is superseded" for other in superseded]
         message = "; ".join(text for text in (detail, *notes) if text)
         self._tasks.update(task, after, reason, message, actor=region)
+        if is_refusal or update.outcome is Outcome.REJECTED:
+            self._record_refusal(after, region, update.failure_class or Outcome.REJECTED)
         self._effects.send(region, RunClosed(task=update.task, token=update.token))
         for other in superseded:
             self.stop_stale_run(other.region, update.task, other.token, other.state)
@@ -221,7 +257,9 @@ class RunTracker:
         task = self._tasks.live.get(TaskName.parse(update.task).id)
         if task is None or update.checkpoint is None:
             return
-        after = lifecycle.accept_late_checkpoint(task, region, update, self._effects.now.utc_ms)
+        now_ms = self._effects.now.utc_ms
+        limited = _with_possible_durations(update, now_ms - task.created_ms)
+        after = lifecycle.accept_late_checkpoint(task, region, limited, now_ms)
         if after is task:
             return
         self._tasks.update(task, after, "CHECKPOINT_RECOVERED", actor=region)
@@ -278,3 +316,24 @@ class RunTracker:
                 self._ledger.keep_ahead(reservation, now)
             elif not is_current and not is_listed:
                 self._ledger.settle(reservation, now, run_ms=None, retroactive=False)
+
+
+def _has_failed_to_start(run: Run, update: RunUpdate) -> bool:
+    has_run = run.started_ms or update.started_ms or update.useful_ms or update.lost_ms
+    is_failed = update.outcome is Outcome.FAILED and update.failure_class in _START_FAILURES
+    return is_failed and not has_run
+
+
+def _with_possible_durations(update: RunUpdate, elapsed_ms: int) -> RunUpdate:
+    """Limit reported durations, which feed the history and the task's place in other queues."""
+    max_ms = max(0, elapsed_ms) + _CLOCK_ERROR_MS
+    started_ms = update.started_ms and max(update.started_ms, update.ended_ms - max_ms)
+    return changed(
+        update,
+        started_ms=started_ms,
+        useful_ms=min(update.useful_ms, max_ms),
+        lost_ms=min(update.lost_ms, max_ms),
+        reclaimed_ms=min(update.reclaimed_ms, max_ms),
+        staging_ms=min(update.staging_ms, max_ms),
+        billed_staging_ms=min(update.billed_staging_ms, max_ms),
+    )

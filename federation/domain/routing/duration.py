@@ -23,6 +23,8 @@ ASSUMED_BANDWIDTH = 125_000_000.0
 SPREAD_GANG_SLOWDOWN = 1.25
 """The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
+MAX_ESTIMATE_MS = 10 * 365 * 24 * HOUR_MS
+"""Limits each estimate, because the product of valid inputs can be millions of years."""
 
 
 class TimeEstimate(Value, frozen=True):
@@ -37,7 +39,8 @@ class TimeEstimate(Value, frozen=True):
     def total_ms(self, wait_ms: float) -> float:
         """Return E for a given wait."""
         assert wait_ms >= 0, "a wait cannot be negative"
-        return wait_ms + self.transfer_ms + self.run_ms * self.rework + self.interruption_ms
+        total_ms = wait_ms + self.transfer_ms + self.run_ms * self.rework + self.interruption_ms
+        return min(total_ms, MAX_ESTIMATE_MS)
 
     def miss_probability(self, wait_ms: float, deadline_ms: float) -> float:
         """Return the probability of missing a deadline (log-normal, wider with assumptions)."""
@@ -54,14 +57,16 @@ def without_preferred_topology(estimate: TimeEstimate) -> TimeEstimate:
     return changed(estimate, rework=estimate.rework * SPREAD_GANG_SLOWDOWN, assumed=assumed)
 
 
-def meets_deadline(scheduling_class: SchedulingClass, estimate: TimeEstimate) -> bool:
-    """Return whether a run that starts now is expected to succeed before the task's deadline.
+def stated_run_ms(scheduling_class: SchedulingClass, node: NodeClass | None) -> float:
+    """Return the task's own `estimate.duration`, scaled by data sheets, or 0 if it has none.
 
-    This is always true if the duration is only a guess.
+    Filters use only this duration. Nothing that other tenants, nodes or regions report affects it.
     """
-    if not scheduling_class.deadline_ms or scheduling_class.work.is_guess:
-        return True
-    return estimate.total_ms(0.0) <= scheduling_class.deadline_ms
+    if scheduling_class.work.source != "estimate":
+        return 0.0
+    without_measurements = node and changed(node, tags={})
+    speed, _ = speed_of(scheduling_class, without_measurements)
+    return min(scheduling_class.work.ms / speed, MAX_ESTIMATE_MS)
 
 
 def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
@@ -70,14 +75,10 @@ def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
     return (known, False) if known else (ASSUMED_BANDWIDTH, True)
 
 
-def speed_of(
-    scheduling_class: SchedulingClass, node: NodeClass | None, facts: RoutingInputs
-) -> tuple[float, bool]:
+def speed_of(scheduling_class: SchedulingClass, node: NodeClass | None) -> tuple[float, bool]:
     """Return a node's speed relative to the task's estimate, and whether it is assumed.
 
-    The speed comes from finished runs of this kind on both device models. Compute units are the
-    fallback, because some workloads run faster on an older card. A variant's declared speed
-    already includes its hardware.
+    The speed comes from compute units. A variant's declared speed already includes its hardware.
     """
     if scheduling_class.speed:
         return scheduling_class.speed, False
@@ -85,15 +86,7 @@ def speed_of(
     is_reference = scheduling_class.work.on and model_matches((scheduling_class.work.on,), model)
     if not model or not scheduling_class.requests[0].devices or is_reference:
         return 1.0, False
-    on_node = facts.history.speed(scheduling_class.kind, model)
-    on_reference = (
-        facts.history.speed(scheduling_class.kind, scheduling_class.work.on)
-        if scheduling_class.work.on
-        else None
-    )
-    if on_node is None or (scheduling_class.work.on and on_reference is None):
-        return (node and relative_speed(node, scheduling_class.work.on)) or 1.0, True
-    return on_node.value / (on_reference.value if on_reference is not None else 1.0), False
+    return (node and relative_speed(node, scheduling_class.work.on)) or 1.0, True
 
 
 def lending_ends_ms(summary: Summary | None) -> int:
@@ -119,13 +112,13 @@ def estimate_time(
     bandwidth, is_assumed = bandwidth_of(region, facts)
     if transfer_bytes and is_assumed:
         assumed.append("bandwidth 1 Gbit/s")
-    speed, is_assumed = speed_of(scheduling_class, node, facts)
+    speed, is_assumed = speed_of(scheduling_class, node)
     if is_assumed:
         by_units = f"{speed:.2g} times the speed of {scheduling_class.work.on}, by compute units"
         assumed.append("average speed" if speed == 1.0 else by_units)
     if scheduling_class.work.is_guess:
         assumed.append(f"duration {_format_duration(scheduling_class.work.ms)}")
-    run_ms = scheduling_class.work.ms / speed
+    run_ms = min(scheduling_class.work.ms / speed, MAX_ESTIMATE_MS)
     assert run_ms > 0, "the run time must be positive"
     interval_ms = scheduling_class.checkpoint_ms or run_ms
     rate = facts.history.reliability(region, scheduling_class.kind, facts.now.utc_ms).rate
@@ -137,7 +130,7 @@ def estimate_time(
     )
     rework = 1.0 + write_overhead + rate * (interval_ms / 2 + restart_ms) / HOUR_MS
     assert rework >= 1.0, "rework cannot shorten a run"
-    transfer_ms = staging_ms(scheduling_class.inputs, region, bandwidth)
+    transfer_ms = min(staging_ms(scheduling_class.inputs, region, bandwidth), MAX_ESTIMATE_MS)
     interruption_ms = 0.0
     if 0 < ends_ms < transfer_ms + run_ms * rework:
         lost_ms = (

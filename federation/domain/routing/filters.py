@@ -8,7 +8,7 @@ compares the two. Add a new filter in both places.
 from collections.abc import Callable
 
 from federation.domain.regions.fleet import FleetMember
-from federation.domain.routing.duration import estimate_time, lending_ends_ms, meets_deadline
+from federation.domain.routing.duration import stated_run_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import format_classes, format_domains, format_request
 from federation.domain.routing.latency import Estimated, round_trip
@@ -211,7 +211,7 @@ def _budget(s: FilterInput) -> tuple[str, str, bool] | Check:
     ]
     need = "at most " + " and ".join(bounds)
     (request,) = s.scheduling_class.requests
-    run_ms = estimate_time(s.scheduling_class, s.region, s.node, s.facts).run_ms
+    run_ms = stated_run_ms(s.scheduling_class, s.node) or s.scheduling_class.work.ms
     prices = s.facts.prices.of(s.region, s.scheduling_class.price_epoch)
     price = quote(request, prices, run_ms, s.member.classes, s.scheduling_class.priority)
     if price.total is None or price.per_hour is None:
@@ -249,13 +249,9 @@ def _deadline(s: FilterInput) -> tuple[str, str, bool]:
     deadline_ms = s.scheduling_class.deadline_ms
     if not deadline_ms:
         return "any", "-", True
-    ends_ms = lending_ends_ms(s.member.summary)
-    estimate = estimate_time(s.scheduling_class, s.region, s.node, s.facts, ends_ms)
-    have = format_millis(round(estimate.total_ms(0.0)))
-    if s.scheduling_class.work.is_guess:
-        have += " (assumed)"
-    need = f"success within {format_millis(deadline_ms)}"
-    return need, have, meets_deadline(s.scheduling_class, estimate)
+    run_ms = stated_run_ms(s.scheduling_class, s.node)
+    have = format_millis(round(run_ms)) if run_ms else "no `estimate.duration` to check"
+    return f"success within {format_millis(deadline_ms)}", have, run_ms <= deadline_ms
 
 
 FILTERS: tuple[RoutingFilter, ...] = (

@@ -1,8 +1,8 @@
-"""Statistics from finished runs: reliability of regions, duration of named work, device speed.
+"""Statistics from finished runs: the reliability of regions, and the duration of named work.
 
 Counts decay with a half-life of seven days, so a region can recover its rating. Errors in the
 user's program do not count against a region. Only small aggregates are kept; `history_writer.py`
-stores them.
+stores them. Many parties feed these numbers, so they rank regions and never exclude one.
 """
 
 import math
@@ -45,9 +45,9 @@ _FAILED = frozenset({Outcome.FAILED, Outcome.LOST, Outcome.EVICTED, Outcome.RECL
 class HistoryRecord(Value, frozen=True, kw_only=True):
     """The aggregate for one key, as of `at_ms` (UTC). All values decay at the same rate.
 
-    The keys are `keeps/REGION/KIND` (reliability), `takes/KIND/PROJECT/NAME` (duration) and
-    `speed/KIND/MODEL`. `good` and `bad` count runs, and `hours` is their run time. `log_sum` and
-    `log_squares` sum the natural logarithms of durations in ms or of speed ratios.
+    The keys are `keeps/REGION/KIND` (reliability) and `takes/KIND/PROJECT/NAME` (duration).
+    `good` and `bad` count runs, and `hours` is their run time. `log_sum` and `log_squares` sum the
+    natural logarithms of durations in ms.
     """
 
     key: str
@@ -116,9 +116,9 @@ class RunHistory:
         assert record.good >= 0 <= record.bad, "counts cannot be negative"
         self._records[record.key] = record
 
-    def take_changed(self) -> list[HistoryRecord]:
-        """Return the records that have changed since the last call."""
-        changed = [self._records[key] for key in sorted(self._changed) if key in self._records]
+    def take_changed(self) -> dict[str, HistoryRecord | None]:
+        """Return the records that have changed since the last call. An evicted one is None."""
+        changed = {key: self._records.get(key) for key in sorted(self._changed)}
         self._changed.clear()
         return changed
 
@@ -130,12 +130,9 @@ class RunHistory:
     # --- learning --------------------------------------------------------------------------------
 
     def record_run(
-        self, run: Run, *, kind: Kind, name: str, model: str, now_ms: int, speed: float = 0.0
+        self, run: Run, *, kind: Kind, name: str, now_ms: int, speed: float = 0.0
     ) -> None:
-        """Record an ended run. `model` is its device model, or empty if it had no devices.
-
-        A run whose variant declares a `speed` counts as if at speed 1, and not for its model.
-        """
+        """Record an ended run. One whose variant declares a `speed` counts as if at speed 1."""
         assert run.outcome is not None, "the run has not ended"
         good = run.outcome is Outcome.SUCCEEDED
         ran_ms = run.ran_ms - run.billed_staging_ms  # Staging has its own estimate.
@@ -144,17 +141,14 @@ class RunHistory:
         for where in (run.region, ANYWHERE):
             self._add(f"keeps/{where}/{kind}", now_ms, good, ran_ms / 3.6e6)
         if good and ran_ms > 0 and name:
-            before = self.duration(kind, name)
             self._add(f"takes/{kind}/{name}", now_ms, True, 0.0, math.log(ran_ms * (speed or 1)))
-            if model and not speed and before is not None and before.value > 0:
-                ratio = math.log(before.value / ran_ms)
-                self._add(f"speed/{kind}/{model}", now_ms, True, 0.0, ratio)
 
     def _add(self, key: str, now_ms: int, good: bool, hours: float, log: float = 0.0) -> None:
         record = self._records.pop(key, HistoryRecord(key=key, at_ms=now_ms)).decayed(now_ms)
         if len(self._records) >= MAX_RECORDS:
             oldest = next(iter(self._records))
             del self._records[oldest]
+            self._changed.add(oldest)
             self._reliability.pop(oldest, None)
         self._records[key] = changed(
             record,
@@ -203,10 +197,6 @@ class RunHistory:
     def duration(self, kind: Kind, name: str) -> TypicalValue | None:
         """Return the median duration in ms of work with this name, assuming a log-normal."""
         return _typical(self._records.get(f"takes/{kind}/{name}"))
-
-    def speed(self, kind: Kind, model: str) -> TypicalValue | None:
-        """Return the speed of this kind of work on a device model, relative to its usual speed."""
-        return _typical(self._records.get(f"speed/{kind}/{model}"))
 
 
 def counts_against(run: Run) -> bool:

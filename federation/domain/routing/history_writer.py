@@ -34,7 +34,8 @@ class HistoryWriter:
         if run is None or run.outcome is None or had_ended:
             return
         now = self._effects.now
-        self._router.record_run(after, now)
+        with self._router.errors.contain():
+            self._router.record_run(after, now)
         if self.deadline is None and self._router.history.has_changes:
             self.deadline = now.boot_ns + FLUSH_INTERVAL_MS * NS_PER_MS
 
@@ -43,5 +44,8 @@ class HistoryWriter:
         if self.deadline is None or self._effects.now.boot_ns < self.deadline:
             return
         self.deadline = None
-        for record in self._router.history.take_changed():
-            self._effects.write_global(HISTORY, record.key, record)
+        for key, record in self._router.history.take_changed().items():
+            if record is None:
+                self._effects.erase_global(HISTORY, key)
+            else:
+                self._effects.write_global(HISTORY, key, record)

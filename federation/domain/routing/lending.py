@@ -60,8 +60,10 @@ def _accepts_model(request: ResourceRequest, models: Sequence[str]) -> bool:
 
 
 def _known_ms(scheduling_class: SchedulingClass) -> int:
+    """Return the duration that the task has stated or has already run, and not a learned one."""
     work = scheduling_class.work
-    return round(work.ms / (scheduling_class.speed or 1)) if work.source != "assumed" else 0
+    is_own = work.source in ("estimate", "ran")
+    return round(work.ms / (scheduling_class.speed or 1)) if is_own else 0
 
 
 def _needs_network(request: ResourceRequest) -> bool:

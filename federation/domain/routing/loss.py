@@ -8,6 +8,8 @@ probability of no failure during the work when the failure rate is itself uncert
 observed hours it is lower than the mean rate would suggest. The functions accept numbers or arrays.
 """
 
+import numpy as np
+
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.history import RegionReliability
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -17,6 +19,8 @@ from intertie.model.units import HOUR_MS
 
 RISK_TOLERANCE = 0.05
 """Differences in probability up to this value are ignored: no task waits for the safer region."""
+MAX_RISK_WAIT_MS = 24 * HOUR_MS
+"""Other parties affect the ratings, so they must not keep a long task waiting for weeks."""
 
 
 def loss_probability(share: N, failures: N, hours: N, work_ms: float, attempts: int) -> N:
@@ -49,5 +53,5 @@ def class_loss_probability(
 
 def risk_wait_ms(extra_risk: N, work_ms: float) -> N:
     """Return how long a task waits before it accepts an extra risk: the expected lost work."""
-    wait: N = (extra_risk > RISK_TOLERANCE) * work_ms * extra_risk
+    wait: N = np.minimum((extra_risk > RISK_TOLERANCE) * work_ms * extra_risk, MAX_RISK_WAIT_MS)
     return wait

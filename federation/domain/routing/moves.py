@@ -75,8 +75,9 @@ class Moves:
             task = self._tasks.live[task_id]
             # A withdrawn run uses no attempt, so this is the class that the task would return to.
             returned = changed(task, attempts=task.attempts - 1)
-            scheduling_class = self._router.classes.of_task(returned)
-            self._queue.add_movable(task_id, scheduling_class, self._effects.now.boot_ns)
+            with self._router.errors.contain():
+                scheduling_class = self._router.classes.of_task(returned)
+                self._queue.add_movable(task_id, scheduling_class, self._effects.now.boot_ns)
 
     def waited_ms(self, queue: ClassQueue) -> int:
         """Return the time since the first task of a class entered a region's queue, or 0.

@@ -6,6 +6,7 @@ a period of a tariff changes, and only those start times are compared.
 
 import math
 from collections.abc import Iterable, Iterator
+from itertools import islice
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
@@ -26,6 +27,8 @@ SAFETY_FACTOR, SAFETY_MS = 1.5, 60_000
 """A task starts while this multiple of its expected time, plus this time, is still left."""
 _HORIZON_MS = 7 * 24 * 3_600_000
 """Tariffs repeat weekly, so a longer wait gains nothing."""
+_MAX_CHANGES = 48
+"""Only the next changes of a tariff are compared. That is a day of half hours."""
 
 
 class StartOption(Value, frozen=True):
@@ -64,8 +67,10 @@ def possible_starts(
     run_ms, times = round(estimate.run_ms), {now_ms}
     if horizon_ms:
         schedule = facts.prices.of(region, scheduling_class.price_epoch).schedule
-        for change_ms, _, _ in schedule.split(now_ms, now_ms + horizon_ms + run_ms):
-            times |= {ms for ms in (change_ms, change_ms - run_ms) if 0 < ms - now_ms <= horizon_ms}
+        for shift_ms in (0, run_ms):  # The run starts at a change, or ends at one.
+            first_ms = now_ms + shift_ms
+            changes = schedule.split(first_ms, first_ms + horizon_ms + 1)
+            times.update(change_ms - shift_ms for change_ms, _, _ in islice(changes, _MAX_CHANGES))
     for at_ms in sorted(times):
         quote = quote_class(scheduling_class, variant, member, facts, estimate.run_ms, at_ms)
         score: float = quote.nanos

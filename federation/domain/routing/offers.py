@@ -15,6 +15,7 @@ import heapq
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from itertools import islice, takewhile
 
 from federation.domain.effects import EffectBuffer
@@ -104,21 +105,27 @@ class OfferRounds:
             if queue.round is not None and queue.round.until_ns <= now_ns:
                 self._on_timeout(queue, queue.round)
             if queue.round is None and queue.due_ns <= now_ns:
-                self._wait_for_off_peak(queue)
+                with self._contain_errors(queue):
+                    self._wait_for_off_peak(queue)
             if queue.round is not None or not (queue.tasks or queue.movable):
                 continue
             if not self._queue.is_active(queue):
                 continue
             if queue.due_ns <= now_ns:
-                self.update_order(queue)
-                due.append(queue)
+                with self._contain_errors(queue):
+                    self.update_order(queue)
+                    due.append(queue)
             elif queue.lacks_capacity and queue.tasks:
                 waiting.append(queue)
         if not due:
             return
         ahead = heapq.nsmallest(_MAX_CHECKED_AHEAD, waiting, key=self._order_key)
         for queue in sorted(due, key=self._order_key):
-            self._start(queue, ahead)
+            with self._contain_errors(queue):
+                self._start(queue, ahead)
+
+    def _contain_errors(self, queue: ClassQueue) -> AbstractContextManager[None]:
+        return self._router.errors.contain(queue.tasks, queue.movable)
 
     def on_offer(self, region: str, offer: Offer) -> None:
         """Add an offer to its round, or release it if the round is closed."""
@@ -191,9 +198,10 @@ class OfferRounds:
             and any(router.is_feasible(other.scheduling_class, r, now) for r in sample.regions)
         )
         for other in islice(competitors, MAX_CLASSES_AHEAD):
-            if (shared := self._sample(other, sample.regions)).regions:
-                self.update_order(other)
-                self._request(other, shared)
+            with self._contain_errors(other):
+                if (shared := self._sample(other, sample.regions)).regions:
+                    self.update_order(other)
+                    self._request(other, shared)
         self._request(queue, sample)
 
     def _sample(self, queue: ClassQueue, among: Sequence[str] = ()) -> RegionSample:
@@ -217,14 +225,13 @@ class OfferRounds:
     def _request(self, queue: ClassQueue, sample: RegionSample) -> None:
         assert queue.round is None, "a class has one round at a time"
         scheduling_class, now = queue.scheduling_class, self._effects.now
-        queue.round = round_ = OfferRound(
+        round_ = OfferRound(
             id=f"o{next(self._request_ids)}",
             regions=sample.regions,
             until_ns=now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
             sample=sample,
             preferred=self._asks_preferred(queue),
         )
-        self._by_round_id[round_.id] = queue
         request = OfferRequest(
             id=round_.id,
             resource_requests=scheduling_class.requests,
@@ -240,11 +247,14 @@ class OfferRounds:
         )
         facts = changed(self._router.facts(now), max_variants=len(scheduling_class.requests))
         for region in sample.regions:
-            self._outstanding[region] += 1
-            variants = self._router.variants_to_ask(
+            round_.variants[region] = self._router.variants_to_ask(
                 scheduling_class, region, facts, preferred=round_.preferred
             )
-            round_.variants[region] = variants
+        # The round opens only now, so that an error above leaves nothing to undo.
+        queue.round = round_
+        self._by_round_id[round_.id] = queue
+        for region, variants in round_.variants.items():
+            self._outstanding[region] += 1
             self._effects.send(region, for_variants(request, variants))
 
     def _has_spilled(self, queue: ClassQueue) -> bool:
@@ -271,9 +281,12 @@ class OfferRounds:
         for region in round_.regions:
             self._outstanding[region] -= 1
             assert self._outstanding[region] >= 0, "more offers than requests"
-        self._wait_for_off_peak(queue)  # Tasks may have arrived during the round.
         queue.blocked = None
-        parts, moved = self._move_runs(queue, self._rank(queue, round_))
+        parts: list[OfferPart] = []
+        moved = 0
+        with self._contain_errors(queue):
+            self._wait_for_off_peak(queue)  # Tasks may have arrived during the round.
+            parts, moved = self._move_runs(queue, self._rank(queue, round_))
         assigned = self._assign_tasks(queue, round_, parts)
         for region, offer in sorted(round_.offers.items()):
             count = assigned.get(region, 0)
@@ -296,7 +309,8 @@ class OfferRounds:
                 queue.preferred_empty_since_ns = queue.preferred_empty_since_ns or now_ns
             self._back_off(queue, *queue.blocked)
         else:
-            self._on_empty_round(queue, round_)
+            with self._contain_errors(queue):
+                self._on_empty_round(queue, round_)
         self._queue.end_round(queue)
 
     def _rank(self, queue: ClassQueue, round_: OfferRound) -> list[OfferPart]:
@@ -408,9 +422,10 @@ class OfferRounds:
             if queue.blocked is not None or round_.spec_bytes >= MAX_ROUND_SPEC_BYTES:
                 break
             task = live[id_]
-            if self._assign(task, part.region, round_.offers[part.region], decision_id):
-                count += 1
-                round_.spec_bytes += spec_size(spec_of(task))
+            with self._router.errors.contain([id_]):
+                if self._assign(task, part.region, round_.offers[part.region], decision_id):
+                    count += 1
+                    round_.spec_bytes += spec_size(spec_of(task))
         waits_long = part.wait_ms > REROUTE_MS and not part.preempts
         if waits_long and round_.sample.feasible > 1:
             for id_ in task_ids:

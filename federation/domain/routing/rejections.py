@@ -1,7 +1,7 @@
-"""Penalize regions that have recently rejected a scheduling class.
+"""Penalize regions that have recently had no offer for a scheduling class, or failed its runs.
 
 A penalized region is sampled less often but never excluded, because its state may have changed.
-Penalties decay and are not stored. A permanent rejection becomes an exclusion on the task instead.
+Penalties decay and are not stored. `refusals.py` handles regions that refuse an assigned run.
 """
 
 from collections.abc import Mapping

@@ -14,6 +14,7 @@ from federation.domain.routing import fitting, sampling
 from federation.domain.routing.duration import (
     estimate_time,
 )
+from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.facts import DeviceQuota, RoutingInputs, no_quota
 from federation.domain.routing.filters import FilterInput, usual_price_check
 from federation.domain.routing.history import RunHistory, counts_against
@@ -27,6 +28,7 @@ from federation.domain.routing.off_peak import (
 from federation.domain.routing.price_limit import PriceLimits
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.quote import Quote, quote, quote_class
+from federation.domain.routing.refusals import RegionRefusals
 from federation.domain.routing.rejections import Rejections
 from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
 from federation.domain.routing.variants import (
@@ -49,7 +51,7 @@ from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of
 from intertie.model.pool import NodeClass
 from intertie.model.spec import Objective, Placement, TaskSpec
-from intertie.model.states import WaitReason
+from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.model.units import HOUR_MS
 from intertie.model.variants import declared_speed
@@ -72,7 +74,7 @@ class RegionSample(Value, frozen=True):
     """The regions sampled for a round, with the candidates and the seed needed for a replay.
 
     `feasible` counts the regions that could have been asked. `deferred` of them were left out for
-    now because runs fail there too often.
+    now because runs fail or are refused there too often.
     """
 
     seed: int
@@ -95,6 +97,8 @@ class Router:
         self.device_quota: DeviceQuota = no_quota
         self.approval_error: Callable[[Task], IntertieError | None] = lambda _task: None
         self.rejections = Rejections()
+        self.refusals = RegionRefusals()
+        self.errors = RoutingErrors()
         self.places: dict[str, str] = {}
         self.classes = SchedulingClasses(self.history, self.places, fleet.cached)
         self._fleet = fleet
@@ -144,12 +148,14 @@ class Router:
         To stay fast in a large federation, this evaluates only the regions that fail the fewest
         filters.
         """
-        candidates = self.candidate_set(scheduling_class, now)
         members, facts = self._fleet.members, self.facts(now)
-        fails = zip(candidates.fails.tolist(), self._columns.regions, strict=False)
-        order = sorted((bits.bit_count(), region) for bits, region in fails if region in members)
-        closest = [members[region] for _, region in order[:_MAX_EXPLAINED_REGIONS]]
-        return why_waiting([verdict(scheduling_class, member, facts) for member in closest])
+        with self.errors.contain():
+            candidates = self.candidate_set(scheduling_class, now)
+            fails = zip(candidates.fails.tolist(), self._columns.regions, strict=False)
+            order = sorted((bits.bit_count(), name) for bits, name in fails if name in members)
+            closest = [members[region] for _, region in order[:_MAX_EXPLAINED_REGIONS]]
+            return why_waiting([verdict(scheduling_class, member, facts) for member in closest])
+        return WaitReason.NO_MATCHING_REGION, "an internal error hides the reason"
 
     def candidate_set(self, scheduling_class: SchedulingClass, now: Now) -> CandidateSet:
         """Return the up-to-date candidate set of a scheduling class."""
@@ -189,7 +195,28 @@ class Router:
 
     def is_feasible(self, scheduling_class: SchedulingClass, region: str, now: Now) -> bool:
         """Return whether a region passes all filters for a scheduling class."""
-        return not self.candidate_set(scheduling_class, now).fails[self._columns.index[region]]
+        with self.errors.contain():
+            return not self.candidate_set(scheduling_class, now).fails[self._columns.index[region]]
+        return False
+
+    def alternatives(self, task: Task, region: str, now: Now) -> dict[str, bool]:
+        """Return the other regions that a task may use, and whether each is known to suit it.
+
+        A region that is only unreachable or cordoned still suits it.
+        """
+        scheduling_class = self.classes.of_task(task)
+        fails = self.candidate_set(scheduling_class, now).fails
+        others = set(scheduling_class.only or self.places) & self.places.keys()
+        result = {}
+        for other in others - {region, FEDERATION, *scheduling_class.barred}:
+            member = self._fleet.members.get(other)
+            if member is None:
+                result[other] = False
+            elif member.state in (RegionState.ACTIVE, RegionState.CORDONED):
+                failed = fails[self._columns.index[other]] & ~(BIT["reachable"] | BIT["state"])
+                if not failed & BIT["residency"]:
+                    result[other] = not failed
+        return result
 
     def has_usual_price(self, single: SchedulingClass, region: str, now: Now) -> bool:
         """Return whether a class with one variant has a budget, or is within the default limit."""
@@ -272,10 +299,13 @@ class Router:
             return RegionSample(seed, (), ())
         factors = dict(self.rejections.factors(scheduling_class, now.boot_ns))
         factors |= dict.fromkeys(busy, 0.0)
+        rows = self._without_avoided(scheduling_class, rows, now)
+        avoided = len(candidates.rows) - len(rows)
         if preferred:
             preferred_set = self._preferred(scheduling_class, rows.tolist(), now)
             rows = np.array(preferred_set, np.int64) if preferred_set else rows
-        feasible, rows = len(rows), self.low_risk_rows(scheduling_class, rows, now, waited_ms)
+        feasible = len(rows) + avoided
+        rows = self.low_risk_rows(scheduling_class, rows, now, waited_ms)
         deferred = feasible - len(rows)
         if among:
             rows = rows[np.isin(rows, [index[region] for region in among])]
@@ -291,6 +321,14 @@ class Router:
         return RegionSample(
             seed, names, self._stored_candidates(rows.tolist(), ends, picked), deferred, feasible
         )
+
+    def _without_avoided(self, scheduling_class: SchedulingClass, rows: Rows, now: Now) -> Rows:
+        """Leave out the regions that have recently refused runs, unless no other is left."""
+        avoided = self.refusals.avoided(scheduling_class, now.boot_ns)
+        if not avoided:
+            return rows
+        others = [row for row in rows.tolist() if self.regions[row] not in avoided]
+        return np.array(others, np.int64) if others else rows
 
     def low_risk_rows(
         self, scheduling_class: SchedulingClass, rows: Rows, now: Now, waited_ms: int = 0
@@ -452,33 +490,14 @@ class Router:
         run, spec = task.run, task.spec
         if run is None or run.outcome is None or spec is None:
             return
-        scheduling_class = self.classes.of_task(task)
-        model = self._model(run.region, scheduling_class, run.variant)
         name = work_name(task.project, spec.name)
         if any(each.moved_to for each in task.runs):
             name = ""  # The last run did only a part of the work, so it says nothing of the whole.
         speed = declared_speed(spec, run.variant)
-        self.history.record_run(
-            run, kind=spec.kind, name=name, model=model, now_ms=now.utc_ms, speed=speed
-        )
+        self.history.record_run(run, kind=spec.kind, name=name, now_ms=now.utc_ms, speed=speed)
         if counts_against(run):  # Try the task's next run in another region first.
             self.rejections.record(self.classes.of_task(task), run.region, now.boot_ns)
         self._fleet.mark_changed(run.region)
-
-    def _model(self, region: str, scheduling_class: SchedulingClass, variant: int) -> str:
-        member = self._fleet.members.get(region)
-        summary = member.summary if member is not None else None
-        index = max(variant, 0)
-        if (
-            summary is None
-            or index >= len(scheduling_class.requests)
-            or not scheduling_class.requests[index].devices
-        ):
-            return ""
-        fitting_models = {
-            c.model for c in summary.classes if fitting.fits(scheduling_class.requests[index], c)
-        }
-        return fitting_models.pop() if len(fitting_models) == 1 else ""
 
     def stats(self) -> Mapping[str, int]:
         """Return cache statistics for metrics and benchmarks."""

@@ -121,7 +121,8 @@ class SavingsMoves:
             review.due_ns = self._next_review_ns()
             if task_id in self._on_the_way and now_ns > review.asked_ns + _ANSWER_NS:
                 self._store_move(self.tasks.live[task_id], "", "")
-            self._review(self.tasks.live[task_id], review)
+            with self.router.errors.contain():
+                self._review(self.tasks.live[task_id], review)
 
     def _next_review_ns(self) -> int:
         return self.effects.now.boot_ns + self.delay_ms * NS_PER_MS // 2
@@ -197,6 +198,7 @@ class SavingsMoves:
         now = self.effects.now
         rows = router.candidate_set(scheduling_class, now).rows
         regions = {router.regions[row] for row in router.low_risk_rows(scheduling_class, rows, now)}
+        regions -= router.refusals.avoided(scheduling_class, now.boot_ns)
         if preferred := spec_of(task).placement.prefer:
             regions &= set(preferred)
         regions = {region for region in regions if self.links.keeps_sources(task, region)}

@@ -510,6 +510,8 @@ _ASSUMED = Work()
 _CORES_PER_DEVICE = 64
 """A server CPU of this size draws about as much power as an accelerator: 300 to 400 W."""
 _NO_CHECKPOINT = CheckpointSpec()
+_MAX_REPORTED_BYTES = 1 << 40
+"""The size that one region reports for an input counts against all regions that lack it."""
 _COMPRESSION = 3
 _INSTALLED_BYTES_PER_MS = 40_000
 """Nodes report software by its unpacked size. An image of 1.5 GB is a download of about 0.5 GB.
@@ -556,7 +558,7 @@ def _with_cached(
         if regions := cached.by_key.get(key):
             name = names.get(path, path)
             item = found.get(name, Input(name, 0))
-            whole = item.size or max(1, *regions.values())
+            whole = item.size or min(max(1, *regions.values()), _MAX_REPORTED_BYTES)
             # Rounded, so that a growing cache does not split the class.
             shares = ((r, min(1.0, round(held / whole, 1))) for r, held in sorted(regions.items()))
             item = changed(item, size=item.size or _round_duration(whole), cached=tuple(shares))

@@ -18,13 +18,17 @@ Floats = NDArray[np.float64]
 N = TypeVar("N", float, Floats)
 
 L_MIN = 0.05
+MAX_AVAILABLE_UNITS = 100_000.0
+"""A region reports its own size. Without a limit, all other weights could round to zero."""
 
 
 def available_units(
     free: N, inflight: N, capacity: N, weights: RouterWeights = DEFAULT_WEIGHTS
 ) -> N:
     """Return the free units minus those in flight, but at least a small share of the capacity."""
-    units: N = np.maximum(free - inflight, weights.full_share * capacity)
+    units: N = np.minimum(
+        np.maximum(free - inflight, weights.full_share * capacity), MAX_AVAILABLE_UNITS
+    )
     return units
 
 

@@ -34,10 +34,11 @@ class MoveDestinations:
             return "it has no attempt left"
         if not self._can_resume(task):
             return "its checkpoint is unreachable"
-        elsewhere = self.router.classes.of_task(exclude_region(task, task.region))
-        if self.router.candidate_set(elsewhere, now).fails.all():
-            return "no other region can run it"
-        return ""
+        with self.router.errors.contain():
+            elsewhere = self.router.classes.of_task(exclude_region(task, task.region))
+            if not self.router.candidate_set(elsewhere, now).fails.all():
+                return ""
+        return "no other region can run it"
 
     def _can_resume(self, task: Task) -> bool:
         origin = task.checkpoint_origin

@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable
 
 from federation.domain.copies.inputs import TaskInputs
-from federation.domain.effects import EffectBuffer
+from federation.domain.effects import EffectBuffer, FederationAlarm
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.routing.router import Router
@@ -21,12 +21,14 @@ from federation.domain.tasks import lifecycle
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
 from federation.domain.tasks.deadlines import Deadlines, is_past_deadline
 from federation.domain.tasks.duplicates import duplicate_class
+from federation.domain.tasks.held_tasks import format_hold
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.provenance import missing_consent_error
 from federation.domain.tasks.queue import NEVER, DelayedTask, TaskQueue
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
+from intertie.model.failure import Held
 from intertie.model.inputs import items_of
 from intertie.model.pool import Summary
 from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
@@ -156,8 +158,32 @@ class Enqueuer:
     def release(self, task: Task) -> None:
         """Queue a pending task, unless it is an array or must wait for other tasks."""
         if task.members is None and not task.waits_for and not self._awaits_turn(task):
-            self._spread.choose(task)
-            self._enqueue(task, self._router.classes.of_task(task))
+            with self._router.errors.contain([task.id]):
+                self._spread.choose(task)
+                self._enqueue(task, self._router.classes.of_task(task))
+
+    def hold_unroutable(self) -> None:
+        """Hold the pending tasks whose routing has raised an error, and raise an alarm."""
+        error, task_ids = self._router.errors.take()
+        if error is None:
+            return
+        message = f"routing failed with {error!r}; the first affected tasks: {task_ids[:3]}"
+        self._effects.emit(FederationAlarm(kind="internal_error", message=message, cause=error))
+        now_ms = self._effects.now.utc_ms
+        held = Held(
+            reason="its routing caused an internal error",
+            remedy="ask an administrator to report the error in the federation's log",
+            since_ms=now_ms,
+        )
+        for task_id in task_ids:
+            self._queue.remove(task_id)
+            self._queue.remove_movable(task_id)
+            task = self._tasks.live.get(task_id)
+            if task is not None and task.state is TaskState.PENDING:
+                after = lifecycle.transition(
+                    task, TaskState.HELD, now_ms, held=held, message=format_hold(held)
+                )
+                self._tasks.update(task, after, "ROUTING_FAILED", after.message)
 
     def _enqueue_if_pending(self, task: Task) -> None:
         if task.state is TaskState.PENDING:

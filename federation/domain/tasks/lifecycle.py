@@ -30,9 +30,6 @@ from intertie.model.validate.limits import MAX_ATTEMPTS
 from intertie.rules.failure.recovery import Action, Recovery, costs_no_attempt, max_free_attempts
 from intertie.rules.failure.remedies import remedy
 
-MAX_CHECKPOINT_STEP = 1 << 52
-"""Nodes continue counting from this step, and a region disconnects a node that reaches 2**53."""
-
 _RESTART = Recovery(Action.RESTART)
 _IO_BACKOFF = 5
 """Added to the number of I/O failures to get the backoff level. The first wait is about 6 s."""
@@ -237,7 +234,7 @@ def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
         state,
         now_ms,
         runs=(*task.runs[:-1], run),
-        checkpoint=_newest_checkpoint(task, update),
+        checkpoint=_newest_checkpoint(task, update, now_ms),
         backoff=0 if state is TaskState.RUNNING else task.backoff,
     )
 
@@ -247,7 +244,7 @@ def apply_duplicate_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
     assert task.duplicate_run is not None, "the task has no second live run"
     runs = (*task.runs[:-2], _merge_update(task.duplicate_run, update), task.runs[-1])
     return transition(
-        task, task.state, now_ms, runs=runs, checkpoint=_newest_checkpoint(task, update)
+        task, task.state, now_ms, runs=runs, checkpoint=_newest_checkpoint(task, update, now_ms)
     )
 
 
@@ -271,7 +268,7 @@ def end_run(task: Task, update: RunUpdate, recovery: Recovery, now_ms: int) -> T
     task = changed(task, attempts=attempts, free_attempts=task.free_attempts + free)
     changes: dict[str, object] = {
         "runs": (*task.runs[:-1], run),
-        "checkpoint": _newest_checkpoint(task, update),
+        "checkpoint": _newest_checkpoint(task, update, now_ms),
         "exit_code": update.exit_code,
         "failure_class": update.failure_class,
         "message": update.message,
@@ -311,20 +308,24 @@ def _with_estimated_times(run: Run, last_seen_ms: int) -> Run:
     """Split the time of a run that its region cannot report: up to its checkpoint, and after."""
     if not run.started_ms:
         return run
-    ran_ms, ref = max(0, last_seen_ms - run.started_ms), run.checkpoint
+    ran_ms = max(0, last_seen_ms - max(run.started_ms, run.assigned_ms))
+    ref = run.checkpoint
     saved_ms = 0
     if ref is not None and ref.token == run.token:
         saved_ms = min(max(0, ref.committed_ms - run.started_ms), ran_ms)
     return changed(run, useful_ms=saved_ms, lost_ms=run.lost_ms + ran_ms - saved_ms)
 
 
-def reject_run(task: Task, reason: str, message: str, now_ms: int) -> Task:
+def reject_run(
+    task: Task, reason: str, message: str, failure: FailureClass | None, now_ms: int
+) -> Task:
     """End the primary run as REJECTED by its region. This does not count as an attempt."""
     assert _primary_run(task).state is not RunState.ENDED, "an ended run cannot be rejected"
     run = changed(
         _primary_run(task),
         state=RunState.ENDED,
         outcome=Outcome.REJECTED,
+        failure_class=failure,
         ended_ms=now_ms,
         cause=Party.REGION,
         message=f"{reason}: {message}",
@@ -386,7 +387,7 @@ def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: i
         if run.n > lost.n
     )
     was_given_up = old is None and any(run.checkpoint for run in task.runs)
-    if is_replaced or was_given_up or _newest_checkpoint(task, update) != new:
+    if is_replaced or was_given_up or _newest_checkpoint(task, update, now_ms) != new:
         return task
     run = changed(lost, checkpoint=new, passed_over=update.passed_over)
     if update.state is RunState.ENDED:
@@ -632,10 +633,11 @@ def failures_in(run: Run, update: RunUpdate) -> tuple[Failure, ...]:
     return tuple(changed(failure, region=run.region, run=run.n) for failure in failures)
 
 
-def _newest_checkpoint(task: Task, update: RunUpdate) -> CheckpointRef | None:
+def _newest_checkpoint(task: Task, update: RunUpdate, now_ms: int) -> CheckpointRef | None:
     """Return the newest checkpoint across epochs: by token first, then by step (I4)."""
     new, old = update.checkpoint, task.checkpoint
-    if new is None or new.step > MAX_CHECKPOINT_STEP:
+    # The next node counts on from this step, and its region refuses one above the time in ms.
+    if new is None or new.step > now_ms:
         return old
     if old is not None and (old.token, old.step) >= (new.token, new.step):
         return old

@@ -1,9 +1,10 @@
-"""Status conditions of regions: reachability, clock skew, certificate expiry and metering log."""
+"""Status conditions of regions: reachability, refusals, clock, certificate and metering log."""
 
 from collections.abc import Iterable, Iterator
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.regions.registry import RegionRecord
+from federation.domain.routing.refusals import RefusalSeries
 from federation.domain.rows import REGION
 from federation.server.billing.metering.logs import MeteringLogs
 from federation.server.region.probes import AddressProbes
@@ -56,8 +57,13 @@ class RegionConditions:
 
     def _session_conditions(self, record: RegionRecord, now: Now) -> Iterator[Condition]:
         subject = f"regions/{record.id}"
-        member = self._tasks.core.fleet.members.get(record.id)
+        core = self._tasks.core
+        member = core.fleet.members.get(record.id)
         yield _reachability_condition(subject, member, now)
+        if member is not None and member.session:
+            yield from _summary_conditions(subject, member, core.timing.summary_max_age_ms, now)
+        if series := core.router.refusals.repeated(record.id, now.boot_ns):
+            yield _refusal_condition(subject, series)
         yield from grid_conditions(subject, member.grid if member else None, now)
         yield version(subject, record.software)
         session = self._sessions.get(record.id)
@@ -91,6 +97,33 @@ def _reachability_condition(subject: str, member: FleetMember | None, now: Now) 
         have=have,
         passed=reach is Reachability.REACHABLE,
         runbook="A region is unreachable",
+    )
+
+
+def _summary_conditions(
+    subject: str, member: FleetMember, max_age_ms: int, now: Now
+) -> Iterator[Condition]:
+    """Report a region that is connected, but gets no work because it does not describe itself."""
+    age_ms = (now.boot_ns - member.summary_ns) // NS_PER_MS
+    if age_ms > max_age_ms:
+        yield Condition(
+            subject=subject,
+            name="capacity report",
+            need=f"one within {format_age(max_age_ms)}",
+            have=f"none for {format_age(age_ms)}",
+            passed=False,
+            runbook="A region starts no runs",
+        )
+
+
+def _refusal_condition(subject: str, series: RefusalSeries) -> Condition:
+    return Condition(
+        subject=subject,
+        name="runs",
+        need="starts the runs that it is assigned",
+        have=f"refused the last {series.by_project.total()}, most recently: {series.last_reason}",
+        passed=False,
+        runbook="A region starts no runs",
     )
 
 

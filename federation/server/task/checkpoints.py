@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 from federation.domain.copies.holdings import holdings_of
-from federation.domain.tasks.lifecycle import MAX_CHECKPOINT_STEP
 from federation.domain.tasks.resume import check_residency, matching_variant
 from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
@@ -110,7 +109,8 @@ class CheckpointReader:
         source = self._tasks.core.copies.fallback.readable(source)
         if source.is_workspace and not has_selector:
             source = _without_older_saves(source, newest)
-        if source.checkpoint is not None and source.checkpoint.step > MAX_CHECKPOINT_STEP:
+        # As for a task's own snapshots, a step cannot exceed the time at which it was reported.
+        if source.checkpoint is not None and source.checkpoint.step > source.updated_ms:
             raise invalid("resume_from", "its region has reported an invalid snapshot number")
         check_residency(source, spec)
         matching_variant(source, spec)

@@ -25,6 +25,8 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.api.federation.v1.session_service_pb2 import AttachRequest
 from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
+from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
+from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.values import changed
@@ -466,6 +468,20 @@ async def test_an_inventory_cannot_grow_without_end(
 
 
 # --- against other regions -----------------------------------------------------------------------
+
+
+async def test_status_names_a_region_whose_refused_sweep_runs_elsewhere(scene: Scene) -> None:
+    honest = await scene.honest()
+    spec = make_spec(resources=SMALL, array=3, placement=Placement(prefer=("eu",)))
+    await scene.succeeded()  # The federation now has the region's summary.
+    scene.liar.refusal = "INTERNAL"
+    await scene.client.create_task(spec)
+    await eventually(lambda: len(honest.runs) == 3)
+    admin = StatusServiceStub(scene.harness.channel(scene.replica.address, "admin/eve"))
+    status = await admin.GetStatus(GetStatusRequest())
+    (runs,) = [each for each in status.conditions if each.name == "runs"]
+    assert (runs.subject, runs.passed) == ("regions/eu", False)
+    assert "INTERNAL" in runs.have
 
 
 async def test_a_task_of_another_region_cannot_be_ended_rejected_or_read(scene: Scene) -> None:

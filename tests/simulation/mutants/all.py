@@ -1,6 +1,6 @@
 """The list of all mutants."""
 
-from tests.simulation.mutants import agent, federation, projects, region, replicas
+from tests.simulation.mutants import agent, federation, isolation, projects, region, replicas
 
 MUTANTS = (
     *federation.MUTANTS,
@@ -8,4 +8,5 @@ MUTANTS = (
     *agent.MUTANTS,
     *replicas.MUTANTS,
     *projects.MUTANTS,
+    *isolation.MUTANTS,
 )

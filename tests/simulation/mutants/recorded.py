@@ -76,6 +76,8 @@ DETECTIONS: Mapping[str, Detection] = {
     "accept_stale_placement_update": Detection("L3", "gang_loses_a_node"),
     "place_on_quarantined_node": Detection("I12", "quarantined_node_gets_no_work"),
     "reuse_task_epoch": Detection("I5", "partitioned_region_stops_move_run_first"),
+    "trust_first_refusal": Detection("L6"),
+    "step_through_tariff": Detection("L7"),
     "skip_requeue": Detection("L1", "partitioned_region_stops_move_run_first"),
     "never_close_circuit_breaker": Detection("L5", "mass_region_outage_opens_circuit_breaker"),
     "update_finished_task": Detection("I3", "delayed_and_duplicated_messages"),

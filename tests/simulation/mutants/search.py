@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Sequence
 
-from tests.simulation.mutants import projects
+from tests.simulation.mutants import isolation, projects
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
 from tests.simulation.mutants.rewriting import Mutant, mutated
 from tests.simulator.checkers.base import Violation
+from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.generate import generate_base_plan, generate_plan
 from tests.simulator.swarm.run import simulate
 
@@ -17,6 +18,8 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
     expected = (detection.invariant,) if detection and not detection.scenario else mutant.invariants
     # A new feature leaves the base plans as they are, so their recorded seeds stay valid.
     generate = generate_plan if mutant in projects.MUTANTS else generate_base_plan
+    if mutant in isolation.MUTANTS:
+        generate = generate_faulty_plan
     with mutated(mutant):
         violations = simulate(generate(seed)).violations
     return next((v for v in violations if v.invariant in expected), None)

@@ -2,6 +2,7 @@
 
 from tests.simulator.checkers.base import Checker
 from tests.simulator.checkers.internal_errors import InternalErrorChecker
+from tests.simulator.checkers.isolation import IsolationChecker
 from tests.simulator.checkers.leases import LeaseChecker
 from tests.simulator.checkers.liveness import LivenessChecker
 from tests.simulator.checkers.message_storms import MessageStormChecker
@@ -57,4 +58,5 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         WorkspaceChecker(),
         MessageStormChecker(),
         LivenessChecker(federation),
+        IsolationChecker(),
     )

@@ -6,6 +6,7 @@ freeze at any step. A crash loses everything in memory.
 """
 
 import random
+import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -29,6 +30,10 @@ MAX_BATCH = 8
 """Maximum events per batch. It is small so that full batches, which are decided while the previous
 commit is still in progress, occur often.
 """
+
+
+class WorkLimitError(Exception):
+    """A core has made too many function calls for one batch of events."""
 
 
 class Service(Protocol):
@@ -89,6 +94,8 @@ class Host:
         self.start_count = 0
         self.events = 0
         """Number of events handled, across all restarts."""
+        self.max_calls = 0
+        """If set, the most function calls that the core may make for one batch."""
         self.runtime: Runtime
         self.service: Service
         self._on_internal_error = on_internal_error
@@ -253,9 +260,14 @@ class Host:
             return
         commits: Sequence[ShardCommit] | StoreUnavailableError
         try:
+            if self.max_calls:
+                sys.setprofile(_call_limit(self.max_calls))
             commits = self.runtime.decide(self.storage.claims(names) if names else {}, now)
         except StoreUnavailableError as error:
             commits = error
+        finally:
+            if self.max_calls:
+                sys.setprofile(None)
         self.events += backlog - self.runtime.backlog
         if self._is_committing:
             self._next_commits = commits
@@ -390,3 +402,16 @@ class Host:
             lines = traceback.format_exc().splitlines()
             self._on_internal_error(self.name, f"{error!r}\n" + "\n".join(lines[-12:]))
             self.crash()
+
+
+def _call_limit(max_calls: int) -> Callable[[object, str, object], None]:
+    """Return a profiler that counts calls. Unlike a timer, it gives the same result in each run."""
+    left = 2 * max_calls  # It also sees each return.
+
+    def count(_frame: object, _event: str, _argument: object) -> None:
+        nonlocal left
+        left -= 1
+        if left < 0:
+            raise WorkLimitError
+
+    return count

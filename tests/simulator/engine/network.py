@@ -47,6 +47,8 @@ class Network:
         self.loop = loop
         self.rng = rng
         self.delay_ms = delay_ms
+        self.intercept: Callable[[str, object], object | None] = lambda _, message: message
+        """Takes the sender and a message. Returns what arrives, or None to close the stream."""
         self.conditions: dict[tuple[str, str], Conditions] = {}
         self.partitions: dict[tuple[str, str], int] = {}
         """Number of active partitions for each (source, target) pair."""
@@ -169,7 +171,11 @@ class Stream:
         endpoint = self.endpoints[index]
         if endpoint.is_open:
             endpoint.last_received_ns = self._network.loop.now_ns
-            endpoint.on_message(message)
+            arrived = self._network.intercept(self.endpoints[1 - index].host.name, message)
+            if arrived is None:
+                self.close(index)
+            else:
+                endpoint.on_message(arrived)
 
     def flush(self) -> None:
         """Send the buffered messages in each direction that is no longer partitioned."""

@@ -189,6 +189,8 @@ class FederationService:
                     session.stream.close(1)
             case CircuitBreakerChanged(is_open=frozen):
                 self._record_breaker(is_breaker_open=frozen)
+            case FederationAlarm(cause=Exception() as cause):
+                raise cause  # The core has contained it, but it is still a bug.
             case FederationAlarm() | PublishMark():
                 pass
             case _:

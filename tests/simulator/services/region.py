@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Protocol, assert_never
 
 from intertie.base.interfaces import Now
+from intertie.base.values import changed
 from intertie.billing.metering.grant import SignedGrant
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
@@ -31,6 +32,7 @@ from intertie.model.pool import Summary
 from intertie.rules.scheduling.order import OrderPolicy
 from intertie.rules.scheduling.settings import PlacementPolicy, QueuePolicy
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
+from regional.domain.bulkhead import internal_refusal
 from regional.domain.core import RegionCore
 from regional.domain.effects import (
     Alarm,
@@ -153,6 +155,8 @@ class RegionService:
         self.peers: Mapping[str, RegionService] = {}
         """All regions, by ID."""
         self.has_copies = False
+        self.refusal = ""
+        """If set, the reason with which it refuses every assignment."""
         self._grid: GridData | None = None
         self._copies = SimulatedHolder(host, self._can_read, self._send_to_federation)
         self.mirrored = 0
@@ -287,6 +291,9 @@ class RegionService:
                 )
             case _ if not self._session_id:
                 return
+            case VerifiedAssignment() if self.refusal:
+                refused = internal_refusal(self._session_id, message.assignment)
+                host.push(changed(refused, reason=self.refusal))
             case VerifiedAssignment():
                 host.push(
                     Assigned(
@@ -373,6 +380,11 @@ class RegionService:
 
     def accept(self, stream: Stream, hello: AgentHello) -> None:
         """Accept an agent's session, unless another incarnation is still sending heartbeats."""
+        arrived = self._network.intercept(hello.node, hello)
+        if not isinstance(arrived, AgentHello):
+            stream.close(1)
+            return
+        hello = arrived
         before = self._nodes.get(hello.node)
         now_ns = self._network.loop.now_ns
         if before is not None:

@@ -8,6 +8,7 @@ from edge_agent.domain.lease import LeaseMargin
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.timing import Timing as FederationTiming
 from intertie.billing.pricing.prices import PriceList
+from intertie.billing.pricing.schedule import WEEK_MINUTES, Schedule
 from intertie.model.money import Money
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
@@ -47,6 +48,9 @@ REGION_TIMING = RegionTiming(
 )
 LONG_RUNNING_MS = 3_600_000
 GIB = 1 << 30
+_PEAK_HOURS = Schedule(
+    names=("low", "peak"), starts=tuple(range(0, WEEK_MINUTES, 360)), periods=(0, 1) * 14
+)
 
 BehaviourOf = Callable[[str, Token], Behaviour]
 
@@ -89,6 +93,8 @@ class Cluster:
         """The replicas and their shared services, or None for a single federation server."""
         self._federations = self._add_federation()
         tariffs = {region.id: tariff(region.price) for region in plan.regions if region.price}
+        if plan.faulty is not None:
+            tariffs = {name: replace(t, schedule=_PEAK_HOURS) for name, t in tariffs.items()}
         # Without a default of the same magnitude, tasks would refuse these prices as unusual.
         default = next(iter(tariffs.values()), NO_PRICES)
         for federation in self._federations:

@@ -8,7 +8,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
 from tests.simulator.checkers.transitions import Transition, format_coverage
-from tests.simulator.swarm.generate import generate_plan
+from tests.simulator.swarm.generate import plan_of
 from tests.simulator.swarm.plan import Plan
 from tests.simulator.swarm.run import Result, simulate
 from tests.simulator.swarm.shrink import shrink
@@ -43,7 +43,7 @@ class Totals:
 
 def run_seed(seed: int) -> Result:
     """Generate and simulate the plan of one seed."""
-    return simulate(generate_plan(seed))
+    return simulate(plan_of(seed))
 
 
 def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer) -> Totals:

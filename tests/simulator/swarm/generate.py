@@ -26,6 +26,7 @@ from tests.simulator.replicas.faults import MAGNITUDES as SHARED_SHARES
 from tests.simulator.replicas.faults import REPLICA_FAULTS
 from tests.simulator.services.workload import Workload
 from tests.simulator.swarm.faults import KINDS
+from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from tests.simulator.swarm.projects import add_projects
 from tests.simulator.swarm.variations import add_variations
@@ -61,8 +62,13 @@ REPLICAS = (1, 1, 1, 1, 1, 2, 2, 3)
 _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "remove", "retry")
 
 
+def plan_of(seed: int) -> Plan:
+    """Return the plan that the command line runs for a seed. Every fifth has faulty parties."""
+    return generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed)
+
+
 def generate_plan(seed: int) -> Plan:
-    """Return the plan for a seed."""
+    """Return a plan whose hosts may fail, but report the truth."""
     return add_projects(generate_base_plan(seed))
 
 

@@ -85,6 +85,23 @@ class ClientRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FaultyParties:
+    """A region, and a node of another region, that put false numbers into their messages.
+
+    Attributes:
+        refusal: The reason with which the region refuses every assignment, or "".
+        failing_nodes: Nodes that fail every run before it starts.
+        false_share: The share of their messages that have false numbers.
+    """
+
+    region: str
+    node: str
+    refusal: str
+    failing_nodes: tuple[str, ...]
+    false_share: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     """A complete simulation input.
 
@@ -103,6 +120,7 @@ class Plan:
     """Number of federation replicas. Two or more share a database and an etcd cluster."""
     has_copies: bool = False
     """Whether the regions hold copies for each other."""
+    faulty: FaultyParties | None = None
     safety_ms: int = 60_000
     liveness_ms: int = 900_000
 

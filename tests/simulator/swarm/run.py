@@ -8,6 +8,10 @@ from intertie.base.garbage_collection import reduced_frequency
 from intertie.model.task import Task
 from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
+from tests.simulator.checkers.liveness import LivenessChecker
+from tests.simulator.checkers.pool.capacity import CapacityChecker
+from tests.simulator.checkers.pool.usage import UsageChecker
+from tests.simulator.checkers.projects.budgets import BudgetChecker
 from tests.simulator.checkers.transitions import Transition, TransitionCoverage
 from tests.simulator.engine.history import ClusterHealed, Entry
 from tests.simulator.engine.loop import MS
@@ -15,8 +19,11 @@ from tests.simulator.services.federation import FEDERATION
 from tests.simulator.swarm.clients import Clients
 from tests.simulator.swarm.cluster import KILL_MS, Cluster
 from tests.simulator.swarm.faults import KINDS, Injector
+from tests.simulator.swarm.faulty_parties import FaultyPartyInjector
 from tests.simulator.swarm.plan import Fault, Plan
 
+_NEED_TRUE_REPORTS = (BudgetChecker, CapacityChecker, LivenessChecker, UsageChecker)
+"""These compare the reports of all parties with the truth."""
 TAIL = 60
 POLL_MS = 2_000
 STUCK_MS = 75_000
@@ -52,7 +59,10 @@ class Result:
 def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Result:
     """Run a plan to its end or to the first violation. `watch` receives each history entry."""
     transitions = TransitionCoverage()
-    checkers = CheckerSet((*all_checkers(FEDERATION, KILL_MS), transitions))
+    selected = all_checkers(FEDERATION, KILL_MS)
+    if plan.faulty is not None:
+        selected = tuple(each for each in selected if not isinstance(each, _NEED_TRUE_REPORTS))
+    checkers = CheckerSet((*selected, transitions))
     tail: deque[Entry] = deque(maxlen=TAIL)
     stop: list[Callable[[], None]] = []
 
@@ -67,6 +77,8 @@ def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Res
     cluster = Cluster(plan, observe)
     stop.append(lambda: setattr(cluster.loop, "is_stopped", True))
     clients, injector = Clients(cluster), Injector(cluster)
+    if plan.faulty is not None:
+        FaultyPartyInjector(cluster, plan.faulty)
     loop = cluster.loop
     loop.run_until(plan.safety_ms * MS)
     if not checkers.violations:

@@ -209,3 +209,18 @@ def test_a_tariff_cannot_stall_or_overflow_a_quote() -> None:
     found = quote(request, parse_tariff(text, "t"), 1e11)
     assert found.total is not None
     assert found.total.units == 10**17
+
+
+@pytest.mark.parametrize("hours", [1, 167, 168, 169, 5_000])
+def test_durations_equal_the_sum_of_the_parts(hours: int) -> None:
+    schedule = Schedule(
+        names=("a", "b", "c"),
+        starts=(0, 90, 4_000, 9_000),
+        periods=(0, 1, 2, 1),
+        changes_ms=(100 * HOUR_MS, 3_000 * HOUR_MS),
+        offsets=(60, 120, -330),
+    )
+    expected = Counter[int]()
+    for since_ms, until_ms, period in schedule.split(7, hours * HOUR_MS):
+        expected[period] += until_ms - since_ms
+    assert schedule.durations(7, hours * HOUR_MS) == expected

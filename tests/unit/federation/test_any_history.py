@@ -13,7 +13,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from federation.domain.effects import SendAssignment
+from federation.domain.effects import FederationAlarm, SendAssignment
 from federation.domain.rows import GRANT, SPEC
 from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
@@ -37,7 +37,7 @@ from intertie.model.states import (
 from intertie.model.task import Task
 from intertie.model.token import Token
 from serverlib.runtime.effects import Write
-from tests.support.federation import CoreHarness, make_spec, messages
+from tests.support.federation import CoreHarness, all_of, make_spec, messages
 from tests.support.properties import examples
 
 REGIONS = ("eu", "us")
@@ -187,6 +187,7 @@ class AnyHistory(RuleBasedStateMachine):
     def the_indices_agree_with_the_store(self) -> None:
         if hasattr(self, "harness"):
             self.harness.check_invariants()
+            assert not any(alarm.cause for alarm in all_of(self.harness.effects, FederationAlarm))
 
     @invariant()
     def every_written_change_is_allowed(self) -> None:

@@ -6,15 +6,17 @@ not depend on the time zone database of the machine that computes or verifies it
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
+from itertools import pairwise
 
 from intertie.base.values import Value
 from intertie.errors import invalid
-from intertie.model.units import MINUTE_MS
+from intertie.model.units import DAY_MS, MINUTE_MS
 
 WEEK_MINUTES = 7 * 24 * 60
 MAX_STARTS, MAX_CHANGES = 7 * 48, 200
-"""Quotes and credits step through each start and each change of offset, on the event loop."""
+"""Credits step through each start and each change of offset, on the event loop."""
 _EPOCH_MINUTE = 3 * 24 * 60
 """1970-01-01 was a Thursday, and the week starts on Monday."""
 
@@ -52,9 +54,11 @@ class Schedule(Value, frozen=True, kw_only=True):
             raise invalid("periods", f"the period may change at most {MAX_STARTS} times per week")
         if len(self.changes_ms) > MAX_CHANGES:
             raise invalid("time_zone", f"its offset may change at most {MAX_CHANGES} times")
-        is_sorted = list(self.changes_ms) == sorted(set(self.changes_ms))
+        is_sorted = all(later - ms >= DAY_MS for ms, later in pairwise(self.changes_ms))
         if not is_sorted or len(self.offsets) != len(self.changes_ms) + 1:
-            raise invalid("schedule", "expected ascending changes_ms, and one more offset")
+            raise invalid(
+                "schedule", "expected changes_ms a day or more apart, and one more offset"
+            )
 
     def period_at(self, utc_ms: int) -> int:
         """Return the period that the local clock shows at an instant."""
@@ -68,13 +72,29 @@ class Schedule(Value, frozen=True, kw_only=True):
             start_ms = until_ms
 
     def durations(self, start_ms: int, end_ms: int) -> Mapping[int, int]:
-        """Return the milliseconds that [start_ms, end_ms) spends in each period."""
+        """Return the milliseconds that [start_ms, end_ms) spends in each period.
+
+        Whole weeks are multiplied, so the work does not grow with the length of the interval.
+        """
         if len(self.names) == 1:
             return {0: end_ms - start_ms}
+        week = _elapsed_at_starts(self.starts, self.periods)
         found = Counter[int]()
-        for since_ms, until_ms, period in self.split(start_ms, end_ms):
-            found[period] += until_ms - since_ms
-        return found
+        changes = [ms for ms in self.changes_ms if start_ms < ms < end_ms]
+        for since_ms, until_ms in pairwise((start_ms, *changes, end_ms)):
+            offset = self.offsets[bisect_right(self.changes_ms, since_ms)]
+            shift_ms = (offset + _EPOCH_MINUTE) * MINUTE_MS
+            found.update(self._elapsed(week, until_ms + shift_ms))
+            found.subtract(self._elapsed(week, since_ms + shift_ms))
+        return {period: ms for period, ms in found.items() if ms}
+
+    def _elapsed(self, week: Sequence[Counter[int]], local_ms: int) -> dict[int, int]:
+        """Return the ms in each period during the first `local_ms` after a Monday at 00:00."""
+        weeks, rest_ms = divmod(local_ms, WEEK_MINUTES * MINUTE_MS)
+        at = bisect_right(self.starts, rest_ms // MINUTE_MS) - 1
+        elapsed = {period: weeks * ms + week[at][period] for period, ms in week[-1].items()}
+        elapsed[self.periods[at]] += rest_ms - self.starts[at] * MINUTE_MS
+        return elapsed
 
     def _locate(self, utc_ms: int) -> tuple[int, int]:
         """Return the period at an instant, and the next time at which it can change."""
@@ -85,3 +105,12 @@ class Schedule(Value, frozen=True, kw_only=True):
         end = self.starts[after] if after < len(self.starts) else WEEK_MINUTES
         until_ms = (utc_minute + end - minute) * MINUTE_MS
         return self.periods[after - 1], min((until_ms, *self.changes_ms[zone : zone + 1]))
+
+
+@lru_cache(maxsize=256)
+def _elapsed_at_starts(starts: tuple[int, ...], periods: tuple[int, ...]) -> list[Counter[int]]:
+    """Return the ms in each period before each start of the week, and before the week's end."""
+    table = [Counter[int]()]
+    for (since, until), period in zip(pairwise((*starts, WEEK_MINUTES)), periods, strict=True):
+        table.append(table[-1] + Counter({period: (until - since) * MINUTE_MS}))
+    return table

@@ -11,7 +11,7 @@ from functools import reduce
 import numpy as np
 
 from federation.domain.routing import weights
-from federation.domain.routing.duration import estimate_time, meets_deadline
+from federation.domain.routing.duration import stated_run_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import link_residency, within_budget
 from federation.domain.routing.history import CACHE_MS
@@ -258,8 +258,8 @@ class Candidates:
         limit = facts.price_limit(single, facts.prices, facts.now)
         if single.total is not None or single.per_hour is not None or limit is not None:
             filters["budget"] = _BudgetFilter(single, columns, facts, limit).passes
-        if single.deadline_ms and not single.work.is_guess:
-            filters["deadline"] = lambda row, slot: self._in_time(single, row, slot, facts)
+        if single.deadline_ms and single.work.source == "estimate":
+            filters["deadline"] = lambda row, slot: self._in_time(single, row, slot)
         for name, passes in filters.items():
             passed = list(map(passes, part.rows.tolist(), fit.slot.tolist()))
             fit = changed(fit, fails=fit.fails | np.where(passed, PASSED, BIT[name]))
@@ -279,21 +279,10 @@ class Candidates:
         path = columns.places[columns.place[columns.index[region]]]
         return link_residency(scheduling_class, region, path, facts) is None
 
-    def _in_time(
-        self,
-        scheduling_class: SchedulingClass,
-        row: int,
-        slot: int,
-        facts: RoutingInputs,
-    ) -> bool:
+    def _in_time(self, scheduling_class: SchedulingClass, row: int, slot: int) -> bool:
         columns = self._columns
         node = columns.kinds[int(columns.kind[row, slot])] if slot >= 0 else None
-        terms = columns.lending.get(row)
-        ends_ms = terms.closes_in_ms if terms is not None else 0
-        return meets_deadline(
-            scheduling_class,
-            estimate_time(scheduling_class, columns.regions[row], node, facts, ends_ms),
-        )
+        return stated_run_ms(scheduling_class, node) <= scheduling_class.deadline_ms
 
     def _near(self, scheduling_class: SchedulingClass, rows: Rows, facts: RoutingInputs) -> Floats:
         bound = scheduling_class.latency
@@ -376,7 +365,7 @@ class _BudgetFilter:
             passes = asked <= self._limit
         if passes and (self._limit is None or self._scheduling_class.total is not None):
             node = self._columns.kinds[kind] if kind != NO_KIND else None
-            run_ms = estimate_time(self._scheduling_class, region, node, self._facts).run_ms
+            run_ms = stated_run_ms(self._scheduling_class, node)
             request = self._scheduling_class.requests[0]
             classes, priority = self._columns.classes[row], self._scheduling_class.priority
             result = quote(request, prices, run_ms, classes, priority)

@@ -133,6 +133,7 @@ def test_long_earlier_run_raises_expected_duration(harness: CoreHarness) -> None
     task = harness.run_task(make_spec())
     scheduling_class = harness.core.router.classes.of_task(harness.task(task))
     assert (scheduling_class.work.ms, scheduling_class.attempts) == (ASSUMED_WORK_MS, 2)
+    harness.clock.advance_ns(50 * HOUR_MS * 1_000_000)
     now_ms = harness.clock.now().utc_ms
     harness.end(
         task,
