@@ -106,7 +106,8 @@ class PathMonitor:
             )
             try:
                 with suppress(TimeoutError, ValueError):
-                    output, _ = await asyncio.wait_for(process.communicate(), TIMEOUT_S)
+                    async with asyncio.timeout(TIMEOUT_S):
+                        output, _ = await process.communicate()
                     number, real, kind = json.loads(output)
                     if number:
                         raise OSError(number, os.strerror(number))

@@ -138,10 +138,7 @@ class ImageStep:
             prepared = changed(prepared, device_edits=edits)
         scope, auths = self._credentials(run, image)
         limits = HelperLimits.of(run.command, "run.image", MIN_TRANSFER_BYTES)
-        env = self._sandbox.variables(proxy_user(run.command))
-        env["GOMAXPROCS"] = str(limits.workers)  # Skopeo sizes its buffers by the host's cores.
-        if self._sandbox.site.mirrors:  # It reads them from its home.
-            env |= {"HOME": SITE_DIRECTORY, "XDG_DATA_HOME": TMP}
+        env = self._skopeo_variables(run, limits)
         source = _Source(image, json.dumps({"auths": auths}).encode(), limits, env)
         manifest = b""
         if not image.digest:
@@ -196,6 +193,13 @@ class ImageStep:
         )
         return changed(prepared, image=unpacked)
 
+    def _skopeo_variables(self, run: StagingContext, limits: HelperLimits) -> dict[str, str]:
+        env = self._sandbox.variables(proxy_user(run.command))
+        env["GOMAXPROCS"] = str(limits.workers)  # Skopeo sizes its buffers by the host's cores.
+        if self._sandbox.site.mirrors:  # It reads them from its home.
+            env |= {"HOME": SITE_DIRECTORY, "XDG_DATA_HOME": TMP}
+        return env
+
     def _credentials(self, run: StagingContext, image: ImageReference) -> tuple[str, object]:
         """Return who may share the cached image, and the `auths` of an authentication file."""
         settings = self._settings
@@ -215,7 +219,8 @@ class ImageStep:
         Without an answer, return b"". The cache then serves only credentials that were accepted.
         """
         try:
-            return await asyncio.wait_for(self._inspect(source, "--raw"), ACCESS_CHECK_S)
+            async with asyncio.timeout(ACCESS_CHECK_S):
+                return await self._inspect(source, "--raw")
         except TimeoutError:
             return b""
         except IntertieError as exc:
