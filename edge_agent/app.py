@@ -472,6 +472,10 @@ class Application:
         directory = self.directories.selftest
         return await quick_computation(trials, self.monitor.devices, self.support, directory, idle)
 
+    async def _check_host(self, key: RunKey) -> str:
+        """Return the fault of the host that explains the failure of a run, or ""."""
+        return self.settings.host_faults.get(str(key), "")
+
     def _make_supervisor(self) -> SupervisorProcess:
         settings = self.settings
         return SupervisorProcess(
@@ -525,6 +529,7 @@ class Application:
             health=self.session.health,
             disk_problem=self._make_disk_monitor(commit_loop).explain_failure,
             site_outage=site.explain_exit,
+            check_host=self._check_host,
             drain_links=self._make_links(connection).drain,
             secrets=secrets,
             session=self.session,

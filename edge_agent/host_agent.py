@@ -16,13 +16,14 @@ from contextlib import suppress
 from edge_agent.adapters.disk import read_disk
 from edge_agent.app import Application
 from edge_agent.devices.plugin import device_root
-from edge_agent.domain.events import ExternalEffect, PreemptRuns, ToRegion
+from edge_agent.domain.events import ExternalEffect, PreemptRuns, RunKey, ToRegion
+from edge_agent.domain.run import Phase
 from edge_agent.domain.settings import AgentSettings
 from edge_agent.domain.shutdown import DrainProgress, DrainStep, next_step
 from edge_agent.drivers.translate import may_be_node_fault
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.trials import TrialSettings
-from edge_agent.selftest.watcher import NodeState, NodeWatcher
+from edge_agent.selftest.watcher import NodeState, NodeWatcher, describe_change, fault_under
 from intertie.base.background import wait_first
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.logs import logger
@@ -37,6 +38,7 @@ from serverlib.runtime.runtime import LogEntry
 _POLL_S = 0.1
 _SUPERVISOR_TIMEOUT_S = 2.0
 _MIN_FREE_BYTES = 64 << 20
+_MAX_FAULT_CHARS = 300
 _EXIT_S = 5
 """The part of the stop timeout that is kept for the agent's own exit."""
 _TASK_SHARE = 2 / 3
@@ -57,18 +59,41 @@ class HostAgent(Application):
         self._watcher = NodeWatcher(
             self._check_node, str(device_root()), settings.images.cdi_directories
         )
-        self._has_changed = False
+        self._new_state: NodeState | None = None
+        self._faults: dict[str, str] = {}
 
     @property
     def wants_restart(self) -> bool:
         """Whether the agent has stopped only because the node has changed."""
-        return self._has_changed and not self._drain_requested.is_set()
+        return self._new_state is not None and not self._drain_requested.is_set()
 
     @property
     def next_settings(self) -> AgentSettings:
         """The settings with which the agent restarts itself."""
         failed = self._readiness.failures
-        return changed(self.settings, had_sandbox=not self.support.sandbox, failed_devices=failed)
+        return changed(
+            self.settings,
+            had_sandbox=not self.support.sandbox,
+            failed_devices=failed,
+            host_faults=self._faults,
+        )
+
+    def _faults_by_run(self, state: NodeState) -> dict[str, str]:
+        """A run keeps the sandbox that it started with, so it can fail long after the restart."""
+        faults = {}
+        for name in (str(run.key) for run in self._runs() if run.phase is not Phase.STAGING):
+            if found := self._run_named(name):
+                fault = fault_under(found[1], self.support, state.support)
+                if fault := fault or self.settings.host_faults.get(name, ""):
+                    faults[name] = fault[:_MAX_FAULT_CHARS]
+        return faults
+
+    async def _check_host(self, key: RunKey) -> str:
+        """If the host has changed, the restart cancels this call, and the next agent repeats it."""
+        fault = await super()._check_host(key)
+        if not fault:
+            await wait_first(self._watcher.wait_for_check(), self._drain_requested.wait())
+        return fault
 
     async def start(self) -> None:
         """Start the agent. A drain that is requested in the meantime begins afterwards."""
@@ -93,6 +118,8 @@ class HostAgent(Application):
                 supervisor_pid = await self._supervisor_pid()
         finally:
             self._is_serving = False
+            if self._new_state is not None:
+                self._faults = self._faults_by_run(self._new_state)
             await super().stop()
         if supervisor_pid:  # Only now, because a running agent would start another supervisor.
             with suppress(ProcessLookupError):
@@ -100,14 +127,14 @@ class HostAgent(Application):
 
     async def _node_changed(self) -> None:
         offered = NodeState(self.monitor.devices, self.support, frozenset(self._readiness.failures))
-        change = await self._watcher.wait_for_change(offered, self._is_check_due)
+        self._new_state = await self._watcher.wait_for_change(offered, self._is_check_due)
+        change = describe_change(offered, self._new_state)
         _log.warning("restarting, because the node has changed", change=change)
-        self._has_changed = True
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._cancel_restart)
 
     def _cancel_restart(self) -> None:
-        self._has_changed = False
+        self._new_state = None
 
     def _is_check_due(self) -> bool:
         pending = self._readiness.pending
@@ -131,7 +158,7 @@ class HostAgent(Application):
         updates = (message for message in messages if isinstance(message, AgentRunUpdate))
         for update in updates:
             if may_be_node_fault(update.evidence):
-                self._watcher.on_failed_start()
+                self._watcher.request_check()
             failure_class = (update.diagnosis or update).failure_class
             if failure_class is FailureClass.ENVIRONMENT and self._capability is not None:
                 self._readiness.request(self._capability.devices)

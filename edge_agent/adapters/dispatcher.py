@@ -50,6 +50,7 @@ from intertie.model.names import project_of
 from intertie.model.telemetry import DiskProblem
 from serverlib.telemetry.cpu import step_context
 
+_BLAMES_TASK = (Evidence.STAGING_USER, Evidence.STAGING_TRANSIENT)
 _FINAL_UPLOAD_FACTOR = 6
 """A run that ended by itself waits this many times longer for its server than a stopped one."""
 
@@ -75,6 +76,7 @@ class EffectDispatcher:
         health: DeviceHealth,
         disk_problem: Callable[[RunKey], Awaitable[DiskProblem | None]],
         site_outage: Callable[[Collect], Awaitable[str]],
+        check_host: Callable[[RunKey], Awaitable[str]],
         drain_links: Callable[[RunKey], Awaitable[None]],
         bulkhead: Bulkhead,
         crashes: CrashRecords,
@@ -91,6 +93,7 @@ class EffectDispatcher:
         self._health = health
         self._disk_problem = disk_problem
         self._site_outage = site_outage
+        self._check_host = check_host
         self._drain_links = drain_links
         self._bulkhead = bulkhead
         self._crashes = crashes
@@ -190,6 +193,8 @@ class EffectDispatcher:
         result = await self._stager.stage(effect, self._post)
         if isinstance(result, StagingFailed) and (problem := await self._disk_problem(effect.key)):
             result = changed(result, message=problem.value, evidence=Evidence.NODE_DISK)
+        if isinstance(result, StagingFailed) and result.evidence in _BLAMES_TASK:
+            await self._check_host(effect.key)  # After a change, the next agent stages it again.
         self._post(result)
 
     async def _take_snapshot(self, effect: TakeSnapshot) -> None:
@@ -217,6 +222,9 @@ class EffectDispatcher:
             problem = await self._disk_problem(effect.key)
         if not effect.is_evicted:
             await self._drain_links(effect.key)
+        is_explained = problem or outage or effect.evidence.keys() - {Evidence.LEFTOVERS}
+        if collected.diagnosis and not (is_explained or collected.diagnosis.is_verified):
+            collected = changed(collected, host_fault=await self._check_host(effect.key))
         self._post(changed(collected, disk_problem=problem, site_outage=outage))
 
     def _start_transfer(

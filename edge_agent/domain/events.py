@@ -319,6 +319,8 @@ class Collected(Value, frozen=True, kw_only=True):
     """Set if the run failed while the node's disk did."""
     site_outage: str = ""
     """Why the proxy or a mirror that the failed run used is down."""
+    host_fault: str = ""
+    """What the failed run used, and the self-test has found broken."""
 
 
 Event = (

@@ -246,6 +246,8 @@ class RunLifecycle:
             evidence[Evidence.NODE_DISK] = event.disk_problem.value
         if event.site_outage and not (event.diagnosis and event.diagnosis.device):
             evidence[Evidence.SITE_NETWORK] = event.site_outage
+        if event.host_fault:
+            evidence[Evidence.SELF_TEST] = event.host_fault
         if event.warning:
             evidence[Evidence.OUTPUT_WARNING] = event.warning
         if event.tail and not end.succeeded:

@@ -25,7 +25,7 @@ from intertie.model.pool import Device
 from intertie.model.service_routes import host_port, replica_id
 from intertie.model.spec import RunSpec
 from intertie.model.validate.run import RESERVED_ENV
-from intertie.model.variables import expand_variables
+from intertie.model.variables import expand_arguments, expand_variables
 
 FIRST_PORT = 10_000
 PORTS = 20_000
@@ -206,6 +206,18 @@ def expanded_environment(
     templates = {name: value for name, value in env.items() if name not in plain}
     base = with_env(plain)
     return with_env(plain | expand_variables(templates, base)) if templates else base
+
+
+def with_expanded_arguments(
+    command: StartRun, image: Image | None, env: Mapping[str, str]
+) -> StartRun:
+    """Expand `${NAME}` in the task's entrypoint and command. Raises CallerError if too large."""
+    run = command.execution
+    run = changed(run, entrypoint=expand_arguments("run.entrypoint", run.entrypoint, env))
+    if not run.shell:
+        before = entrypoint_of(run, image)
+        run = changed(run, command=expand_arguments("run.command", run.command, env, before))
+    return changed(command, execution=run)
 
 
 def _data_variables(env: Mapping[str, str], work: str) -> dict[str, str]:

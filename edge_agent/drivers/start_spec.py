@@ -35,6 +35,7 @@ from edge_agent.drivers.environment import (
     task_argv,
     task_environment,
     with_activation,
+    with_expanded_arguments,
     with_host_port,
 )
 from edge_agent.drivers.peers import rank_addresses, rank_aliases, with_launcher
@@ -155,13 +156,15 @@ class StartSpecBuilder:
         if command.allow_submit:
             env["PYTHONPATH"] = f"{env.get('PYTHONPATH', '')}:{paths.client}".removeprefix(":")
         libraries = exposure.library_directories(command.devices)
+        env = device_access.with_libraries(env, libraries)
+        command = with_expanded_arguments(command, prepared.image, env)
         execution = with_launcher(command, self._bin_directory(container))
         argv = task_argv(execution, prepared.image, setup_venv_of(command))
         return StartSpec(
             run=translate.run_name(command.task, command.run),
             token=translate.supervisor_token(command.token),
             argv=with_activation(argv, prepared),
-            env=device_access.with_libraries(env, libraries),
+            env=env,
             masked=tuple(request.secrets.values()),
             cwd=cwd,
             stdout=directories.log("stdout"),

@@ -179,5 +179,6 @@ def start_evidence(failure: StartFailure) -> dict[Evidence, str]:
 
 
 def may_be_node_fault(evidence: Mapping[Evidence, str]) -> bool:
-    """Return whether a run failed to start for a reason that the node's self-test could find."""
-    return Evidence.STAGING in evidence or Evidence.CONTAINER in evidence
+    """Return whether a run ended for a reason that the node's self-test could find."""
+    suspects = {Evidence.STAGING, Evidence.CONTAINER, Evidence.ERRNO, Evidence.TIMEOUT}
+    return not suspects.isdisjoint(evidence)

@@ -10,12 +10,19 @@ from pathlib import Path
 
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.sandbox.host import read_text
+from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.selftest.result import Support
+from intertie.base.background import wait_first
 from intertie.base.timeouts import scaled
+from intertie.model.agent_session import StartRun
+from intertie.model.inputs import MOUNT
 
 POLL_S = scaled(2.0)
 MIN_INTERVAL_S, MAX_INTERVAL_S = scaled(30.0), 3_600.0
 """After a change or a problem, the interval doubles from the first value up to the second."""
+BURST = 3
+"""Failed runs can cause this many checks in a row, and then one per `MIN_INTERVAL_S`."""
+MAX_WAIT_S = 60.0
 _DEVICE_DIRECTORIES = ("/dev", "/dev/dri", "/dev/infiniband", "/dev/nvidia-caps")
 
 
@@ -76,6 +83,22 @@ def describe_change(before: NodeState, after: NodeState) -> str:
     return ", ".join(changes)
 
 
+def fault_under(run: StartRun, before: Support, after: Support) -> str:
+    """Return the problem of a part that a run uses and that has stopped working, or ""."""
+    has_network = run.execution.network != NO_NETWORK
+    has_mounts = any(item.mode == MOUNT for item in (*run.data, *run.model_weights))
+    parts = (
+        (True, before.tasks, after.tasks),
+        (has_network, before.network, after.network),
+        (has_network, before.veth, after.veth),
+        (has_mounts, before.bucket_mounts, after.bucket_mounts),
+        (run.execution.image and run.devices, before.device_images, after.device_images),
+        (run.nodes > 1, before.rdma, after.rdma),
+        *((index in run.devices, "", problem) for index, problem in after.devices.items()),
+    )
+    return next((new for is_used, old, new in parts if is_used and new and not old), "")
+
+
 class NodeWatcher:
     """Decides when to repeat the self-test. Create it before the first one.
 
@@ -93,36 +116,59 @@ class NodeWatcher:
         self._cdi_directories = tuple(cdi_directories)
         self._seen = self._fingerprint()
         self._is_suspect = False
+        self._suspect_due_at = float("-inf")
+        self._wake = asyncio.Event()
+        self._next_passed = asyncio.Event()
+        self._last_passed = self._next_passed
 
-    def on_failed_start(self) -> None:
-        """Request a check. A task can cause this, so there is at most one per `MIN_INTERVAL_S`."""
+    def request_check(self) -> None:
+        """Request a check. A task can cause this, so `BURST` applies."""
         self._is_suspect = True
 
-    async def wait_for_change(self, offered: NodeState, is_due: Callable[[], bool]) -> str:
-        """Return a description once the node's offer is out of date.
+    async def wait_for_check(self) -> None:
+        """Request a check, and wait until it finds no change, for at most `MAX_WAIT_S`.
 
-        While `is_due` returns True, there is a check every `MIN_INTERVAL_S`.
+        Beyond `BURST`, the latest check counts, because a failed run holds its devices unbilled.
+        """
+        self.request_check()
+        passed = self._last_passed
+        if asyncio.get_running_loop().time() >= self._suspect_due_at:
+            passed = self._next_passed
+            self._wake.set()
+        await wait_first(passed.wait(), asyncio.sleep(MAX_WAIT_S))
+
+    async def wait_for_change(self, offered: NodeState, is_due: Callable[[], bool]) -> NodeState:
+        """Return the new state once the node's offer is out of date.
+
+        While `is_due` returns True, there are as many checks as `BURST` allows.
         """
         loop = asyncio.get_running_loop()
         # Delegation cannot change while the agent runs.
         has_problems = offered.failed or offered.problems.keys() - {"limits"}
         interval_s = MIN_INTERVAL_S if has_problems else MAX_INTERVAL_S
-        due_at, suspect_due_at = loop.time() + interval_s, loop.time()
+        due_at = loop.time() + interval_s
         while True:
-            await asyncio.sleep(POLL_S)
+            await wait_first(self._wake.wait(), asyncio.sleep(POLL_S))
+            self._wake.clear()
             fingerprint = await asyncio.to_thread(self._fingerprint)
             if fingerprint != self._seen:
                 interval_s = MIN_INTERVAL_S  # A driver's tools can be ready later than its files.
             elif loop.time() >= due_at:
                 interval_s = min(2 * interval_s, MAX_INTERVAL_S)
-            elif not (self._is_suspect or is_due()) or loop.time() < suspect_due_at:
+            elif not (self._is_suspect or is_due()) or loop.time() < self._suspect_due_at:
                 continue
             self._seen, self._is_suspect = fingerprint, False
-            change = describe_change(offered, await self._check())
+            self._last_passed, self._next_passed = self._next_passed, asyncio.Event()
+            earliest = loop.time() - (BURST - 1) * MIN_INTERVAL_S
+            self._suspect_due_at = min(max(self._suspect_due_at, earliest), loop.time())
+            self._suspect_due_at += MIN_INTERVAL_S
+            state = await self._check()
+            change = describe_change(offered, state)
             # A single failure can be a timeout on a busy machine.
             if change and change == describe_change(offered, await self._check()):
-                return change
-            due_at, suspect_due_at = loop.time() + interval_s, loop.time() + MIN_INTERVAL_S
+                return state
+            self._last_passed.set()
+            due_at = loop.time() + interval_s
 
     def _fingerprint(self) -> int:
         """Summarize the loaded drivers, the device files with their modes, and the CDI files.

@@ -1,7 +1,8 @@
 """Serve the calls that regions forward for their runs. Only this gives out a run's identity."""
 
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 from uuid import UUID, uuid5
 
@@ -22,6 +23,7 @@ from intertie.model.run_identity import CallingRun
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.audited_methods import AuditRule
 from serverlib.rpc.call import Call, Context, caller
+from serverlib.rpc.call_budget import CallBudget
 from serverlib.rpc.fields import check_field_count
 from serverlib.rpc.layers.authorization import denied_to_run
 from serverlib.rpc.links import call_requests
@@ -46,8 +48,9 @@ class RunCalls:
     trail: AuditTrail
     channel: Callable[[Identity], LocalChannel]
     trust_domain: str
+    budget: CallBudget = field(default_factory=CallBudget)
 
-    async def serve(self, start: DebugStart, requests: Requests, context: Context) -> Responses:
+    def serve(self, start: DebugStart, requests: Requests, context: Context) -> Responses:
         """Serve an OpenLink call with a `method`. The run must be live for each response."""
         region = caller()
         run = CallingRun(
@@ -63,12 +66,19 @@ class RunCalls:
             refusal = denied_to_run(f"call {call.method.rpartition('.')[2]}")
             self.trail.record_refusal(call, refusal, in_handler=False)
             raise refusal
+        assert identity.project is not None, "a run belongs to a project"
+        return self.budget.carry(identity.project, partial(self._invoke, call, run), requests)
+
+    async def _invoke(self, call: Call, run: CallingRun, requests: Requests) -> Responses:
+        identity = self._identity(run)
         yield DebugResponse(connected=True)
         method = DESCRIPTOR.pool.FindMethodByName(call.method[1:].replace("/", "."))
         messages = _parse(requests, method.input_type, run)
         call.request = messages
         if not method.client_streaming:
             call.request = await anext(messages, None)
+            if await anext(messages, None) is not None:
+                raise invalid("request", "must be a single message")
         if call.request is None:
             raise invalid("request", "is missing")
         if isinstance(call.request, GetStatementRequest):

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import grpc.aio
@@ -17,6 +18,7 @@ from intertie.transport.gateways import Gateways, Target
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from regional.config import Config
 from regional.server.secrets import Ranks
+from serverlib.rpc.call_budget import CallBudget
 from serverlib.rpc.layers.authorization import denied_to_run
 from serverlib.rpc.links import call_requests, forward_link
 from serverlib.rpc.methods import RUN_GATEWAY_METHODS
@@ -34,6 +36,7 @@ class RunCallForwarder:
     tunnels: Tunnels
     federation: Callable[[], DebugServiceStub]
     gateways: Gateways
+    budget: CallBudget = field(default_factory=CallBudget)
 
     async def serve(self, node: str, start: DebugStart, requests: Requests) -> Responses:
         """Forward one call, for as long as the node has the run."""
@@ -41,7 +44,8 @@ class RunCallForwarder:
         forward = self._to_gateway if start.gateway else self._to_federation
         reserve = self.tunnels.reserve_stream
         with reserve(node, project), reserve("the federation", project):
-            async with aclosing(forward(start, requests)) as responses:
+            responses = self.budget.carry(project, partial(forward, start), requests)
+            async with aclosing(responses):
                 async for response in responses:
                     self._project(node, start)
                     yield response
@@ -83,6 +87,7 @@ class RunCallForwarder:
 
         async def request() -> Requests:
             yield DebugRequest(stdin=start.gateway)
+            yield DebugRequest(stdin=b"")
 
         issue = DebugStart(source=start.source, method=_ISSUE_CAPABILITY)
         parts = [response.stdout async for response in self._to_federation(issue, request())]

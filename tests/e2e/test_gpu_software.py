@@ -67,7 +67,12 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 async def submit(
-    user: User, run: dict[str, Any], devices: object = 1, base: Path = Path(), rule: str = "only"
+    user: User,
+    run: dict[str, Any],
+    devices: object = 1,
+    base: Path = Path(),
+    rule: str = "only",
+    **fields: object,
 ) -> Task:
     file = {
         "run": run,
@@ -75,7 +80,7 @@ async def submit(
         "placement": {rule: ["old"]},
         "tolerance": {"max_attempts": 1},
     }
-    return await user.create(spec_from_dict(file), base=base)
+    return await user.create(spec_from_dict(file | fields), base=base)
 
 
 async def last_line(user: User, task: Task) -> str:
@@ -136,15 +141,19 @@ async def test_an_image_moves_to_a_newer_driver(site: SoftwareCluster, user: Use
     assert [each.region for each in task.runs] == ["old", "new"]
 
 
-async def test_each_example_starts_its_program_once(site: SoftwareCluster, user: User) -> None:
+async def test_each_example_starts_its_program_once(
+    site: SoftwareCluster, user: User, tmp_path: Path
+) -> None:
     """Only the command line is the example's: a stand-in has neither packages nor models."""
+    (tmp_path / "weights").write_text("0")
     for name, file in gpu_examples().items():
         run = {key: file["run"][key] for key in ("entrypoint", "command") if key in file["run"]}
         run["image"] = f"{site.registry.address}/{file['run']['image']}"
-        run["command"] = [w.replace("${INTERTIE_DATA_MODEL}", "Qwen/") for w in run["command"]]
-        task = await submit(user, run)
+        weights = [item | {"uri": "file:weights"} for item in file.get("model_weights", ())]
+        task = await submit(user, run, base=tmp_path, model_weights=weights)
         line = await last_line(user, task)
-        assert line.startswith(("vllm serve Qwen/", "torchrun train.py")), name
+        assert line.startswith(("vllm serve /", "vllm serve Qwen/", "torchrun train.py")), name
+        assert "$" not in line, name
         assert not await user.logs(task, "stderr"), name
 
 

@@ -9,7 +9,7 @@ is created, and creating it again after a restore gives the same task.
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
 from functools import lru_cache
 from itertools import accumulate, pairwise
 from math import prod
@@ -25,7 +25,7 @@ _MAX_INDEXES_CHARS = 32 * MAX_RANGES
 INDEX_VARIABLE = "INTERTIE_ARRAY_INDEX"
 
 _RANGE = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
-_REFERENCE = re.compile(r"\$(?:\{(\w+)\}|(?<![^=]\$)(\w+)\Z)")
+_BARE_REFERENCE = re.compile(r"(?<![^=])\$(\w+)\Z")
 MEMBER_DIGITS = 6
 _ARRAY_SUFFIX = 0xFFFFFF
 """The end of an array's ID. Members count down from it, because lists sort by descending ID."""
@@ -114,24 +114,9 @@ def parameters_of(spec: TaskSpec, index: int) -> dict[str, str]:
     return dict(reversed(values))
 
 
-def substitute(command: Sequence[str], variables: Mapping[str, str]) -> tuple[str, ...]:
-    """Replace `${NAME}` in arguments, and `$NAME` as a whole value. Other names are left alone."""
-    return tuple(
-        _REFERENCE.sub(lambda match: variables.get(match[1] or match[2], match[0]), argument)
-        for argument in command
-    )
-
-
-def longest_values(matrix: Sequence[Parameter]) -> dict[str, int]:
-    """Return the size in bytes of each parameter's longest value."""
-    return {
-        p.name: max((len(v.encode(errors="replace")) for v in p.values), default=0) for p in matrix
-    }
-
-
-def max_substituted_bytes(command: Sequence[str], longest: Mapping[str, int]) -> int:
-    """Return the most bytes that the `longest_values` can add to a command, without building it."""
-    return sum(longest.get(a or b, 0) for text in command for a, b in _REFERENCE.findall(text))
+def with_braces(argument: str, names: Container[str]) -> str:
+    """Turn `$NAME` as a whole value into `${NAME}`, which the node expands, for some names."""
+    return _BARE_REFERENCE.sub(lambda m: f"${{{m[1]}}}" if m[1] in names else m[0], argument)
 
 
 def new_array_id(task_id: str) -> str:

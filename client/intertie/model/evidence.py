@@ -38,6 +38,7 @@ class Evidence(StrEnum):
     OOM = "oom"  # The value is the supervisor's `Ended.oom`.
     DISK = "disk"
     NODE_DISK = "node_disk"  # The value is a `DiskProblem` that its project did not cause.
+    SELF_TEST = "self_test"  # A part of the node that it used has stopped working.
     DEVICE_MEMORY = "device_memory"
     THREADS = "threads"  # The value is the limit that it reached. It may have survived that.
     LOST = "lost"  # Its exit was not observed.

@@ -39,19 +39,17 @@ def launch_options(run: RunSpec, nodes: int) -> tuple[str, ...] | None:
         if is_even and not any(map(_ACCELERATE_CONFLICT.fullmatch, options)):
             return ("--accelerate",)
     if MPI_LAUNCHER.fullmatch(name) and ":" not in words:
-        return _mpi_options(_leading_options(words[1:]), nodes, has_variables=run.shell)
+        return _mpi_options(_leading_options(words[1:]), nodes, is_script=run.shell)
     return None
 
 
-def _mpi_options(
-    options: dict[str, str], nodes: int, *, has_variables: bool
-) -> tuple[str, ...] | None:
+def _mpi_options(options: dict[str, str], nodes: int, *, is_script: bool) -> tuple[str, ...] | None:
     if any(map(_MPI_CONFLICT.fullmatch, options)):
         return None
     for name, count in options.items():
         if name in ("n", "np", "c"):
             is_enough = _COUNT.fullmatch(count) and int(count) >= nodes
-            is_variable = has_variables and _VARIABLE.fullmatch(count)
+            is_variable = (is_script or count.startswith("${")) and _VARIABLE.fullmatch(count)
             return (f"--processes={count}",) if is_enough or is_variable else None
     return ()
 

@@ -1,7 +1,7 @@
-"""Expand `${NAME}` in the values of `run.env` and in URIs (docs/tasks/environments.md)."""
+"""Expand `${NAME}` in `run.env`, commands and URIs (docs/tasks/environments.md)."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from intertie.errors import Reason, error, invalid
 from intertie.model.uris import VARIABLE
@@ -9,9 +9,13 @@ from intertie.model.validate.limits import MAX_ENV_BYTES, MAX_URI_CHARS
 
 _REFERENCE = re.compile(r"(\$?)\$\{([A-Za-z_]\w{0,255})(?::-([^{}$]*))?\}", re.ASCII)
 _MAX_DEPTH = 32
+_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
+_SCRIPT_OPTION = re.compile(r"-[a-z]{0,8}c[a-z]{0,8}")
 
 
-def expand_variables(env: Mapping[str, str], base: Mapping[str, str]) -> dict[str, str]:
+def expand_variables(
+    env: Mapping[str, str], base: Mapping[str, str], prefix: str = "run.env."
+) -> dict[str, str]:
     """Return `env` with each `${NAME}` and `${NAME:-default}` replaced.
 
     A name refers to another entry of `env`, or else to `base`. In its own value it refers to `base`
@@ -19,7 +23,8 @@ def expand_variables(env: Mapping[str, str], base: Mapping[str, str]) -> dict[st
     reference to an unknown name stays as it is, and `$${NAME}` is a literal `${NAME}`.
 
     Raises:
-        IntertieError: TOO_LARGE if the values grow too much or are nested too deeply.
+        IntertieError: TOO_LARGE if the values grow too much or are nested too deeply. The
+            message names the entry after `prefix`.
     """
     done: dict[str, str] = {}
     added = 0
@@ -40,9 +45,41 @@ def expand_variables(env: Mapping[str, str], base: Mapping[str, str]) -> dict[st
             added += len(value)
             if added <= MAX_ENV_BYTES:
                 return value
-        raise error(Reason.TOO_LARGE, f"run.env.{parents[0]}: is too large after expansion.")
+        raise error(Reason.TOO_LARGE, f"{prefix}{parents[0]}: is too large after expansion.")
 
     return {name: expand(name, ()) for name in env}
+
+
+def expand_arguments(
+    field: str, arguments: Sequence[str], env: Mapping[str, str], before: Sequence[str] = ()
+) -> tuple[str, ...]:
+    """Expand arguments as `expand_variables` does. `before` is the start of their command line.
+
+    The script of `sh -c` is left to the shell, because it can assign variables before it uses them.
+    """
+    words = (*before, *arguments)
+    script = _script_index(words) - len(before)
+    templates = {f"[{i}]": text for i, text in enumerate(arguments) if i != script}
+    expanded = expand_variables(templates, env, field)
+    return tuple(expanded.get(f"[{i}]", text) for i, text in enumerate(arguments))
+
+
+def _script_index(words: Sequence[str]) -> int:
+    """Return where a command line has the script of `sh -c`, or its length if it has none."""
+    is_shell = has_script = False
+    for i, word in enumerate(words):
+        if is_shell and (word.startswith("-") or word == "pipefail"):
+            has_script |= bool(_SCRIPT_OPTION.fullmatch(word))
+        elif has_script:
+            return i
+        else:
+            is_shell = word.rpartition("/")[2] in _SHELLS
+    return len(words)
+
+
+def escape_variables(text: str) -> str:
+    """Return the argument that expands to `text`."""
+    return _REFERENCE.sub(r"$\g<0>", text)
 
 
 def expand_uri(field: str, uri: str, env: Mapping[str, str]) -> str:

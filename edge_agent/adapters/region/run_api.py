@@ -24,14 +24,26 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
+from intertie.model.names import project_of
 from intertie.transport.metadata import GATEWAY_KEY
 from intertie.transport.status import DETAILS_KEY, status_of
 from serverlib.rpc.call import Context
+from serverlib.rpc.call_budget import CallBudget
 from serverlib.rpc.links import forward_link
-from serverlib.rpc.tunnels import Requests
+from serverlib.rpc.tunnels import Requests, Responses
 
 MAX_CALLS = 256
 MAX_CONNECTIONS = 64
+BUDGET_BYTES = 48 << 20
+"""For the calls of all runs of the node, in each direction."""
+_SERVER_OPTIONS = (
+    ("grpc.max_allowed_incoming_connections", MAX_CONNECTIONS),
+    ("grpc.max_concurrent_streams", MAX_CALLS),
+    # Otherwise the window grows, and gRPC buffers megabytes for each call that waits.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 16 << 10),
+    ("grpc.compression_enabled_algorithms_bitset", 1 << grpc.Compression.NoCompression),
+)
 _POLL_S = 0.5
 
 _log = logger(__name__)
@@ -47,6 +59,7 @@ class RunApiSockets:
         self._find = find
         self._directories = directories
         self._has_sandbox = has_sandbox
+        self._budget = CallBudget(BUDGET_BYTES)
         self._servers: dict[RunKey, tuple[asyncio.Task[None], asyncio.Event]] = {}
 
     def start(self, runs: Iterable[NodeRun]) -> None:
@@ -85,8 +98,8 @@ class RunApiSockets:
                 directory = os.open(path.parent, os.O_PATH)
                 stack.callback(os.close, directory)
                 server = grpc.aio.server(
-                    handlers=[_Forwarder(self._region, command)],
-                    options=[("grpc.max_allowed_incoming_connections", MAX_CONNECTIONS)],
+                    handlers=[_Forwarder(self._region, self._budget, command)],
+                    options=_SERVER_OPTIONS,
                     maximum_concurrent_rpcs=MAX_CALLS,
                 )
                 stack.push_async_callback(server.stop, None)
@@ -107,7 +120,8 @@ class RunApiSockets:
 class _Forwarder(grpc.GenericRpcHandler):
     """Forwards any method without parsing its messages."""
 
-    def __init__(self, region: RegionConnection, command: StartRun) -> None:
+    def __init__(self, region: RegionConnection, budget: CallBudget, command: StartRun) -> None:
+        self._budget = budget
         self._region = region
         self._source = LinkSource(task=command.task, run=command.run)
 
@@ -124,8 +138,11 @@ class _Forwarder(grpc.GenericRpcHandler):
                 yield DebugRequest(stdin=data)
             yield DebugRequest(stdin=b"")
 
-        call = self._region.debug_stub().OpenLink()
-        responses = forward_link(call, start, requests(), self._region.to_error)
+        def forward(counted: Requests) -> Responses:
+            call = self._region.debug_stub().OpenLink()
+            return forward_link(call, start, counted, self._region.to_error)
+
+        responses = self._budget.carry(project_of(start.source.task), forward, requests())
         with suppress(grpc.aio.InternalError):  # The client has disconnected.
             try:
                 async with aclosing(responses):
@@ -135,4 +152,7 @@ class _Forwarder(grpc.GenericRpcHandler):
             except IntertieError as exc:
                 status = status_of(exc)
                 trailers = ((DETAILS_KEY, status.SerializeToString()),)
-                await context.abort(grpc.StatusCode[exc.entry.code], status.message, trailers)
+                # `abort` would keep the call's messages in a reference cycle, outside the budget.
+                context.set_code(grpc.StatusCode[exc.entry.code])
+                context.set_details(status.message)
+                context.set_trailing_metadata(trailers)

@@ -103,6 +103,9 @@ def _unforced_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) ->
         return _measured_cause(update, EvidenceSource.PROBE, "the site's network failed", why)
     if why := evidence.get(Evidence.VOLUME):
         return _measured_cause(update, EvidenceSource.KERNEL, "a volume is unavailable", why)
+    if why := evidence.get(Evidence.SELF_TEST):
+        # Not PROBE, after which the task would require a node with access to the internet.
+        return _measured_cause(update, EvidenceSource.KERNEL, "its node failed a self-test", why)
     errno = evidence.get(Evidence.ERRNO, "")
     if errno:
         text = evidence.get(Evidence.EXEC) or _ERRNO_MESSAGES.get(

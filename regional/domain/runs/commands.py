@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.arrays import INDEX_VARIABLE, array_id_of, parameters_of, substitute
+from intertie.model.arrays import INDEX_VARIABLE, array_id_of, parameters_of, with_braces
 from intertie.model.dependencies import with_consumer
 from intertie.model.images import pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
@@ -116,7 +116,8 @@ def execution_spec(run: RegionRun) -> RunSpec:
     section = run.variant_spec.run
     command = section.command
     if run.spec.array and not section.shell:  # A shell expands variables by itself.
-        command = substitute(command, _member_variables(run))
+        names = _member_variables(run)
+        command = tuple(with_braces(argument, names) for argument in command)
     return changed(
         section,
         command=command,

@@ -95,7 +95,7 @@ class RunCompletion:
         cause = blame_unreachable_rank(ranks, cause, self.pool.unreachable)
         run_ms = update.boot_ms + run.placement.overhead_ms
         run_ms = min(run_ms, usage.max_run_ms(run, now, self.timing))
-        if Evidence.NODE_DISK in update.evidence and run.stop is None:
+        if update.evidence.keys() & {Evidence.NODE_DISK, Evidence.SELF_TEST} and run.stop is None:
             # The rest of the time includes builds, which are never credited.
             percent = cause.credit_percent * min(update.boot_ms, run_ms) // max(1, run_ms)
             cause = changed(cause, credit_percent=percent if has_allowance(run) else 0)
@@ -131,7 +131,8 @@ class RunCompletion:
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
             # The task chooses its sources and their size, so they must not get a node quarantined.
-            if update.evidence.keys() & {*_SOURCE_EVIDENCE, *_DISK_EVIDENCE}:
+            # After a self-test, the node has already withdrawn what does not work.
+            if update.evidence.keys() & {*_SOURCE_EVIDENCE, *_DISK_EVIDENCE, Evidence.SELF_TEST}:
                 self.pool.locality.avoid(run)
             else:
                 self.on_placement_end(observed, cause.outcome, failure)

@@ -17,6 +17,7 @@ import pytest
 
 from intertie.model.agent_session import StartRun
 from intertie.model.egress import RankEndpoint, has_overlay
+from intertie.model.evidence import Evidence
 from regional.domain.runs.endpoints import choose_endpoints
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
@@ -221,6 +222,21 @@ async def test_a_restricted_node_allows_only_listed_servers(world: World, *, vet
 
     assert await world.lines(world.send("n1", f"reachable(*{targets})")) == targets[:1]
     assert not any(b"secret" in question for question in questions)
+
+
+@pytest.mark.heavy
+async def test_a_firewall_that_starts_to_drop_is_not_the_fault_of_tasks(world: World) -> None:
+    async def fault(script: str) -> str:
+        end = await world.site.region.ended(world.send("n1", script))
+        assert end.exit_code == 1
+        return end.evidence.get(Evidence.SELF_TEST, "")
+
+    node = world.nodes[0]
+    await world.start("n1", node)
+    assert not await fault("sys.exit(1)")
+    node.shell("nft 'table ip x { chain f { type filter hook forward priority 0; drop; }; }'")
+    assert "firewall" in await fault(f"socket.create_connection(('{PUBLIC}', 443), {DROP_S})")
+    assert not await fault("sys.exit(1)")  # The node has stopped using veth.
 
 
 @pytest.mark.heavy

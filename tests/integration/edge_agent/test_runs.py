@@ -300,6 +300,12 @@ async def test_oversized_argument_reports_e2big(site: Site, agent: Agent) -> Non
     assert end.evidence[Evidence.ERRNO] == "E2BIG"
 
 
+async def test_a_command_gets_the_variables_of_the_node(site: Site, agent: Agent) -> None:
+    command = site.command("${TOOL}", "-d", "${INTERTIE_CHECKPOINT_DIR}", env={"TOOL": "test"})
+    site.region.send("n1", command)
+    assert (await site.region.ended(command)).exit_code == 0
+
+
 async def test_oversized_environment_reports_e2big(site: Site, agent: Agent) -> None:
     command = site.command("/bin/true", env={f"V{n}": "x" * 100_000 for n in range(20)})
     site.region.send("n1", command)

@@ -45,6 +45,7 @@ class Node:
             collector=self.collector,
             health=AsyncMock(),
             site_outage=AsyncMock(return_value=""),
+            check_host=AsyncMock(return_value=""),
             disk_problem=AsyncMock(return_value=None),
             bulkhead=MagicMock(),
             crashes=CrashRecords(state / "crashes", "boot"),

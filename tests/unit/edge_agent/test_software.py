@@ -13,7 +13,12 @@ from intertie.formats.specfile import load_spec, parse_spec
 from intertie.model.images import parse_image
 from intertie.model.pool import Device
 from intertie.model.spec import PythonSpec
-from intertie.model.variables import expand_uri, expand_variables
+from intertie.model.variables import (
+    escape_variables,
+    expand_arguments,
+    expand_uri,
+    expand_variables,
+)
 
 DIGEST = "sha256:" + "a" * 64
 
@@ -60,6 +65,32 @@ def test_variables() -> None:
     env = {name: pair[0] for name, pair in expected.items()}
     expanded = expand_variables(env, {"SCRATCH": "/scratch", "PATH": "/bin"})
     assert expanded == {name: pair[1] for name, pair in expected.items()}
+
+
+def test_arguments_are_expanded_once_and_scripts_are_left_to_their_shell() -> None:
+    def expand(*arguments: str, before: tuple[str, ...] = ()) -> tuple[str, ...]:
+        return expand_arguments("run.command", arguments, {"A": "${B}", "B": "b" * 999}, before)
+
+    assert expand("${A}", "-c", "${N:-1}", "$${A} $A ${N}") == ("${B}", "-c", "1", "${A} $A ${N}")
+    assert expand(escape_variables("${A} $${A} ${")) == ("${A} $${A} ${",)
+    script = "n=2; echo ${n:-1}"
+    assert expand("/bin/sh", "-ec", script, "${A}")[2:] == (script, "${B}")
+    assert expand(script, before=("tini", "bash", "-o", "pipefail", "-c")) == (script,)
+    assert expand("bash", "train.sh", "-c", "${A}")[3] == "${B}"
+    with pytest.raises(CallerError, match=r"run.command\[1\]: is too large"):
+        expand("x", "${B}" * 999)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "run: {command: [x], cwd: '${A}'}",
+        "run: {command: [x]}\ndata: [{name: d, uri: 's3://bucket/k', path: '${A}'}]",
+    ],
+)
+def test_a_path_refuses_variables(text: str) -> None:
+    with pytest.raises(CallerError, match="cannot expand variables"):
+        parse_spec(text.encode())
 
 
 def test_a_uri_gets_the_expanded_value_of_a_variable() -> None:

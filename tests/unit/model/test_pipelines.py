@@ -4,9 +4,10 @@ import pytest
 
 from intertie.errors import IntertieError
 from intertie.formats.specfile import parse_pipeline, parse_spec
-from intertie.model.arrays import indexes_of, parameters_of, substitute
+from intertie.model.arrays import indexes_of, parameters_of, with_braces
 from intertie.model.dependencies import select_output
 from intertie.model.spec import FileRef, Residency, TaskSpec
+from intertie.model.variables import expand_arguments
 from intertie.rules.residency.inheritance import inherit_residency
 from intertie.rules.residency.policy import Policy, Zone
 
@@ -32,18 +33,13 @@ def test_the_forms_of_an_array(text: str, indexes: list[int], max_parallel: int)
     assert (list(indexes_of(spec(text))), spec(text).max_parallel) == (indexes, max_parallel)
 
 
-def test_a_matrix_cannot_make_a_command_too_large_to_send() -> None:
-    text = f"run: {{command: [x, '{'${A}' * 10_000}']}}\nmatrix: {{A: [{'v' * 1_000}]}}"
-    with pytest.raises(IntertieError, match="matrix: adds over"):
-        parse_spec(text.encode())
-
-
 def test_matrix_values_keep_the_text_and_the_order_of_the_file() -> None:
     matrix = spec("matrix: {Z: [0.10, 0.00000001, 1e-3], A: [true, 007]}")
     assert list(parameters_of(matrix, 3).items()) == [("Z", "0.00000001"), ("A", "007")]
     command = ["${Z}/${OTHER}", "--a=$A", "$A", "echo $A done"]
     expected = ("0.10/${OTHER}", "--a=true", "true", "echo $A done")
-    assert substitute(command, parameters_of(matrix, 0)) == expected
+    command = [with_braces(argument, {"A", "Z"}) for argument in command]
+    assert expand_arguments("run.command", command, parameters_of(matrix, 0)) == expected
 
 
 @pytest.mark.parametrize(

@@ -74,7 +74,7 @@ def _check_item(field: str, item: DataItem, violations: Violations, *, packed: b
         violations.add(f"{field}.mode", "a volume is always mounted; copy from it in run.setup")
     if item.data_class and not item.at and item.uri.startswith((*inputs.REMOTE, inputs.VOLUME)):
         violations.add(f"{field}.at", "must name the regions where data with a data_class is")
-    if item.path and (problem := relative_path_error(item.path)):
+    if item.path and (problem := _path_error(item.path)):
         violations.add(f"{field}.path", problem)
     if item.data_class and not _CLASS.fullmatch(item.data_class):
         message = f"{item.data_class[:80]!r} is not a valid name (a-z, 0-9, - and _)"
@@ -91,6 +91,12 @@ def _check_files(field: str, item: DataItem, violations: Violations) -> None:
     elif (item.uri, item.size) != (f"{BLOB}{tree_digest(item.files)}/", tree_size(item.files)):
         remedy = "Remove it, and name the directory with `uri: file:PATH`."
         violations.add(f"{field}.files", "does not match uri and size", remedy=remedy)
+
+
+def _path_error(path: str) -> str | None:
+    if "${" in path:
+        return "cannot expand variables: give a fixed path"
+    return relative_path_error(path)
 
 
 def _check_uri(field: str, item: DataItem, violations: Violations, *, packed: bool) -> None:

@@ -3,13 +3,7 @@
 import re
 from collections.abc import Generator, Iterator
 
-from intertie.model.arrays import (
-    MAX_INDEX,
-    combinations,
-    longest_values,
-    max_substituted_bytes,
-    parse_indexes,
-)
+from intertie.model.arrays import MAX_INDEX, combinations, parse_indexes
 from intertie.model.dependencies import TASK, references, split_task_uri
 from intertie.model.inputs import items_of
 from intertie.model.spec import TaskSpec
@@ -35,8 +29,6 @@ def check_array(spec: TaskSpec, violations: Violations) -> Iterator[None]:
         violations.add("max_parallel", f"is not between 0 (no limit) and {MAX_SIZE}")
     size = yield from _check_matrix(spec, violations)
     source = "matrix"
-    if spec.matrix and not spec.run.shell:
-        yield from _check_substitution(spec, violations)
     if spec.indexes:
         try:
             indexes = parse_indexes(spec.indexes)
@@ -50,16 +42,6 @@ def check_array(spec: TaskSpec, violations: Violations) -> Iterator[None]:
     if size and spec.array not in (0, size):
         message = f"is {spec.array}, but {source} gives {size} members"
         violations.contradiction("array", message, remedy="Remove array.")
-
-
-def _check_substitution(spec: TaskSpec, violations: Violations) -> Iterator[None]:
-    longest, added = longest_values(spec.matrix), 0
-    for command in (spec.run.command, *(variant.command for variant in spec.run.variants)):
-        yield
-        if sum(map(len, command)) <= limits.MAX_ARGV_BYTES:  # `check_run` reports the others.
-            added += max_substituted_bytes(command, longest)
-    if added > limits.MAX_ARGV_BYTES:
-        violations.too_large("matrix", f"adds over {limits.MAX_ARGV_BYTES} bytes to commands")
 
 
 def _check_matrix(spec: TaskSpec, violations: Violations) -> Generator[None, None, int]:

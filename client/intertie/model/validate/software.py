@@ -71,6 +71,8 @@ def _check_cwd(run: RunSpec, violations: Violations) -> None:
     path = run.cwd.removesuffix("/").removeprefix("/").removeprefix("./")
     if problem := relative_path_error(path) if run.cwd not in ("/", ".", "./") else "":
         violations.add("run.cwd", problem)
+    elif "${" in run.cwd:
+        violations.add("run.cwd", "cannot expand variables: use cd in a command with run.shell")
     elif run.cwd.startswith("/") and not _always_has_image(run):
         violations.contradiction(
             "run.cwd", "an absolute path needs run.image; write it relative to run.workdir"

@@ -18,6 +18,7 @@ from intertie.model.requires import SANDBOX
 from intertie.model.spec import CheckpointSpec, FileRef, Resources, RunSpec, TaskSpec
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
+from intertie.model.variables import escape_variables
 from intertie.model.workspaces import HOME_COPY_VARIABLE, Workspace, WorkspaceState
 from intertie.sdk.calls.checkpoints import read_checkpoint
 from intertie.sdk.connection import Connection
@@ -118,7 +119,10 @@ def copy_spec(workspace: Workspace, paths: Sequence[str], reader: TaskSpec) -> T
     classes = {item.data_class for _, item in items_of(spec)} | {spec.residency.data_class}
     return TaskSpec(
         name=copy_name(workspace),
-        run=RunSpec(command=("sh", "-ec", _COPY, "sh", *outermost), env={HOME_COPY_VARIABLE: "1"}),
+        run=RunSpec(
+            command=("sh", "-ec", _COPY, "sh", *map(escape_variables, outermost)),
+            env={HOME_COPY_VARIABLE: "1"},
+        ),
         resources=Resources(cpu=250, memory=128 << 20, disk=2 * home.size + spare_bytes),
         requires=(SANDBOX,),
         resume_from=str(workspace.task.name),

@@ -489,6 +489,7 @@ def test_a_fault_of_the_node_that_a_tenant_can_cause_is_neither_blamed_nor_credi
     ("evidence", "credit_ms"),
     [
         ({Evidence.NODE_DISK: "NO_SPACE"}, 2_000),
+        ({Evidence.SELF_TEST: "no task can write"}, 2_000),
         ({Evidence.NODE_DISK: "NO_SPACE", Evidence.DISK: "over its limit"}, 0),
         ({Evidence.STAGING_SPACE: "its files do not fit"}, 0),
     ],
