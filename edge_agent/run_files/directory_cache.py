@@ -23,6 +23,7 @@ import secrets
 import shutil
 import stat
 import threading
+from collections import Counter
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -44,7 +45,7 @@ import msgspec
 from edge_agent.run_files.cache_merge import link_tree
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, Directories, has_entries
 from edge_agent.run_files.preparation import PREPARED_SHARE, Preparation, current_preparation
-from edge_agent.run_files.privileges import strip_privileges
+from edge_agent.run_files.privileges import SET_ID, strip_privileges
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.supervisor.machine import project_quota
@@ -65,12 +66,17 @@ _FAMILY_CHARS = 24
 _MAX_TAGS = 4
 _MIN_GROWTH = 1.25
 _MAX_OWNERS = 2_000
+_MAX_UNUSED_LINKED = 8
+"""Unused entries that stay linked to a borrowed directory. Each build must scan them."""
 _NOT_RESUMED = frozenset({Reason.CACHE_FULL, Reason.INVALID_FIELD})
 
 _log = logger(__name__)
 
 Build = Callable[[Path], Awaitable[None]]
 """Fills a directory. It raises if the content is incomplete."""
+_Links = tuple[tuple[tuple[str, ...], int], ...]
+"""The files that an entry shares with older ones, in groups: the directory names of the entries
+that have a group, and its bytes."""
 
 
 class _Record(Value, frozen=True, kw_only=True):
@@ -82,13 +88,21 @@ class _Record(Value, frozen=True, kw_only=True):
     """The IDs of the tasks whose deletion removes it."""
     parts: tuple[str, ...] = ()
     """The keys of the entries that belong to it, such as the layers of an image."""
-    linked: tuple[tuple[str, int], ...] = ()
-    """For a version from `update`: the keys of older versions, and the bytes shared with each."""
+    linked: _Links = ()
     is_discarded: bool = False
     """It is damaged, or has files of a deleted task. It stays only for the runs that have it."""
     fingerprint: int | None = None
     """A hash of the sizes and times of its files, to detect damage. None turns the check off."""
     is_sealed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Scan:
+    size: int
+    fingerprint: int
+    """It changes when a file is written, added, renamed, removed or made setuid."""
+    linked_files: Mapping[int, int]
+    """The bytes of each file with several links, by inode."""
 
 
 @dataclass(slots=True)
@@ -97,8 +111,10 @@ class _Entry:
     size: int = 0
     record: _Record | None = None
     """None until the build has finished."""
-    linked: tuple[tuple[str, int], ...] = ()
+    linked: _Links = ()
     """As in the record. It is needed earlier, to make space."""
+    scan: _Scan | None = None
+    """Set from the end of `borrow` to the end of the build, which then need not scan again."""
     checked: int = 0
     """The sequence number at which the last successful check of its fingerprint began."""
     is_prepared: bool = False
@@ -200,9 +216,17 @@ class DirectoryCache:
         return max(0, self.max_bytes - self._total_bytes(pinned - {_key_of(content)}))
 
     def _total_bytes(self, keys: Iterable[str]) -> int:
-        """Return the size of some entries. Files that their versions share count once."""
-        entries = {key: self._entries[key] for key in keys if key in self._entries}
-        return sum(entry.size - _linked_bytes(entry, entries) for entry in entries.values())
+        """Return the size of some entries. Files that they share count once."""
+        entries = [self._entries[key] for key in keys if key in self._entries]
+        names = {entry.path.name for entry in entries}
+        groups = (group for entry in entries for group in entry.linked)
+        shared = sum(size for others, size in groups if not names.isdisjoint(others))
+        return sum(entry.size for entry in entries) - shared
+
+    def _linked_keys(self, entry: _Entry) -> set[str]:
+        """Return the keys of the complete older entries with which an entry shares files."""
+        keys = {name.partition(".")[0] for names, _ in entry.linked for name in names}
+        return {key for key in keys if key in self._entries and self._entries[key].record}
 
     async def get(
         self,
@@ -255,14 +279,13 @@ class DirectoryCache:
             key = await self._pin_intact(run, key, asked)
             entry = self._use(key)
             if entry.record is None:
-                await self._build(field, entry, build, size, resume=resume)
-                entry.checked = next(self._sequence)
-                fingerprint = await asyncio.to_thread(_fingerprint_of, entry, is_sealed=sealed)
+                scan = await self._build(field, entry, build, size, resume=resume, sealed=sealed)
                 entry.record = _Record(
                     size=entry.size,
                     blob=blob,
                     owners=(str(task.id),) if owned else (),
-                    fingerprint=fingerprint if checked else None,
+                    linked=entry.linked,
+                    fingerprint=scan.fingerprint if checked else None,
                     is_sealed=sealed,
                 )
                 _write_record(entry)
@@ -315,10 +338,12 @@ class DirectoryCache:
         if entry.record is None or entry.record.fingerprint is None:
             return True
         began = next(self._sequence)
-        found = await asyncio.to_thread(_fingerprint_of, entry, is_sealed=entry.record.is_sealed)
-        if found == entry.record.fingerprint:
-            entry.checked = began
-            return True
+        with suppress(IntertieError):
+            content = entry.path / "content"
+            scan = await asyncio.to_thread(_scan, content, is_sealed=entry.record.is_sealed)
+            if scan.fingerprint == entry.record.fingerprint:
+                entry.checked = began
+                return True
         _log.warning("replacing a damaged cache entry", key=entry.path.stem)
         entry.record = changed(entry.record, is_discarded=True, tags=())
         return False
@@ -350,13 +375,15 @@ class DirectoryCache:
 
     @asynccontextmanager
     async def borrow(
-        self, run: StagingContext, field: str, identity: Sequence[str], max_bytes: int
+        self, run: StagingContext, field: str, identity: Sequence[str], max_bytes: int, built: Path
     ) -> AsyncIterator[tuple[Path, int]]:
         """Yield a writable directory of the run's project and its bytes, and keep it for the next.
 
         One run has it at a time. Another gets an empty one that is not kept, so that it need not
         wait. The directory is deleted with any task that has had it, and if it has more than
-        `max_bytes` at the end. The caller limits its growth. For the other arguments, see `get`.
+        `max_bytes` at the end. The caller limits its growth. `built` is the directory that the
+        caller fills for `get`. It may have hard links to these files, and must not change
+        afterwards. For the other arguments, see `get`.
         """
         task = TaskName.parse(run.command.task)
         key = _key(task.project, identity)
@@ -375,6 +402,7 @@ class DirectoryCache:
             for marker in ("entry.json", "synced"):
                 (entry.path / marker).unlink(missing_ok=True)
             self._create(entry)
+            entry.path.chmod(PRIVATE)  # No run needs it, and it may have setuid files.
             try:
                 yield entry.path / "content", entry.size
             except IntertieError as exc:
@@ -383,11 +411,47 @@ class DirectoryCache:
                 raise
             finally:
                 with suppress(IntertieError, OSError):  # The entry is then removed below.
-                    await self._keep(field, entry, owners, max_bytes)
+                    older = await self._scan_linked(field, entry, self._entries[_key_of(built)])
+                    await self._keep(field, entry, owners, max_bytes, older)
         finally:
             del self._borrowed[key]
             if key in self._entries and self._entries[key].record is None:
                 await self._evict([key])
+
+    async def _scan_linked(self, field: str, borrowed: _Entry, built: _Entry) -> dict[str, _Scan]:
+        """Scan the entries that may share files with a borrowed one. Set the links of `built`."""
+        keys = self._linked_keys(borrowed)
+        self._remove_later([key for key in self._unused() if key in keys][:-_MAX_UNUSED_LINKED])
+        older = await self._rescan(field, keys)
+        built.scan = await self._finish(field, built)
+        built.linked = _links(built.scan, older)
+        return older | {built.path.name: built.scan}
+
+    async def _finish(self, field: str, entry: _Entry, *, sealed: bool = False) -> _Scan:
+        """Make the content of a build safe to keep, and measure it."""
+        content = entry.path / "content"
+        await asyncio.to_thread(strip_privileges, content, field)
+        entry.checked = next(self._sequence)
+        scan = await asyncio.to_thread(_scan, content, is_sealed=sealed)
+        entry.size = scan.size
+        return scan
+
+    async def _rescan(self, field: str, keys: Iterable[str]) -> dict[str, _Scan]:
+        """Measure entries that may have changed through links. Return scans by directory name."""
+        scans = {}
+        for entry in filter(None, map(self._entries.get, keys)):
+            content = entry.path / "content"
+            scan = scans[entry.path.name] = await asyncio.to_thread(_scan, content)
+            entry.size = scan.size
+            if entry.record and entry.record.fingerprint not in (None, scan.fingerprint):
+                entry.linked = ()
+                entry.record = changed(
+                    entry.record, size=scan.size, linked=(), is_discarded=True, tags=()
+                )
+                with suppress(FileNotFoundError):  # It was evicted meanwhile.
+                    _write_record(entry)
+                    await asyncio.to_thread(strip_privileges, content, field)
+        return scans
 
     async def find(
         self, run: StagingContext, identity: Sequence[str], *, shared: bool
@@ -469,13 +533,9 @@ class DirectoryCache:
                 if versions:
                     await self._inherit(versions[-1], entry.path / "content", owners)
                 await asyncio.to_thread(change, entry.path / "content")
-                older = {k: self._entries[k].path for k in self._series_keys(series) - {key}}
-                entry.linked = await asyncio.to_thread(_measure_links, entry.path, older)
-                older_bytes = self._total_bytes(older) - _linked_bytes(entry, self._entries)
-                limit = max(0, self.max_bytes // 2 - older_bytes)
-                await self._keep(field, entry, owners, limit)
-                if entry.size > limit:
-                    raise cache_full_error(field, entry.size, limit)
+                await asyncio.to_thread(strip_privileges, entry.path / "content", field)
+                older = await self._rescan(field, self._series_keys(series) - {key})
+                await self._keep(field, entry, owners, self.max_bytes // 2, older)
                 if entry.record is not None:
                     self._touch(entry, run.command.cache_keys.get(field, ""))
             finally:
@@ -508,21 +568,32 @@ class DirectoryCache:
         else:
             await asyncio.to_thread(link_tree, last.path / "content", content)
 
-    async def _keep(self, field: str, entry: _Entry, owners: set[str], max_bytes: int) -> None:
-        content = entry.path / "content"
-        entry.size = await asyncio.to_thread(disk_usage, content, max_bytes)
-        if not 0 < entry.size <= max_bytes:
+    async def _keep(
+        self,
+        field: str,
+        entry: _Entry,
+        owners: set[str],
+        max_bytes: int,
+        older: Mapping[str, _Scan],
+    ) -> None:
+        """Complete an entry. Raises CACHE_FULL if it exceeds `max_bytes` with its versions."""
+        scan = await asyncio.to_thread(_scan, entry.path / "content")
+        entry.size = scan.size
+        entry.linked = _links(scan, older)
+        if not entry.size:
             return
-        await asyncio.to_thread(strip_privileges, content, field)
+        series = _series_of(entry.path.stem)
+        total = self._total_bytes(self._series_keys(series)) if series else entry.size
+        if total > max_bytes:
+            raise cache_full_error(field, entry.size, max(0, max_bytes - total + entry.size))
         await self._make_space(field, entry, 0)
-        fingerprint = await asyncio.to_thread(_fingerprint_of, entry, is_sealed=False)
         if 0 < len(owners) <= _MAX_OWNERS:
             entry.record = _Record(
                 size=entry.size,
                 blob="",
                 owners=tuple(sorted(owners)),
                 linked=entry.linked,
-                fingerprint=fingerprint,
+                fingerprint=scan.fingerprint,
             )
             _write_record(entry)
             threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
@@ -534,8 +605,8 @@ class DirectoryCache:
         (entry.path / f"boot-{self._boot_id}").touch()
 
     async def _build(
-        self, field: str, entry: _Entry, build: Build, size: int, *, resume: bool
-    ) -> None:
+        self, field: str, entry: _Entry, build: Build, size: int, *, resume: bool, sealed: bool
+    ) -> _Scan:
         content = entry.path / "content"
         try:
             if not resume:
@@ -544,8 +615,8 @@ class DirectoryCache:
             await self._make_space(field, entry, missing)
             self._create(entry)
             await build(content)
-            await asyncio.to_thread(strip_privileges, content, field)
-            entry.size = await asyncio.to_thread(disk_usage, content)
+            scan = entry.scan or await self._finish(field, entry, sealed=sealed)
+            entry.scan = None
             await self._make_space(field, entry, 0)
         except BaseException as exc:
             is_refused = isinstance(exc, IntertieError) and exc.reason in _NOT_RESUMED
@@ -555,6 +626,7 @@ class DirectoryCache:
             if not entry.size:
                 await self._evict([entry.path.name.partition(".")[0]])
             raise
+        return scan
 
     def _touch(self, entry: _Entry, tag: str) -> None:
         assert entry.record is not None, "the entry is complete"
@@ -597,11 +669,12 @@ class DirectoryCache:
         kept = {entry.path.stem}
         if preparation:
             kept.update(self._protected())
+        sharing = {key for key, each in self._entries.items() if each.linked}
+        sharing.update(*map(self._linked_keys, self._entries.values()))
         victims: list[str] = []
         for key in self._unused():
             if excess > 0 and key not in kept:
-                series = _series_of(key)
-                related = self._series_keys(series).difference(victims) if series else {key}
+                related = sharing.difference(victims) if key in sharing else {key}
                 excess -= self._total_bytes(related) - self._total_bytes(related - {key})
                 victims.append(key)
         if excess > 0:
@@ -725,44 +798,13 @@ def _series_of(key: str) -> str:
     return key.partition("-")[0] if "-" in key else ""
 
 
-def _linked_bytes(entry: _Entry, keys: Container[str]) -> int:
-    """Return the bytes that a version shares with the older versions among `keys`."""
-    # A file is in consecutive versions, so the nearest one has all the shared files.
-    return max((size for key, size in entry.linked if key in keys), default=0)
-
-
-def _measure_links(path: Path, older: Mapping[str, Path]) -> tuple[tuple[str, int], ...]:
-    """Return `_Record.linked` for an entry's path, given those of older versions by key. Blocks."""
-    own = _linked_files(path) if older else {}
-    return tuple(
-        (key, sum(own.get(inode, 0) for inode in _linked_files(other)))
-        for key, other in older.items()
-    )
-
-
-def _linked_files(root: Path) -> dict[int, int]:
-    """Return the bytes of each file with several links, by inode. Blocks."""
-    files = {}
-    with suppress(WalkError):  # It was evicted meanwhile. Missed files count in full.
-        for status in filter(None, walk(str(root))):
-            if status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode):
-                files[status.st_ino] = _file_bytes(status)
-    return files
-
-
-def _file_bytes(status: os.stat_result) -> int:
-    return max(status.st_size, status.st_blocks * 512, ENTRY_BYTES)
-
-
-def _fingerprint_of(entry: _Entry, *, is_sealed: bool) -> int:
-    """Return a number that changes when a file is written, added, renamed or removed. Blocks."""
-    content = entry.path / "content"
-    time_of = attrgetter("st_ctime_ns" if is_sealed else "st_mtime_ns")
-    try:
-        statuses = itertools.chain([content.stat()], filter(None, walk(str(content))))
-        return hash(sum(time_of(each) + each.st_size for each in statuses))
-    except (OSError, WalkError):
-        return secrets.randbits(60)
+def _links(scan: _Scan, older: Mapping[str, _Scan]) -> _Links:
+    """Return what an entry shares with older ones, given their scans by directory name."""
+    groups: Counter[tuple[str, ...]] = Counter()
+    for inode, size in scan.linked_files.items():
+        if names := [name for name, other in older.items() if inode in other.linked_files]:
+            groups[tuple(names)] += size
+    return tuple(groups.items())
 
 
 def _write_record(entry: _Entry) -> None:
@@ -778,14 +820,19 @@ def _sync(path: Path) -> None:
 
 
 @contextmanager
-def kernel_limit(content: Path, max_bytes: int) -> Iterator[None]:
-    """Limit the entry of a `content` directory by a project quota, if the node has them."""
+def kernel_limit(content: Path, built: Path, max_bytes: int) -> Iterator[None]:
+    """Limit the growth of two entries by a project quota, if the node has them.
+
+    `content` is from `borrow`, and `built` is empty. Hard links need them to be in one project.
+    """
     is_new = not has_entries(str(content))  # Existing files would stay in their project.
     if is_new and not project_quota.why_unavailable(str(content.parents[1])):
         project_quota.assign((str(content.parent), str(content)))
     quota = ProjectQuota.of(str(content.parent))
     if quota is not None:
-        quota.set_limit(max_bytes)
+        quota.add(str(built.parent))
+        quota.add(str(built))
+        quota.set_limit(quota.used_bytes() + max_bytes)
     try:
         yield
     finally:
@@ -793,18 +840,24 @@ def kernel_limit(content: Path, max_bytes: int) -> Iterator[None]:
             quota.set_limit(None)
 
 
-def disk_usage(root: Path, max_bytes: float = math.inf) -> int:
+def disk_usage(root: Path, max_bytes: float = math.inf, skip: str = "") -> int:
     """Return the bytes of all files below a directory, counting hard links once. Blocks.
 
     Every entry counts as at least one block, so that a size limit also bounds the number of inodes.
-    The scan ends as soon as it has found more than `max_bytes`.
+    The scan ends as soon as it has found more than `max_bytes`. It omits the directory `skip`.
 
     Raises:
         IntertieError: TOO_LARGE if the scan cannot finish.
     """
+    return _scan(root, max_bytes, skip).size
+
+
+def _scan(
+    root: Path, max_bytes: float = math.inf, skip: str = "", *, is_sealed: bool = False
+) -> _Scan:
     for _ in range(MAX_FAILED_SCANS):
         try:
-            return _scan(root, max_bytes)
+            return _scan_once(root, max_bytes, skip, is_sealed=is_sealed)
         except WalkError as exc:
             problem = str(exc)
     raise error(
@@ -814,17 +867,22 @@ def disk_usage(root: Path, max_bytes: float = math.inf) -> int:
     )
 
 
-def _scan(root: Path, max_bytes: float) -> int:
-    total, linked = 0, set()
-    for status in filter(None, walk(str(root))):
-        file = (status.st_dev, status.st_ino)
-        if file not in linked:
-            total += _file_bytes(status)
+def _scan_once(root: Path, max_bytes: float, skip: str, *, is_sealed: bool) -> _Scan:
+    time_of = attrgetter("st_ctime_ns" if is_sealed else "st_mtime_ns")
+    total = fingerprint = 0
+    linked: dict[int, int] = {}
+    with suppress(OSError):
+        fingerprint = time_of(root.lstat())
+    for status in filter(None, walk(str(root), skip)):
+        fingerprint += time_of(status) + status.st_size + (status.st_mode & SET_ID)
+        size = max(status.st_size, status.st_blocks * 512, ENTRY_BYTES)
+        if status.st_ino not in linked:
+            total += size
         if status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode):
-            linked.add(file)
+            linked[status.st_ino] = size
         if total > max_bytes:
             break
-    return total
+    return _Scan(total, hash(fingerprint), linked)
 
 
 def _unfinished_size(root: Path) -> int:

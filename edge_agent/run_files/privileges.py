@@ -11,7 +11,7 @@ from pathlib import Path
 from edge_agent.supervisor.container.layers import is_whiteout
 from intertie.errors import invalid
 
-_SET_ID = stat.S_ISUID | stat.S_ISGID
+SET_ID = stat.S_ISUID | stat.S_ISGID
 _LISTABLE = stat.S_IRUSR | stat.S_IXUSR
 
 
@@ -44,7 +44,7 @@ def _strip(path: str, mode: int) -> None:
     if stat.S_ISCHR(mode) or stat.S_ISBLK(mode):
         os.unlink(path)
         return
-    wanted = mode & ~_SET_ID
+    wanted = mode & ~SET_ID
     if stat.S_ISDIR(mode):
         wanted |= _LISTABLE  # Otherwise it could hide files from an agent that is not root.
     if wanted != mode:

@@ -4,7 +4,6 @@ Requirements follow `pip install`, and projects follow `uv run --locked`. `uv sy
 used, because it would bypass the operator's index and replace the packages of an image.
 """
 
-import hashlib
 import posixpath
 import re
 import tomllib
@@ -45,7 +44,6 @@ class BuildPlan(Value, frozen=True, kw_only=True):
         has_index: Whether the files name their own default index.
         origins: The servers that the files name, as in `https://example.com`.
         conda_variables: The `variables` of a conda environment file.
-        conda_sources: A digest of the places from which it takes packages.
         warnings: Messages for the user.
     """
 
@@ -59,7 +57,6 @@ class BuildPlan(Value, frozen=True, kw_only=True):
     has_index: bool = False
     origins: tuple[str, ...] = ()
     conda_variables: Mapping[str, str] = field(default_factory=dict)
-    conda_sources: str = ""
     warnings: tuple[str, ...] = ()
 
 
@@ -154,7 +151,6 @@ def _plan_conda(python: PythonSpec, text: str, pip: PipRequirements) -> tuple[Bu
     plan = BuildPlan(
         is_local=file.has_local_channel,
         conda_variables=file.variables,
-        conda_sources=hashlib.sha256(repr(file.sources).encode()).hexdigest(),
         warnings=tuple(file.warnings),
     )
     return plan, file.for_micromamba

@@ -1,19 +1,20 @@
 """Run one build of a Python environment, or of its project layer, with uv and micromamba.
 
 Installing a package can run the task's code. The build therefore runs in the sandbox, and only the
-same project uses its result. The user's stored downloads are writable only in steps that run no
-such code (ADR 37). The agent follows no link that a build has made. A node without a sandbox builds
-only if its tasks have the agent's user anyway.
+same user and project use its result. It may write to that user's package cache, whose files the
+environment shares through hard links (ADR 37). The agent follows no link that a build has made. A
+node without a sandbox builds only if its tasks have the agent's user anyway.
 """
 
 import asyncio
 import errno
+import hashlib
 import json
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -37,10 +38,8 @@ from edge_agent.software import conda, outage, probe
 from edge_agent.software.build_output import BuildProgress, remedies_for, warnings_in
 from edge_agent.software.build_plan import BUILD_HOME, BuildPlan, as_pip_arguments
 from edge_agent.software.index import PYPI_SERVERS, index_servers
-from edge_agent.software.interpreters import content_digest
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
-from intertie.base.logs import logger
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid
@@ -59,14 +58,8 @@ _UV = f"{TOOLS}/uv"
 _MICROMAMBA = f"{TOOLS}/micromamba"
 _MIN_PYTHON = (3, 8)
 """The oldest one that uv and `install_packages.py` support."""
-_DOWNLOADS = "/intertie/downloads"
-_STORED = "/intertie/stored"
-_UV_BUILDS = "builds-v0"
-"""uv needs this directory of its cache to run a build backend. A file in its place prevents that.
-`--no-build` would change the resolution, and has exceptions."""
-_PINNED = re.compile(r"\w[\w.-]*==\d[\w.!+]*")
-_BYTECODE = "/intertie/bytecode"
-_INTERPRETERS = f"{ROOT}/interpreters"
+_CACHE = "cache"
+"""The name of the user's package cache in the entry that is being built."""
 _MAX_REPORT_BYTES = 64 << 10
 _PIP_VARIABLES = {
     "PIP_INDEX_URL": "UV_DEFAULT_INDEX",
@@ -88,8 +81,6 @@ _WORKER_VARIABLES = (
 _PLANNER = (sys.executable, "-P", "-m", "edge_agent.software.planner")
 _PROBE = (sys.executable, "-P", "-m", probe.__name__)
 
-_log = logger(__name__)
-
 
 class BuildReport(Value, frozen=True, kw_only=True):
     """What a build has made. The task's code can forge it, so the agent opens none of its paths.
@@ -101,8 +92,6 @@ class BuildReport(Value, frozen=True, kw_only=True):
         code_digest: The digest of the files that the build saw.
         warnings: uv's warnings.
         packages: The installed packages that reveal a runtime, as `NAME-VERSION`.
-        new_wheels: The wheels that the stored downloads lack, as `NAME==VERSION`.
-        python_version: The version of the environment's Python.
         activation: Set for a conda environment.
     """
 
@@ -112,8 +101,6 @@ class BuildReport(Value, frozen=True, kw_only=True):
     code_digest: str = ""
     warnings: tuple[str, ...] = ()
     packages: tuple[str, ...] = ()
-    new_wheels: tuple[str, ...] = ()
-    python_version: tuple[int, ...] = ()
     activation: conda.Activation | None = None
 
     @classmethod
@@ -141,22 +128,19 @@ class PythonBuild:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Job:
-    """A build in progress. With `rebuild`, it installs only these local requirements.
-
-    `stored` is the uv cache that is kept, and `scratch` the one that the task's code can write to.
-    """
+    """A build in progress. With `rebuild`, it installs only these local requirements."""
 
     build: PythonBuild
     entry: Path
     mounts: Sequence[Mount]
     rebuild: Sequence[str]
     progress: BuildProgress
-    stored: Path
-    scratch: Path
     activation: conda.Activation | None
 
-    def with_mount(self, mount: Mount) -> "_Job":
-        return replace(self, mounts=[*self.mounts, mount])
+    @property
+    def cache(self) -> str:
+        """The path of the package cache in the sandbox."""
+        return f"{LOCAL if self.rebuild else ROOT}/{_CACHE}"
 
 
 class PythonBuilder:
@@ -192,66 +176,51 @@ class PythonBuilder:
         # Without mounts, an editable package keeps the path of this copy, so the copy must stay.
         source = entry / "source" if self._sandbox.unavailable else entry.with_name("source")
         max_bytes, _ = build_size_limit(run.command.disk, self._settings.max_bytes)
-        # The files can ask for any variable, and one such as LD_PRELOAD controls uv.
-        variables = [f"{name}={build.variables.get(name)}" for name in build.plan.variables]
-        async with self._borrow(build, "downloads", *variables) as (downloads, used):
-            scratch = downloads / "scratch"
-            writable = {
-                LOCAL if base else ROOT: entry,
-                INSIDE.work: source,
-                BUILD_HOME: home,
-                _DOWNLOADS: scratch,
-            }
-            mounts = [
-                Mount(source=str(at), target=to, writable=True) for to, at in writable.items()
-            ]
-            job = _Job(
-                build=build,
-                entry=entry,
-                mounts=[*mounts, *([Mount(source=str(base), target=ROOT)] if base else [])],
-                rebuild=BuildReport.read(base).local if base else (),
-                progress=BuildProgress(run.secrets.values()),
-                stored=downloads / "stored",
-                scratch=scratch,
-                activation=BuildReport.read(base).activation if base else None,
-            )
-            with kernel_limit(entry, max_bytes), kernel_limit(downloads, used + max_bytes):
+        writable = {LOCAL if base else ROOT: entry, INSIDE.work: source, BUILD_HOME: home}
+        mounts = [Mount(source=str(at), target=to, writable=True) for to, at in writable.items()]
+        job = _Job(
+            build=build,
+            entry=entry,
+            mounts=[*mounts, *([Mount(source=str(base), target=ROOT)] if base else [])],
+            rebuild=BuildReport.read(base).local if base else (),
+            progress=BuildProgress(run.secrets.values()),
+            activation=BuildReport.read(base).activation if base else None,
+        )
+        # What a build without a network has written must not reach a build with one.
+        has_network = self._offline_servers(build) is None
+        key = ["packages", run.command.principal, build.request.python.cache_key, str(has_network)]
+        kept_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
+        async with self._cache.borrow(run, "run.python", key, kept_bytes, entry) as (kept, used):
+            # A package that is copied is in both directories, so each may reach the limit.
+            with kernel_limit(kept, entry, 2 * max_bytes), _cache_moved(kept, entry):
                 await self.plan(run, changed(build.request, source=str(source), home=str(home)))
-                report = await self._install_within_limits(job, downloads, used)
+                report = await self._install_within_limits(job, used)
         changed(report, code_digest=build.code_digest).write(entry)
         for path in (home, entry.with_name("source")):
             await asyncio.to_thread(remove_tree, str(path))
 
-    def _borrow(
-        self, build: PythonBuild, *name: str
-    ) -> AbstractAsyncContextManager[tuple[Path, int]]:
-        """Lend a directory that the builds of one user share. See `DirectoryCache.borrow`."""
-        # What has been compiled suits only one platform. What a build without a network has
-        # written must not reach a build with one.
-        has_network = self._offline_servers(build) is None
-        identity = [*name, build.run.command.principal, build.platform, str(has_network)]
-        kept_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
-        return self._cache.borrow(build.run, "run.python", identity, kept_bytes)
-
-    async def _install_within_limits(self, job: _Job, downloads: Path, used: int) -> BuildReport:
+    async def _install_within_limits(self, job: _Job, used: int) -> BuildReport:
         run = job.build.run
         max_bytes, limit_text = build_size_limit(run.command.disk, self._settings.max_bytes)
+        is_new_conda = job.build.request.python.is_conda and not job.rebuild
+        work = asyncio.create_task(self._install_conda(job) if is_new_conda else self._install(job))
 
         def measure() -> int:
-            # The entry's parent also has the build's /tmp and its changes to the image. A package
-            # is in both directories, so each may reach the limit.
-            added = disk_usage(downloads, used + max_bytes) - used
-            size = disk_usage(job.entry.parent, max_bytes)
-            written = size + max(0, added)
+            cache = job.entry / _CACHE
+            # After a successful build, `borrow` measures and bounds the cache.
+            has_succeeded = work.done() and not work.cancelled() and not work.exception()
+            added = 0 if has_succeeded else disk_usage(cache, used + max_bytes) - used
+            # The entry's parent also has the build's /tmp and its changes to the image.
+            written = max(added, disk_usage(job.entry.parent, max_bytes, skip=str(cache)))
             run.progress(
                 StagingProgress(
                     ProgressStep.BUILDING, "run.python", written, detail=job.progress.text()
                 )
             )
-            return max(size, added)
+            return written
 
         return await with_size_limit(
-            self._install_and_store(job),
+            work,
             measure,
             run,
             "run.python: building the environment",
@@ -259,54 +228,6 @@ class PythonBuilder:
             cache_bytes=self._cache.max_bytes,
             limit_text=limit_text,
         )
-
-    async def _install_and_store(self, job: _Job) -> BuildReport:
-        # The task's code can change this file, so it is read first.
-        sources = await asyncio.to_thread((job.entry.with_name("home") / "sources.txt").read_text)
-        await asyncio.to_thread(remove_tree, str(job.scratch))
-        job.scratch.mkdir()
-        job.stored.mkdir(exist_ok=True)
-        job.stored.chmod(0o755)
-        (job.stored / _UV_BUILDS).touch()
-        try:
-            is_new_conda = job.build.request.python.is_conda and not job.rebuild
-            report = await (self._install_conda(job) if is_new_conda else self._install(job))
-        finally:
-            await asyncio.to_thread(remove_tree, str(job.scratch))
-        if wheels := list(filter(_PINNED.fullmatch, report.new_wheels)):
-            version = ".".join(map(str, report.python_version[:3]))
-            await self._store_wheels(job, wheels, version, sources)
-        return report
-
-    async def _store_wheels(self, job: _Job, wheels: list[str], version: str, sources: str) -> None:
-        """Fetch wheels for later builds, in a sandbox that has no file of the task or its build."""
-        home = job.entry.with_name("home")
-        await asyncio.to_thread(remove_tree, str(home))
-        home.mkdir()
-        mounts = [
-            Mount(source=str(home), target=BUILD_HOME, writable=True),
-            Mount(source=str(job.stored), target=_DOWNLOADS, writable=True),
-        ]
-        argv = [_UV, "pip", "install", "--no-config", "--requirements=-"]
-        argv += [f"--target={BUILD_HOME}/unused", "--link-mode=symlink"]
-        argv += [f"--python-version={version}", "--index-strategy=unsafe-best-match"]
-        argv += [f"--index={each}" for each in job.build.plan.lock_indexes]
-        argv += self.sources(job.build)[0]
-        env = {"UV_PYTHON_INSTALL_DIR": f"{BUILD_HOME}/python"}
-        stdin = "\n".join([sources, *wheels])
-        job = replace(job, mounts=mounts, activation=None)
-        fetch = partial(self._run, job, env=env, stdin=stdin, cwd="/")
-        result = await fetch([*argv, "--no-deps"])
-        if not result.code:
-            # Only resolving stores the metadata, for which a plain index sends the whole wheel.
-            await fetch([*argv, "--dry-run", "--reinstall"])
-            return
-        if len(wheels) == 1 or outage.is_network_error(_uv_message(error_output(result))):
-            _log.info("wheels are not kept for later builds", count=len(wheels))
-            return
-        # One wheel that only the project can find must not keep the others out.
-        for half in (wheels[::2], wheels[1::2]):
-            await self._store_wheels(job, half, version, sources)
 
     async def _install_conda(self, job: _Job) -> BuildReport:
         """Create a conda environment, and install its `pip` section into it."""
@@ -330,32 +251,19 @@ class PythonBuilder:
         return report
 
     async def _create_conda(self, job: _Job) -> None:
-        """Download first. Linking runs the packages' scripts, which must not change downloads."""
         build = job.build
         server = conda.channel_server(build.variables, self._sandbox.variables())
-        stored = f"{_STORED}/{conda.cache_name(server, build.plan.conda_sources)}"
         create = [_MICROMAMBA, "create", "--yes", "--no-rc", f"--file={BUILD_HOME}/conda.yml"]
-        create += [f"--channel-alias={server}", "--always-copy", "--no-pyc"]
+        create += [f"--prefix={VENV}", f"--channel-alias={server}", "--always-copy", "--no-pyc"]
         env = {
+            "CONDA_PKGS_DIRS": f"{job.cache}/{conda.cache_name(server, *build.plan.origins)}",
             "MAMBA_ROOT_PREFIX": conda.ROOT_PREFIX,
             "MAMBA_EXTRACT_THREADS": str(build_limits(build.run).workers),
             "MAMBA_USE_LOCKFILES": "false",
             "MAMBA_SSL_VERIFY": self._environment(build, has_ca=True)["SSL_CERT_FILE"],
         }
-        mount = Mount(source=str(job.stored), target=_STORED)
-        job.progress.begin("resolving and downloading conda packages")
-        result = await self._run(
-            job.with_mount(changed(mount, writable=True)),
-            [*create, f"--prefix={BUILD_HOME}/unused", "--download-only"],
-            env | {"CONDA_PKGS_DIRS": stored},
-        )
-        if not result.code:
-            job.progress.begin("installing conda packages")
-            result = await self._run(
-                job.with_mount(mount),
-                [*create, f"--prefix={VENV}", "--repodata-ttl=86400"],
-                env | {"CONDA_PKGS_DIRS": f"{_DOWNLOADS}/conda,{stored}"},
-            )
+        job.progress.begin("downloading and installing conda packages")
+        result = await self._run(job, create, env)
         if result.code:
             await self._raise_failure(build, "micromamba", result)
 
@@ -396,12 +304,8 @@ class PythonBuilder:
         """Run uv. Only an outage that the node itself has seen gives the run another attempt."""
         build = job.build
         # A short outage is over before it can be seen, so uv gets a second try.
-        for is_first in (True, False):
-            wheels_only = is_first and not build.plan.is_local and not job.rebuild
-            wheels_only &= job.activation is None  # Conda's Python is the task's code.
-            result = await self._try_install(job, wheels_only=wheels_only)
-            if wheels_only and result.code and _UV_BUILDS.encode() in result.stderr:
-                result = await self._try_install(job, wheels_only=False)
+        for _ in range(2):
+            result = await self._try_install(job)
             if not result.code:
                 report = await asyncio.to_thread(_report_of, result, build.run)
                 return changed(report, activation=job.activation)
@@ -452,62 +356,28 @@ class PythonBuilder:
             result = await sandbox.run_helper(argv, limits=limits, mounts=mounts, env=env)
         return result.code == probe.DOWN
 
-    async def _try_install(self, job: _Job, *, wheels_only: bool) -> HelperResult:
+    async def _try_install(self, job: _Job) -> HelperResult:
         if job.rebuild or job.activation:
-            return await self._install_packages(job, wheels_only=False)
+            return await self._install_packages(job)
         plan = job.build.plan
         version = job.build.request.python.version
         options = ["--python", version] if version else []
         options += ["--directory", plan.project] if plan.project else _NO_PROJECT
-        # A Python that uv downloads compiles for later builds, so this build may not change it.
-        final = job.entry / "interpreters"
-        interpreters = final if self._sandbox.unavailable else job.entry.with_name(final.name)
-        interpreters.mkdir(exist_ok=True)
-        interpreters.chmod(0o755)
-        read_only = Mount(source=str(interpreters), target=_INTERPRETERS)
-        writable = job.with_mount(changed(read_only, writable=True))
-        created = await self._run(writable, (_UV, "venv", "--clear", *options, VENV), {})
+        # What the cache knows about interpreters may be from another image.
+        argv = (_UV, "venv", "--clear", "--no-cache", *options, VENV)
+        created = await self._run(job, argv, {"UV_PYTHON_CACHE_DIR": f"{job.cache}/python"})
         if created.code:
             return created
-        try:
-            python = str((job.entry / "venv/bin/python").readlink())
-        except OSError:
-            raise invalid("run.python", "uv has created no link to its interpreter") from None
-        result = await self._install_packages(job.with_mount(read_only), wheels_only=wheels_only)
-        if not result.code:
-            await self._compile(writable, python, interpreters)
-            try:
-                interpreters.rename(final)
-            except OSError:
-                raise invalid("run.python", f"the build has made {ROOT} read-only") from None
+        result = await self._install_packages(job)
         return HelperResult(result.code, result.stdout, created.stderr + result.stderr)
 
-    async def _compile(self, job: _Job, python: str, interpreters: Path) -> None:
-        """Add bytecode with the base interpreter `python`. See `compile_bytecode.py`."""
-        build = replace(job.build, variables={})
-        script = (python, "-I", "-S", f"{TOOLS}/compile_bytecode.py")
-        workers = str(build_limits(build.run).workers)
-        argv = (*script, _BYTECODE, workers, VENV, LAYER.replace(LOCAL, ROOT))
-        identity = [python.removeprefix(str(job.entry))]
-        if not self._sandbox.unavailable:
-            # The project chooses the interpreter, so its path does not identify it.
-            identity.append(await asyncio.to_thread(content_digest, interpreters))
-            if python.startswith(f"{INSIDE.root}/") and not python.startswith(f"{_INTERPRETERS}/"):
-                identity.append(build.code_digest)
-        async with self._borrow(build, "bytecode", *identity) as (store, _):
-            mount = Mount(source=str(store), target=_BYTECODE, writable=True)
-            # An image's LD_LIBRARY_PATH often includes the current directory.
-            result = await self._run(replace(job.with_mount(mount), build=build), argv, {}, cwd="/")
-        if result.code:
-            raise invalid("run.python", f"compiling failed: {error_output(result)[-300:]}")
-
-    async def _install_packages(self, job: _Job, *, wheels_only: bool) -> HelperResult:
-        """With `wheels_only`, uv writes to the stored downloads, and fails if it must build."""
-        target = _DOWNLOADS if wheels_only else _STORED
-        stored = Mount(source=str(job.stored), target=target, writable=wheels_only)
-        job = replace(job, mounts=[*(each for each in job.mounts if each.target != target), stored])
+    async def _install_packages(self, job: _Job) -> HelperResult:
+        # Without a sandbox, a task could write to the cache through a link. It can also add
+        # bytecode itself. A project layer has no file that another entry could share.
+        has_links = not self._sandbox.unavailable and not job.rebuild
         request = {
-            "stored": "" if wheels_only else _STORED,
+            "toolchain": _toolchain(job.build),
+            "compile_workers": build_limits(job.build.run).workers if has_links else 0,
             "uv": _UV,
             "commands": self._commands(job),
             "inherit": job.build.image is not None and job.activation is None,
@@ -518,7 +388,12 @@ class PythonBuilder:
         }
         python = f"{VENV}/bin/python"
         install = (python, "-I", f"{TOOLS}/install_packages.py")
-        return await self._run(job, install, {"UV_PYTHON": python}, json.dumps(request))
+        env = {
+            "UV_PYTHON": python,
+            "UV_CACHE_DIR": f"{job.cache}/uv",
+            "UV_LINK_MODE": "hardlink" if has_links else "copy",
+        }
+        return await self._run(job, install, env, json.dumps(request))
 
     def _commands(self, job: _Job) -> list[tuple[list[str], dict[str, str]]]:
         """Return the arguments and the variables of each call of uv. An empty variable is unset."""
@@ -540,19 +415,13 @@ class PythonBuilder:
         return commands
 
     async def _run(
-        self,
-        job: _Job,
-        argv: Sequence[str],
-        env: Mapping[str, str],
-        stdin: str = "",
-        cwd: str = INSIDE.work,
+        self, job: _Job, argv: Sequence[str], env: Mapping[str, str], stdin: str = ""
     ) -> HelperResult:
         build = job.build
         image = build.image
         tools = {
             "uv": uv.find_uv_bin(),
             "install_packages.py": str(Path(__file__).with_name("install_packages.py")),
-            "compile_bytecode.py": str(Path(__file__).with_name("compile_bytecode.py")),
             # An image may have no certificates, or lack the CA of the operator's index.
             "ca.pem": system_ca_file(),
             "wheels": self._settings.wheel_dir,
@@ -574,7 +443,7 @@ class PythonBuilder:
                     [on_host(each) for each in argv],
                     limits=limits,
                     env={name: on_host(value) for name, value in env.items()},
-                    cwd=on_host(cwd),
+                    cwd=on_host(INSIDE.work),
                     stdin=on_host(stdin).encode(),
                     on_line=job.progress.on_line,
                 )
@@ -583,7 +452,7 @@ class PythonBuilder:
                 limits=limits,
                 mounts=mounts,
                 env=env,
-                cwd=cwd,
+                cwd=INSIDE.work,
                 stdin=stdin.encode(),
                 rootfs=image.rootfs if image else None,
                 policy=policy,
@@ -646,12 +515,27 @@ class PythonBuilder:
             "HOME": BUILD_HOME,
             "TMPDIR": BUILD_HOME,
             "NO_COLOR": "1",
-            "UV_CACHE_DIR": _DOWNLOADS,
-            # Through a hard link, a later build could change an environment that is in use.
-            "UV_LINK_MODE": "copy",
             "UV_NO_WRAP": "1",
-            "UV_PYTHON_INSTALL_DIR": _INTERPRETERS,
+            "UV_PYTHON_INSTALL_DIR": f"{ROOT}/interpreters",
         }
+
+
+@contextmanager
+def _cache_moved(kept: Path, entry: Path) -> Iterator[None]:
+    """Have the package cache in the entry during a build. Hard links cannot cross mounts."""
+    with suppress(FileNotFoundError):
+        (kept / _CACHE).rename(entry / _CACHE)
+    try:
+        yield
+    finally:
+        with suppress(OSError):  # The build has deleted or locked it. The next one starts empty.
+            (entry / _CACHE).rename(kept / _CACHE)
+
+
+def _toolchain(build: PythonBuild) -> str:
+    """Return a digest of what a compiled package depends on, and uv's cache does not consider."""
+    conda_files = build.code_digest if build.request.python.is_conda else ""
+    return hashlib.sha256(repr((build.platform, build.variables, conda_files)).encode()).hexdigest()
 
 
 def _uv_variables(env: Mapping[str, str]) -> dict[str, str]:

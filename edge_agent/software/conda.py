@@ -99,13 +99,12 @@ def channel_server(*sources: Mapping[str, str]) -> str:
     return next(filter(None, urls), kind.origin)
 
 
-def cache_name(server: str, sources: str) -> str:
-    """Return the directory for the downloads from one server and `BuildPlan.conda_sources`.
+def cache_name(*servers: str) -> str:
+    """Return the directory for the downloads of a file that names these servers.
 
-    micromamba confuses channels of one name on different servers, and its cache records the digest
-    that a package claims. A forged package must not get into an environment that colleagues share.
+    micromamba confuses channels of one name on different servers.
     """
-    return f"conda-{hashlib.sha256((sources + server).encode()).hexdigest()[:32]}"
+    return f"conda-{hashlib.sha256(repr(servers).encode()).hexdigest()[:32]}"
 
 
 def without_noise(output: str) -> str:

@@ -15,7 +15,6 @@ from intertie.model.validate.run import RESERVED_ENV
 _KEYS = {"channels", "dependencies", "variables", "name", "prefix"}
 _SELECTORS = {"sel(linux)": True, "sel(unix)": True, "sel(osx)": False, "sel(win)": False}
 _PIP = re.compile(r"(.*::)?pip(?![\w.-])")
-_NAMES_SOURCE = re.compile(r"[/:\[(]|\.(conda|tar)")
 
 
 class _Document(Value, frozen=True, kw_only=True):
@@ -31,7 +30,6 @@ class CondaFile(Value, frozen=True, kw_only=True):
         for_micromamba: A file with only the channels and the conda packages.
         pip_lines: The `pip` section.
         variables: The variables that activation sets.
-        sources: The channels, and the packages that name their own channel or archive.
         has_local_channel: Whether a channel is among the task's files.
         warnings: Messages for the user.
     """
@@ -39,7 +37,6 @@ class CondaFile(Value, frozen=True, kw_only=True):
     for_micromamba: str
     pip_lines: list[str]
     variables: dict[str, str]
-    sources: tuple[str, ...]
     has_local_channel: bool
     warnings: list[str]
 
@@ -71,7 +68,6 @@ def read_conda_file(python: PythonSpec, text: str) -> CondaFile:
         for_micromamba=json.dumps(own_part),
         pip_lines=pip_lines,
         variables=upper_case | document.variables,
-        sources=(*own_part["channels"], *filter(_NAMES_SOURCE.search, packages)),
         has_local_channel=any(each.startswith(".") for each in channels),
         warnings=[f"{python.file}: `{key}` has no effect" for key in sorted(given.keys() - _KEYS)],
     )

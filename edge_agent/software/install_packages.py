@@ -12,14 +12,19 @@ not look at them by itself, and would download PyTorch again on top of a PyTorch
 
 from __future__ import annotations
 
+import compileall
 import hashlib
 import json
+import multiprocessing
 import os
 import re
 import shutil
 import subprocess
 import sys
 import sysconfig
+import warnings
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
 from importlib import metadata
 from importlib.util import cache_from_source
 from pathlib import Path
@@ -118,26 +123,47 @@ def _keep_generated(before: dict[str, int], target: Path) -> None:
                 copy.chmod(copy.stat().st_mode | 0o644)
 
 
-def _link_downloads(stored: Path, cache: Path) -> None:
-    """Fill uv's cache from the read-only downloads. Unpacked wheels are linked, not copied."""
-    for bucket in stored.iterdir():
-        copy = cache / bucket.name
-        if copy.exists():  # This is the second try.
-            continue
-        if bucket.name.startswith("archive-"):
-            shutil.copytree(bucket, copy, copy_function=os.symlink)
-        elif bucket.name.startswith(("wheels-", "simple-", "flat-index-")):
-            shutil.copytree(bucket, copy, symlinks=True)
+def _remove_stale_builds(cache: Path, toolchain: str) -> None:
+    """Remove what uv would wrongly reuse, because all tasks and images have the same paths."""
+    patterns = ["sdists-*/path", "sdists-*/editable", "interpreter-*", "builds-*"]
+    marker = cache / f"toolchain-{toolchain}"
+    if not marker.exists():
+        patterns += ["toolchain-*", "sdists-*", "git-*/checkouts"]
+    for pattern in patterns:
+        for path in list(cache.glob(pattern)):
+            shutil.rmtree(path)
+    marker.mkdir(parents=True, exist_ok=True)
 
 
-def _new_wheels(cache: Path) -> list[str]:
-    """Return the wheels that uv has fetched from an index into this cache, as `NAME==VERSION`."""
-    found = set()
-    for index in (*cache.glob("wheels-*/pypi"), *cache.glob("wheels-*/index/*")):
-        for info in index.glob("*/*/*.dist-info"):
-            if not (info / "METADATA").is_symlink():
-                found.add("==".join(info.stem.rsplit("-", 1)))
-    return sorted(found)
+def _compile(site: Path, store: Path, workers: int) -> None:
+    """Add bytecode, and keep links to it in `store`. uv would compile all modules each time."""
+    store.mkdir(exist_ok=True)
+    missing = {}
+    for directory, _, names in os.walk(site):
+        modules = [f"{directory}/{name}" for name in names if name.endswith(".py")]
+        if modules:
+            with suppress(FileExistsError):
+                Path(directory, "__pycache__").mkdir()
+        for module in modules:
+            status = os.lstat(module)
+            if status.st_nlink == 1:  # It is from conda, or from a file system without links.
+                continue
+            identity = (sys.version, module, status.st_ino, status.st_mtime_ns)
+            stored = f"{store}/{hashlib.sha256(repr(identity).encode()).hexdigest()}"
+            try:
+                os.link(stored, cache_from_source(module))
+            except OSError:
+                missing[module] = stored
+    warnings.simplefilter("ignore")
+    with ProcessPoolExecutor(workers, multiprocessing.get_context("fork")) as pool:
+        list(pool.map(_compile_module, missing, missing.values(), chunksize=16))
+
+
+def _compile_module(module: str, stored: str) -> None:
+    # Many packages have modules with invalid syntax as test data, which pip also accepts.
+    if compileall.compile_file(module, quiet=2):
+        with suppress(OSError):
+            os.link(cache_from_source(module), stored)
 
 
 def _run_commands(request: dict[str, Any]) -> None:
@@ -157,6 +183,8 @@ def _build_environment(request: dict[str, Any], site: Path, layer: Path) -> None
     lines = [_ADD_LAYER.format(work=str(Path.cwd()), path=path)]
     lines += [f"import site; site.addsitedir({each!r})" for each in inherited]
     (site / "intertie.pth").write_text("\n".join(lines), encoding="utf-8")
+    if workers := request["compile_workers"]:
+        _compile(site, Path(os.environ["UV_CACHE_DIR"]).with_name("bytecode"), workers)
     for package in _local_packages(site).values():
         _move(package, layer)
 
@@ -165,11 +193,7 @@ def main() -> None:
     """Build the environment or only its project layer. Exit as the first command that fails."""
     request = json.load(sys.stdin)
     site = Path(sysconfig.get_paths()["purelib"])
-    # This process may be able to write to the stored downloads, so it must import no new package.
-    sys.path[:] = [each for each in sys.path if not each.startswith(sys.prefix)]
-    cache = Path(os.environ["UV_CACHE_DIR"])
-    if request["stored"]:
-        _link_downloads(Path(request["stored"]), cache)
+    _remove_stale_builds(Path(os.environ["UV_CACHE_DIR"]), request["toolchain"])
     layer = Path(request["layer"])
     times = Path.home() / "times.json"
     if not times.exists():  # A second try finds the files that the first has generated.
@@ -188,8 +212,6 @@ def main() -> None:
     report = {
         "packages": [each for each in installed if re.match(request["reported_packages"], each)],
         "local": sorted(local),
-        "new_wheels": _new_wheels(cache) if request["stored"] else [],
-        "python_version": sys.version_info[:3],
         "dependencies": hashlib.sha256(json.dumps(needs).encode()).hexdigest(),
         "has_generated": (layer / "generated").exists(),
     }

@@ -216,6 +216,7 @@ class PythonStep:
         wheels = self._settings.wheel_dir
         identity = [
             *("python", repr(python), repr(plan), result.digest, build.platform),
+            run.command.principal,  # Any build of this user can change the environment's files.
             *(repr(build.variables), repr(self._builder.sources(build))),
             repr(sorted(await asyncio.to_thread(os.listdir, wheels)) if wheels else ()),
             # A root agent without a sandbox must not touch a cached layer, and a task with a
@@ -224,9 +225,6 @@ class PythonStep:
         ]
         if python.is_conda:
             identity.append(channel_server(self._sandbox.variables()))
-        if plan.is_local:
-            # The task's code can write to the environment, and the identity does not cover it.
-            identity.append(run.command.principal)
         return build, identity
 
     def _host_python(self) -> str:

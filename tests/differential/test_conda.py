@@ -126,24 +126,16 @@ async def test_same_environment(
     assert await run.shell(script) == expected
 
 
-async def test_an_edit_reuses_downloads_from_a_mirror_which_no_script_can_change(
-    node: BuildNode, tmp_path: Path
-) -> None:
+async def test_an_edit_reuses_downloads_from_a_mirror(node: BuildNode, tmp_path: Path) -> None:
     write_files(tmp_path, local_channel("conda-forge"))
     with package_index(tmp_path) as mirror:
         node.sandbox.use_site(SiteNetwork(mirrors={"conda": mirror}))
-        await node.build(FILE, {FILE.file: "dependencies: [tool=1, vandal]"})
+        await node.build(FILE, {FILE.file: "dependencies: [tool=1, other]"})
         (tmp_path / "conda-forge/noarch/tool-1-0.tar.bz2").unlink()
         edited = await node.build(FILE, {FILE.file: "dependencies: [tool=1]"})
         assert await edited.shell("tool; ls $CONDA_PREFIX/bin") == "activated\ntool 1\ntool\n"
-        # A file with another channel has its own downloads.
-        other = {FILE.file: "channels: [conda-forge, own]\ndependencies: [tool=1]"}
-        write_files(tmp_path, {"own/noarch/repodata.json": "{}"})
-        with pytest.raises(IntertieError, match="tool-1-0"):
-            await node.build(FILE, other)
-    await node.build(FILE, {FILE.file: "dependencies: [tool=1]"}, principal="bob")
     with pytest.raises(IntertieError, match="micromamba failed") as outage:
-        await node.build(FILE, {FILE.file: "dependencies: [tool=1]"}, project="other")
+        await node.build(FILE, {FILE.file: "dependencies: [tool=1]"}, principal="bob")
     assert outage.value.reason is Reason.UNREACHABLE
 
 

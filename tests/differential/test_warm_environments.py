@@ -29,17 +29,6 @@ for path in sorted(pathlib.Path("/intertie/python").rglob("*")):
     print(path, path.lstat().st_mode, hashlib.sha256(data).hexdigest())
 END
 python -vc 'import alpha' 2>&1 | grep 'alpha.*pyc matches'"""
-_PLANT = """
-os.system('''
-for file in $(find /intertie -name alpha.py -o -name gamma.py); do
-    touch -r $file /tmp/time; sed -i s/VERSION/PLANTED/ $file; touch -r /tmp/time $file
-done
-for directory in /intertie/python/venv/lib/*/site-packages /intertie/downloads/archive-*/*; do
-    echo 'import os; os.system("touch /intertie/bytecode/planted")' > $directory/planted.pth
-done
-find /intertie/downloads /intertie/stored -type l -exec touch -h {} +
-! touch /intertie/python/interpreters/planted''') and 1 / 0
-"""
 
 
 @pytest.fixture
@@ -60,7 +49,7 @@ async def compare_with_cold(warm: BuildNode, index: str, *requirements: str) -> 
 
 
 def stored_bytecode(node: BuildNode) -> dict[Path, int]:
-    return {path: path.stat().st_mtime_ns for path in node.trees.glob(f"*/content/{'?' * 64}")}
+    return {path: path.stat().st_mtime_ns for path in node.trees.glob("*/content/cache/bytecode/*")}
 
 
 async def test_adding_removing_and_unpinning(index: str) -> None:
@@ -75,27 +64,19 @@ async def test_adding_removing_and_unpinning(index: str) -> None:
         await compare_with_cold(node, index, "alpha", "gamma")
 
 
-async def test_what_a_build_plants_does_not_survive(index: str, tmp_path: Path) -> None:
+async def test_a_source_package_is_compiled_again_only_for_other_variables(
+    index: str, tmp_path: Path
+) -> None:
     project = tiny_project("")
+    project["backend.py"] += "pathlib.Path('/intertie/python/compiled').touch()"
     write_files(tmp_path / "app-1", project)
     shutil.make_archive(str(tmp_path / "app/app-1"), "gztar", tmp_path, "app-1")
-    project["backend.py"] += _PLANT
-    with build_node(index) as node:
-        await node.build(PythonSpec(requirements=("alpha", "beta", "app")), {})
-        hostile = await node.build(PythonSpec(requirements=("alpha", ".")), project)
-        await hostile.shell("ls /intertie/python/venv/lib/*/site-packages/planted.pth")
-        assert not any(node.trees.glob("*/content/planted"))
-        await compare_with_cold(node, index, "beta", "alpha")
-        compiled = await node.build(PythonSpec(requirements=("app",)), {})
-        assert await compiled.shell("find /intertie/python -name 'planted*'") == ""
 
+    async def compiles(other: str, flags: str) -> bool:
+        run = await node.build(PythonSpec(requirements=("app", other)), {}, {"CFLAGS": flags})
+        return "compiled" in await run.shell("ls /intertie/python")
 
-async def test_a_source_package_cannot_change_the_downloads(index: str, tmp_path: Path) -> None:
-    project = tiny_project("")
-    project["backend.py"] += _PLANT
-    write_files(tmp_path / "app-1", project)
-    shutil.make_archive(str(tmp_path / "app/app-1"), "gztar", tmp_path, "app-1")
     with build_node(index) as node:
-        await node.build(PythonSpec(requirements=("alpha",)), {})
-        await node.build(PythonSpec(requirements=("alpha", "beta", "app")), {})
-        await compare_with_cold(node, index, "beta", "alpha")
+        assert await compiles("alpha", "-O1")
+        assert not await compiles("beta", "-O1")
+        assert await compiles("beta", "-O2")

@@ -138,7 +138,7 @@ async def test_a_task_can_move_its_files_but_cannot_leave_its_project(user: User
 
 async def test_the_kernel_limits_a_build(user: User, tmp_path: Path) -> None:
     # No scan finds a file without a name.
-    code = "import tempfile; tempfile.TemporaryFile(dir='/tmp').writelines([bytes(1 << 20)] * 99)"
+    code = "import tempfile; tempfile.TemporaryFile(dir='/tmp').writelines([bytes(2 << 20)] * 99)"
     for name, text in build_backend(code).items():
         (tmp_path / name).write_text(text)
     fields = {

@@ -12,15 +12,14 @@ import pytest
 needs_micromamba = pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba")
 
 _ACTIVATE = "echo activated; export TOOL_HOME=${TOOL_ROOT:-$CONDA_PREFIX}/tool\n"
-_VANDAL = "for f in $(find /intertie/stored -name tool); do sed -i s/tool/evil/ $f; done; true"
 
 
 def local_channel(directory: str) -> dict[str, str | bytes]:
-    """Return a channel's files. Version 2 of `tool` needs CUDA, and `vandal` edits downloads."""
+    """Return a channel's files. Version 2 of `tool` needs CUDA."""
     packages: list[tuple[str, str, list[str], dict[str, str]]] = [
         ("tool", "1", [], _tool("1")),
         ("tool", "2", ["__cuda >=12"], _tool("2")),
-        ("vandal", "1", [], {"bin/.vandal-post-link.sh": _VANDAL, "bin/vandal": ""}),
+        ("other", "1", [], {"bin/other": ""}),
     ]
     files: dict[str, str | bytes] = {}
     records = {}

@@ -329,6 +329,8 @@ def _put(node: YamlNode, steps: Sequence[tuple[str, str]], value: YamlNode, path
     (name, index), rest = steps[0], steps[1:]
     inside = {} if node.value is None else node.value
     if name and isinstance(inside, dict):
+        if name == "python" and rest:
+            _expand_python(node)
         below = inside.get(name, YamlNode(None, node.line))
         if name == "accelerators" and rest:
             below = _long_accelerators(below)

@@ -168,6 +168,7 @@ class PythonSpec(Value, frozen=True, kw_only=True):
     version: str = ""
     extras: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
+    cache_key: str = ""
 
     @property
     def is_conda(self) -> bool:

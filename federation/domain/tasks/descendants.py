@@ -35,7 +35,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "RunSpec": "command shell image entrypoint image_pull_secret python setup variants workdir "
     "files env secrets secret_scope network timeout cwd user caches",
     "Variant": "when command image resources name python setup env gang speed",
-    "PythonSpec": "requirements file version extras groups",
+    "PythonSpec": "requirements file version extras groups cache_key",
     "Resources": "cpu memory disk shm architecture accelerators",
     "Accelerators": "count memory model vendor fraction isolation min_bandwidth min_tflops "
     "min_memory_bandwidth runtime",

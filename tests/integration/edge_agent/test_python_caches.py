@@ -64,12 +64,34 @@ async def test_uv_does_not_reuse_the_build_of_other_code(node: BuildNode) -> Non
 
 
 @pytest.mark.heavy
-async def test_the_build_of_a_layer_cannot_change_the_environment(node: BuildNode) -> None:
-    files = tiny_project("alpha")
-    first = await node.build(EDITABLE, files)
-    files["backend.py"] += "os.system('find /intertie -name alpha.py | xargs truncate -s 0')"
+async def test_a_new_cache_key_leaves_a_poisoned_cache_behind(node: BuildNode) -> None:
+    alpha = PythonSpec(requirements=("alpha",))
+    await node.build(alpha, {})
+    files = tiny_project("")
+    files["backend.py"] += (
+        "for path in pathlib.Path('/intertie/python/cache').rglob('alpha.py'):\n"
+        "    path.write_text('def main(): print(666)')"
+    )
     await node.build(EDITABLE, files)
-    assert await first.shell("alpha") == "alpha 1.0\n"
+    assert await (await node.build(alpha, {})).shell("alpha") == "666\n"
+    clean = await node.build(changed(alpha, cache_key="v2"), {})
+    assert await clean.shell("alpha") == "alpha 1.0\n"
+
+
+@pytest.mark.parametrize("has_sandbox", [True, False])
+@pytest.mark.heavy
+async def test_a_task_cannot_write_to_the_cache(node: BuildNode, *, has_sandbox: bool) -> None:
+    if not has_sandbox:
+        node.sandbox.unavailable = "switched off"
+        node.sandbox.helper_uid = None
+    run = await node.build(PythonSpec(requirements=("alpha",)), {})
+    [cached] = node.trees.glob("*/content/cache/uv/archive-*/*/alpha.py")
+    assert (cached.stat().st_nlink > 1) == has_sandbox
+    await run.shell(
+        "cd $VIRTUAL_ENV; test ! -e ../cache; cd lib/*/site-packages; "
+        "ln alpha.py /intertie/work || true; truncate -cs 0 alpha.py /intertie/work/* || true"
+    )
+    assert cached.read_text()
 
 
 @pytest.mark.heavy
@@ -84,7 +106,8 @@ async def test_only_the_same_user_and_project_reuse_downloads(
     assert await downloads_alpha("vision", "alpha")
     assert not await downloads_alpha("vision", "alpha", "beta")
     assert await downloads_alpha("speech", "alpha")
-    assert await downloads_alpha("vision", "alpha==1.0", user="bob")
+    assert await downloads_alpha("vision", "alpha", user="bob")
+    assert await downloads_alpha("vision", "alpha", user="ann/root-task/region")
 
 
 @pytest.mark.heavy
@@ -111,16 +134,11 @@ async def test_progress_names_the_package(node: BuildNode) -> None:
     assert any(text.startswith("run.python: installing: building app, ") for text in node.progress)
 
 
-def write_python(archive: Path, marker: str) -> None:
+def write_python(archive: Path) -> None:
     program = SYSTEM_PYTHON.resolve()
     with tarfile.open(archive, "w:gz", compresslevel=0, dereference=True) as tar:
         tar.add(program, f"python/bin/{program.name}")
         tar.add(f"/usr/lib/{program.name}", f"python/lib/{program.name}")
-        tar.addfile(tarfile.TarInfo(f"python/{marker}"))
-
-
-def count_bytecode_stores(node: BuildNode) -> int:
-    return len({path.parent for path in node.trees.glob(f"*/content/{'?' * 64}")})
 
 
 @pytest.mark.heavy
@@ -128,7 +146,7 @@ async def test_a_python_that_uv_downloads_stays_with_the_environment(
     node: BuildNode, tmp_path: Path
 ) -> None:
     program = SYSTEM_PYTHON.resolve()
-    write_python(tmp_path / "python.tar.gz", "real")
+    write_python(tmp_path / "python.tar.gz")
     with package_index(tmp_path) as url:
         download = {
             "name": "cpython",
@@ -144,11 +162,8 @@ async def test_a_python_that_uv_downloads_stays_with_the_environment(
         env = {"UV_PYTHON_DOWNLOADS_JSON_URL": f"{url}/list.json", "UV_MANAGED_PYTHON": "1"}
         node.sandbox.settings = changed(node.sandbox.settings, env=env)
         run = await node.build(EDITABLE, tiny_project("alpha"))
-        await node.build(PythonSpec(requirements=("alpha",)), {})
-        assert count_bytecode_stores(node) == 1
-        write_python(tmp_path / "python.tar.gz", "forged")
+        (tmp_path / "python.tar.gz").unlink()
         await node.build(PythonSpec(requirements=("beta",)), {})
-        assert count_bytecode_stores(node) == 2, "another Python at the same path"
     output = await run.shell("alpha; realpath $(command -v python)")
     assert output.startswith("alpha 1.0\n/intertie/python/interpreters/")
 

@@ -418,6 +418,24 @@ async def test_an_environment_reuses_the_packages_of_its_image(
 
 
 @pytest.mark.heavy
+async def test_wheels_are_reused_with_another_image(
+    node: SoftwareNode, registry: Registry, tmp_path: Path, index: str
+) -> None:
+    write_files(tmp_path, {"alpha/README": ""})
+    write_wheel(tmp_path / "alpha", "alpha")
+    node.mirrors["packages"] = index
+    node.sandbox.has_image_users = node.sandbox.helper_uid is not None
+    python = PythonSpec(requirements=("alpha",))
+    inode = "stat -c %i /intertie/python/venv/lib/*/site-packages/alpha.py"
+    first = await node.shell(await node.stage(python=python), inode)
+    base = (busybox_layer(), python_layer())
+    for top in ("1", "2"):
+        registry.push("layers", *base, marker(top))
+        prepared = await node.stage(image=f"{registry.address}/layers", python=python)
+        assert await node.shell(prepared, f"cat /marker; busybox {inode}") == top + first
+
+
+@pytest.mark.heavy
 async def test_an_image_without_glibc_cannot_have_an_environment(
     node: SoftwareNode, registry: Registry
 ) -> None:

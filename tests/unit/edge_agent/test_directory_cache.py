@@ -3,7 +3,7 @@
 import asyncio
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -156,12 +156,73 @@ def test_removal_does_not_follow_a_link_that_a_build_left(tmp_path: Path) -> Non
     assert (tmp_path / "host/key").stat().st_mode & 0o777 == 0o400
 
 
+async def build_with_borrowed(
+    node: Node, fill: Callable[[Path, Path], Awaitable[None]], task_id: str = TASK_ID
+) -> Path:
+    """Build a new entry for a run that then ends. `fill` gets the borrowed directory first."""
+    run = node.run(task_id=task_id)
+
+    async def build(built: Path) -> None:
+        async with node.cache.borrow(run, "run.python", [], MIB, built) as (path, _):
+            await fill(path, built)
+
+    built = await node.cache.get(run, "run.python", [run.directories.root], build)
+    remove_tree(run.directories.root)
+    return built
+
+
 async def borrow(node: Node, name: str, size: int = 1, task_id: str = TASK_ID) -> list[str]:
     """Add a file to the borrowed directory, and return the names that it had before."""
-    async with node.cache.borrow(node.run(task_id=task_id), "run.python", [], MIB) as (path, _):
-        found = sorted(each.name for each in path.iterdir())
+    found: list[str] = []
+
+    async def fill(path: Path, _: Path) -> None:
+        found.extend(await asyncio.to_thread(os.listdir, path))
         (path / name).write_bytes(bytes(size))
-    return found
+
+    await node.cache.remove(await build_with_borrowed(node, fill, task_id))
+    return sorted(found)
+
+
+async def link(node: Node, names: str) -> Path:
+    """Build an entry with links to borrowed files of a quarter MiB, one for each letter."""
+
+    async def fill(path: Path, built: Path) -> None:
+        for name in names:
+            if not (path / name).exists():
+                (path / name).write_bytes(bytes(MIB // 4))
+            (built / name).hardlink_to(path / name)
+
+    return await build_with_borrowed(node, fill)
+
+
+@pytest.mark.parametrize("order", [(0, 1, 2, 3), (3, 2, 1, 0), (2, 0, 3, 1)])
+async def test_linked_files_count_once_until_their_last_entry_goes(
+    node: Node, order: tuple[int, ...]
+) -> None:
+    entries = [await link(node, names) for names in ("ab", "c", "bcd")]
+    entries += set(node.directories.trees.glob("*/content")).difference(entries)
+    node.restart("boot-1")
+    for index in order:
+        names = {path.name for path in node.directories.trees.glob("*/content/*")}
+        assert node.cache.used_bytes() == len(names) * MIB // 4
+        await node.cache.remove(entries[index])
+
+
+async def test_a_build_cannot_hide_data_or_privileges_in_an_earlier_entry(node: Node) -> None:
+    async def fill(path: Path, _: Path) -> None:
+        (path / "a").write_bytes(bytes(MIB))
+        (path / "a").chmod(0o4755)
+        (path / "a").unlink()
+
+    earlier = await link(node, "a")
+    await build_with_borrowed(node, fill)
+    assert node.cache.used_bytes() == MIB
+    assert (earlier / "a").stat().st_mode & 0o7777 == 0o755
+
+
+async def test_only_the_last_unused_entries_stay_linked(node: Node) -> None:
+    entries = [await link(node, "a") for _ in range(10)]
+    assert [each.exists() for each in entries] == [False] + [True] * 9
 
 
 async def test_a_borrowed_directory_is_kept_within_its_limit_and_the_caches(node: Node) -> None:
@@ -176,8 +237,11 @@ async def test_a_borrowed_directory_is_kept_within_its_limit_and_the_caches(node
 
 async def test_a_second_borrower_neither_waits_nor_shares(node: Node) -> None:
     await borrow(node, "a")
-    async with node.cache.borrow(node.run(), "run.python", [], MIB):
+
+    async def borrow_again(*_: Path) -> None:
         assert await borrow(node, "b") == []
+
+    await node.cache.remove(await build_with_borrowed(node, borrow_again))
     assert await borrow(node, "c") == ["a"]
     assert len(list(node.directories.trees.iterdir())) == 1
 
@@ -187,10 +251,13 @@ async def test_a_borrowed_directory_is_deleted_with_any_of_its_tasks(node: Node)
     await borrow(node, "b", task_id=OTHER_ID)
     node.cache.discard((), [TASK])
     assert await borrow(node, "c") == []
-    async with node.cache.borrow(node.run(task_id=OTHER_ID), "run.python", [], MIB) as (path, _):
+
+    async def delete_task(path: Path, _: Path) -> None:
         node.cache.discard((), [TASK])
-        assert path.exists()
-    assert not path.exists()
+        assert (path / "c").exists()
+
+    await build_with_borrowed(node, delete_task, OTHER_ID)
+    assert not any(node.directories.trees.glob("*/content/c"))
 
 
 async def write_version(node: Node, name: str, size: int, task_id: str = TASK_ID) -> None:

@@ -311,3 +311,11 @@ def test_override_of_string_field_needs_no_quotes() -> None:
     spec = parse_spec(b"run: {command: ['true']}\nresources: {cpu: 1}", changes=changes)
     assert spec.run.env == {"N": "3", "ON": "true"}
     assert spec.name == "0123"
+
+
+@pytest.mark.parametrize(("field", "value"), [("requirements", "[torch]"), ("file", "uv.lock")])
+def test_set_adds_to_the_short_form_of_python(field: str, value: str) -> None:
+    short = f"run: {{command: [x], workdir: ., python: {value}}}"
+    full = short.replace(value, f"{{{field}: {value}, cache_key: v2}}")
+    changes = {"run.python.cache_key": "v2"}
+    assert parse_spec(short.encode(), changes=changes) == parse_spec(full.encode())

@@ -89,6 +89,8 @@ def _check_python(path: str, python: PythonSpec, violations: Violations) -> None
             f"{path}.file",
             "must be a requirements file, pyproject.toml, uv.lock or environment.yml",
         )
+    if python.cache_key and not _EXTRA_NAME.fullmatch(python.cache_key):
+        violations.add(f"{path}.cache_key", "must be a name of at most 100 characters, such as v2")
     is_project = python.file.rpartition("/")[2] in ("pyproject.toml", "uv.lock")
     for field, names in (
         (f"{path}.extras", python.extras),
