@@ -112,6 +112,7 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
                 charges = [await self._goodwill(order, request.payer, now_ms)]
             note = earlier = await self._earlier_note(charges[0].payer, order)
             if note is None:
+                await self._check_may_start_series()
                 negative = reverse_charges(order, charges) if order.task else charges
                 note = await issue_credit_note(
                     self._store,
@@ -132,6 +133,13 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
             borne_by=order.borne_by,
             repeated=earlier is not None,
         )
+
+    async def _check_may_start_series(self) -> None:
+        """Refuse an operator the first document after a restore, which voids the lost ones."""
+        if caller().region and await self._store.last_serial() < self._billing.issuer.series_start:
+            message = "The federation was restored, and a credit note would void its lost invoices."
+            remedy = "Ask the billing team to issue this credit, or wait for the next invoice."
+            raise error(Reason.WRONG_STATE, message, remedy=remedy)
 
     async def _notify(self, project: str, line: str) -> None:
         await self._commit_loop.call(partial(NotifyProject, project=project, line=line))

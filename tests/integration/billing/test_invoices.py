@@ -392,6 +392,22 @@ async def test_usage_after_the_cutoff_is_not_billed_although_the_grant_has_time_
     assert_follows_schema("observation", payload_of(month.observations[digest].sign(month.signer)))
 
 
+@pytest.mark.parametrize("is_cancelled", [True, False])
+async def test_usage_of_a_run_that_was_given_up_is_not_inflated(
+    store: ChargeStore, is_cancelled: bool
+) -> None:
+    month = Month(tasks=1, minutes=30)
+    ((digest, observed),) = month.observations.items()
+    end_ms = month.start_ms + 60_000
+    cutoff_ms = end_ms + 600_000 if is_cancelled else 0
+    month.observations[digest] = replace(
+        observed, until_ms=end_ms, billable_ms=60_000, cutoff_ms=cutoff_ms
+    )
+    await month.rate(store)
+    reasons = {reason for _, reason in await store.open_findings()}
+    assert reasons == ({"over_grant"} if is_cancelled else {"over_grant", "inflated"})
+
+
 async def test_an_old_invoice_with_a_late_cancel_credit_verifies(
     store: ChargeStore, tmp_path: Path
 ) -> None:

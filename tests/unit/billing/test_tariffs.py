@@ -199,6 +199,11 @@ def test_cloud_price_lists_can_be_written_as_tariffs() -> None:
 
 
 def test_a_tariff_cannot_stall_or_overflow_a_quote() -> None:
+    numbers = tuple(range(49))
+    names = tuple(map(str, numbers))
+    Schedule(names=names[:48], starts=numbers[:48], periods=numbers[:48])
+    with pytest.raises(IntertieError, match="at most 48 periods"):
+        Schedule(names=names, starts=numbers, periods=numbers)
     with pytest.raises(IntertieError, match="at most 336 times"):
         Schedule(names=("a", "b"), starts=tuple(range(400)), periods=(0, 1) * 200)
     with pytest.raises(IntertieError, match="at most 200 times"):

@@ -178,7 +178,9 @@ class GrantUsage:
             yield key, bucket, ChargeKind.CREDIT, -min(wanted, billed)
             yield key, bucket, "over_grant", max(net - limit, 0)
             tolerated = self.observed.grant.resources[bucket.meter] * _SLOW_STOP_S
-            yield key, bucket, INFLATED, max(net - limit - tolerated, 0)
+            # An honest region goes on recording a run whose cancel or fence cannot reach it.
+            inflated = 0 if self.observed.cutoff_ms else max(net - limit - tolerated, 0)
+            yield key, bucket, INFLATED, inflated
             yield key, bucket, "below_zero", max(-net, 0)
 
     def _check_repeated(self, record: Record) -> str:

@@ -6,9 +6,8 @@ not depend on the time zone database of the machine that computes or verifies it
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from functools import lru_cache
-from itertools import pairwise
+from collections.abc import Iterator, Mapping
+from itertools import accumulate, pairwise
 
 from intertie.base.values import Value
 from intertie.errors import invalid
@@ -17,6 +16,8 @@ from intertie.model.units import DAY_MS, MINUTE_MS
 WEEK_MINUTES = 7 * 24 * 60
 MAX_STARTS, MAX_CHANGES = 7 * 48, 200
 """Credits step through each start and each change of offset, on the event loop."""
+MAX_PERIODS = 48
+"""A quote computes a price for each period."""
 _EPOCH_MINUTE = 3 * 24 * 60
 """1970-01-01 was a Thursday, and the week starts on Monday."""
 
@@ -50,6 +51,8 @@ class Schedule(Value, frozen=True, kw_only=True):
             and len(set(self.names)) == len(self.names)
         ):
             raise invalid("schedule", "each minute of the week must be in exactly one period")
+        if len(self.names) > MAX_PERIODS:
+            raise invalid("periods", f"a tariff has at most {MAX_PERIODS} periods")
         if len(self.starts) > MAX_STARTS:
             raise invalid("periods", f"the period may change at most {MAX_STARTS} times per week")
         if len(self.changes_ms) > MAX_CHANGES:
@@ -78,23 +81,25 @@ class Schedule(Value, frozen=True, kw_only=True):
         """
         if len(self.names) == 1:
             return {0: end_ms - start_ms}
-        week = _elapsed_at_starts(self.starts, self.periods)
         found = Counter[int]()
+        # A slot lasts from one start to the next. The interval passes the end of each slot a number
+        # of times, and `steps` has the difference between that number and the previous slot's.
+        steps = [0] * len(self.starts)
         changes = [ms for ms in self.changes_ms if start_ms < ms < end_ms]
         for since_ms, until_ms in pairwise((start_ms, *changes, end_ms)):
             offset = self.offsets[bisect_right(self.changes_ms, since_ms)]
             shift_ms = (offset + _EPOCH_MINUTE) * MINUTE_MS
-            found.update(self._elapsed(week, until_ms + shift_ms))
-            found.subtract(self._elapsed(week, since_ms + shift_ms))
+            for utc_ms, sign in ((since_ms, -1), (until_ms, 1)):
+                weeks, rest_ms = divmod(utc_ms + shift_ms, WEEK_MINUTES * MINUTE_MS)
+                slot = bisect_right(self.starts, rest_ms // MINUTE_MS) - 1
+                steps[0] += sign * weeks
+                steps[slot] -= sign
+                found[self.periods[slot]] += sign * (rest_ms - self.starts[slot] * MINUTE_MS)
+        ends = (*self.starts[1:], WEEK_MINUTES)
+        for slot, times in enumerate(accumulate(steps)):
+            if times:
+                found[self.periods[slot]] += times * (ends[slot] - self.starts[slot]) * MINUTE_MS
         return {period: ms for period, ms in found.items() if ms}
-
-    def _elapsed(self, week: Sequence[Counter[int]], local_ms: int) -> dict[int, int]:
-        """Return the ms in each period during the first `local_ms` after a Monday at 00:00."""
-        weeks, rest_ms = divmod(local_ms, WEEK_MINUTES * MINUTE_MS)
-        at = bisect_right(self.starts, rest_ms // MINUTE_MS) - 1
-        elapsed = {period: weeks * ms + week[at][period] for period, ms in week[-1].items()}
-        elapsed[self.periods[at]] += rest_ms - self.starts[at] * MINUTE_MS
-        return elapsed
 
     def _locate(self, utc_ms: int) -> tuple[int, int]:
         """Return the period at an instant, and the next time at which it can change."""
@@ -105,12 +110,3 @@ class Schedule(Value, frozen=True, kw_only=True):
         end = self.starts[after] if after < len(self.starts) else WEEK_MINUTES
         until_ms = (utc_minute + end - minute) * MINUTE_MS
         return self.periods[after - 1], min((until_ms, *self.changes_ms[zone : zone + 1]))
-
-
-@lru_cache(maxsize=256)
-def _elapsed_at_starts(starts: tuple[int, ...], periods: tuple[int, ...]) -> list[Counter[int]]:
-    """Return the ms in each period before each start of the week, and before the week's end."""
-    table = [Counter[int]()]
-    for (since, until), period in zip(pairwise((*starts, WEEK_MINUTES)), periods, strict=True):
-        table.append(table[-1] + Counter({period: (until - since) * MINUTE_MS}))
-    return table

@@ -237,6 +237,7 @@ def test_lost_documents_are_imported_and_nothing_is_billed_twice(
     settlement = billed.rows("settlement")
 
     background.run(_restore(billed, tmp_path))
+    assert "restored" in billed.harness.cli("bill", *credit, identity=EU).stderr
     assert "without a gap" in refusal(files[1])
     forged = json.loads(Path(files[0]).read_text())
     forged["envelope"]["signatures"] = json.loads(Path(files[1]).read_text())["envelope"][
@@ -263,6 +264,7 @@ def test_lost_documents_are_imported_and_nothing_is_billed_twice(
     assert [each["payer"] for each in bill("close", month.period)["invoices"]] == ["beta"]
     assert "is void" in refusal(files[2])
     assert billed.rows("settlement") == settlement
+    billed.harness.ok("bill", *credit[:2], "--reason=the rest", identity=EU)
 
 
 def test_restoring_one_backup_twice_reuses_no_number_and_hides_no_invoice(
