@@ -170,6 +170,7 @@ class InventoryReconciler:
         if task.state is TaskState.CANCELLING:
             send_cancel(self._effects, task, run.region)
         elif run.state is RunState.ASSIGNED:
+            self._runs.on_assignment_missing(task, run)
             self._resend(task, run)
         elif run is task.run:
             since_ns = missing_before.get(task.id, self._effects.now.boot_ns)

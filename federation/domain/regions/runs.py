@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.restore.resync_tracker import ResyncTracker
+from federation.domain.routing.refusals import START_FAILURES
 from federation.domain.routing.router import Router
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
@@ -33,7 +34,7 @@ from intertie.model.federation_session import (
 from intertie.model.names import TaskName
 from intertie.model.preparations import is_preparation
 from intertie.model.report_limits import MAX_MESSAGE_BYTES, MAX_NAME_BYTES, within_limits
-from intertie.model.states import FailureClass, Outcome, RunState, TaskState
+from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.texts import shortened
 from intertie.model.token import Epoch, Token
@@ -42,8 +43,9 @@ _PERMANENT_REJECTIONS = frozenset({"RESIDENCY_VIOLATION"})
 """Rejections that exclude the region. Lending rules can change, so a filter handles those."""
 _FAILING_REJECTIONS = {"PAYLOAD_INVALID": FailureClass.USER, "INTERNAL": FailureClass.INTERNAL}
 """Rejections that fail the task if a second region agrees, or no other region is left."""
-_START_FAILURES = frozenset({FailureClass.INTERNAL, FailureClass.ENVIRONMENT})
-"""Failures that count as a refusal if they happen before the program starts."""
+_STOPS = frozenset({Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED})
+_ACCEPT_MS = 60_000
+"""A region should have accepted a run by this time after its assignment, and not yet stopped it."""
 _RECONNECT_BACKOFF = 9
 """Gives other regions and their nodes about a minute to reconnect before a refusal is final."""
 _CLOCK_ERROR_MS = 600_000
@@ -102,6 +104,12 @@ class RunTracker:
         self._tasks.update(task, after, "REJECTED", message, actor=region)
         if task.state is not TaskState.CANCELLING:
             self._record_refusal(after, region, reason)
+
+    def on_assignment_missing(self, task: Task, run: Run) -> None:
+        """Count an ignored assignment as a refusal. The run stays, because it may still start."""
+        age_ms = self._effects.now.utc_ms - run.assigned_ms
+        if task.state is TaskState.ASSIGNED and age_ms >= _ACCEPT_MS:
+            self._record_refusal(task, run.region, "no answer")
 
     def _is_final_refusal(self, task: Task) -> bool:
         """Return whether a second region agrees with the last run's refusal, or none is left."""
@@ -226,6 +234,8 @@ class RunTracker:
         self._tasks.update(task, after, reason, message, actor=region)
         if is_refusal or update.outcome is Outcome.REJECTED:
             self._record_refusal(after, region, update.failure_class or Outcome.REJECTED)
+        elif _is_repeated_early_stop(after, now_ms):
+            self._record_refusal(after, region, reason)
         self._effects.send(region, RunClosed(task=update.task, token=update.token))
         for other in superseded:
             self.stop_stale_run(other.region, update.task, other.token, other.state)
@@ -320,8 +330,20 @@ class RunTracker:
 
 def _has_failed_to_start(run: Run, update: RunUpdate) -> bool:
     has_run = run.started_ms or update.started_ms or update.useful_ms or update.lost_ms
-    is_failed = update.outcome is Outcome.FAILED and update.failure_class in _START_FAILURES
+    is_failed = update.outcome is Outcome.FAILED and update.failure_class in START_FAILURES
     return is_failed and not has_run
+
+
+def _is_repeated_early_stop(task: Task, now_ms: int) -> bool:
+    """Return whether one region has stopped the task's last two runs, the second one at once."""
+    last = task.runs[-1]
+    stopped = [
+        run
+        for run in task.runs[-2:]
+        if run.region == last.region and run.outcome in _STOPS
+        if run.cause not in (Party.FEDERATION, Party.SUBMITTER)
+    ]
+    return len(stopped) == 2 and now_ms - last.assigned_ms < _ACCEPT_MS
 
 
 def _with_possible_durations(update: RunUpdate, elapsed_ms: int) -> RunUpdate:

@@ -30,7 +30,7 @@ from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.errors import IntertieError, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.queueing import UNKNOWN_WAIT_MS
@@ -163,6 +163,14 @@ class Planner:
         )
 
     def _reply(self, pending: _PendingPlan) -> None:
+        with self._router.errors.contain():
+            self._effects.reply(pending.correlation_id, self._plan_of(pending))
+            return
+        remedy = "Ask an administrator to report the error in the federation's log."
+        failure = error(Reason.INTERNAL, "The plan caused an internal error.", remedy=remedy)
+        self._effects.fail(pending.correlation_id, failure)
+
+    def _plan_of(self, pending: _PendingPlan) -> Plan:
         verdicts = tuple(
             _with_offer(pending, self._for_offered(pending, v)) for v in pending.verdicts
         )
@@ -173,10 +181,7 @@ class Planner:
         warnings += _unused_variants(pending.scheduling_class, verdicts)
         warnings += price_warnings(verdicts)
         if plan := self._off_peak_plan(pending, verdicts):
-            self._effects.reply(
-                pending.correlation_id, changed(plan, warnings=warnings, sizes=sizes)
-            )
-            return
+            return changed(plan, warnings=warnings, sizes=sizes)
         chosen, remedy = self._choose(pending, verdicts), ""
         if not chosen:
             members = pending.what_if.members(self._fleet.members)
@@ -189,8 +194,7 @@ class Planner:
                 timed_out,
                 has_offers=True,
             )
-        plan = Plan(verdicts=verdicts, chosen=chosen, remedy=remedy, warnings=warnings, sizes=sizes)
-        self._effects.reply(pending.correlation_id, plan)
+        return Plan(verdicts=verdicts, chosen=chosen, remedy=remedy, warnings=warnings, sizes=sizes)
 
     def _for_offered(self, pending: _PendingPlan, v: Verdict) -> Verdict:
         """Make a verdict describe the variant that the region has offered."""

@@ -10,7 +10,10 @@ from dataclasses import dataclass, field
 
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.interfaces import NS_PER_S
+from intertie.model.states import FailureClass
 
+START_FAILURES = frozenset({FailureClass.INTERNAL, FailureClass.ENVIRONMENT})
+"""Failures that count as a refusal if they happen before the program starts."""
 REPEATED = 3
 """After this many refusals in a row, all tasks of a project avoid the region."""
 AVOID_NS = 120 * NS_PER_S

@@ -8,12 +8,13 @@ Load, readiness and back-off are kept only in memory. Regions report them again 
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
+from federation.domain.routing.refusals import START_FAILURES
 from federation.domain.routing.router import Router
 from federation.domain.services import autoscaling, in_place, rollout
 from federation.domain.services.autoscaling import RegionLimits
@@ -41,7 +42,7 @@ from intertie.model.services import (
     ScalingRule,
     Service,
 )
-from intertie.model.states import FailureClass, RegionState, TaskState, WaitReason
+from intertie.model.states import FailureClass, Outcome, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_SERVICE_REGIONS
@@ -51,7 +52,7 @@ MAX_FAILURES = 3
 _SOON_MS, _BUSY_MS, _IDLE_MS = 50, 1_000, 10_000
 """Time until the next reconciliation: after an event, while anything changes, and otherwise."""
 _FULL_MS = 60_000
-"""How long other regions are preferred to one that had no capacity."""
+"""How long other regions are preferred to one that had no capacity, or refused a replica."""
 _BACKOFF_MS, _MAX_BACKOFF_MS = 1_000, 300_000
 _ENDED = (TaskState.SUCCEEDED, TaskState.FAILED, TaskState.HELD)
 _WORKING = (RevisionState.DEPLOYING, RevisionState.SERVING)
@@ -125,6 +126,8 @@ class ServiceController:
             is_stopped = before is not None and before.state is TaskState.CANCELLING
             if after.group and after.state in _ENDED and not is_stopped:
                 observed.ended.append(after)
+                if _was_refused(after):
+                    observed.full_until_ms[after.pinned_region] = self._now_ms + _FULL_MS
             if before is not None and before.approved_by != after.approved_by:
                 observed.failures.clear()  # Its replicas were held until now.
 
@@ -286,12 +289,8 @@ class ServiceController:
             count = in_place.replicas_to_stop(held, spec_of(task).resources)
             observed.update = in_place.InPlaceUpdate(update.number, count, self._now_ms)
         replicas = self._observe(service, observed)
-        scheduling_class = self._router.classes.of_task(task)
-        regions = [
-            site.region
-            for site in self._region_limits(observed, update, task, ())
-            if site.max and self._router.is_feasible(scheduling_class, site.region, now)
-        ]
+        sites = self._region_limits(observed, update, task, ())
+        regions = self._feasible(task, (site.region for site in sites if site.max))
         new = (r for r in replicas if r.revision == update.number and rollout.is_active(r))
         wait = next((self._wait_of(live[replica.task], now) for replica in new), None)
         region = observed.update.region
@@ -332,6 +331,10 @@ class ServiceController:
         if revision is None or revision.state is RevisionState.FAILED:
             return service
         count, last_ms = observed.failures.get(revision.number, (0, 0))
+        if count and _was_refused(task):
+            age_ms = self._effects.now.utc_ms - task.runs[-1].assigned_ms
+            if age_ms >= self._now_ms - last_ms:
+                return service  # Replicas that are refused together count once.
         is_new = revision.state is RevisionState.DEPLOYING
         count = count + 1 if is_new or self._now_ms - last_ms < 2 * _MAX_BACKOFF_MS else 1
         observed.failures[revision.number] = count, self._now_ms
@@ -432,19 +435,13 @@ class ServiceController:
         self, observed: _Observed, revision: Revision, task: Task, replicas: Sequence[Replica]
     ) -> list[RegionLimits]:
         """Return the regions in which a revision may run, best first."""
-        spec, now = spec_of(task), self._effects.now
+        spec = spec_of(task)
         active = [replica for replica in replicas if rollout.is_active(replica)]
         placed = Counter(r.region for r in active if r.state is not ReplicaState.PENDING)
         previous = observed.desired.get(revision.number) or Counter(r.region for r in active)
         listed = {region.name: region.bounds for region in revision.replicas.regions}
         regions = self._routes.allowed_regions(task.project, spec, revision.replicas)
-        scheduling_class = self._router.classes.of_task(task)
-        feasible = {
-            region
-            for region in regions
-            if self._fleet.session_of(region)
-            and self._router.is_feasible(scheduling_class, region, now)
-        }
+        feasible = set(self._feasible(task, filter(self._fleet.session_of, regions)))
         if not listed:
             prefer = spec.placement.prefer
             regions.sort(key=lambda r: (not placed[r], r not in feasible, r not in prefer))
@@ -456,6 +453,16 @@ class ServiceController:
             capacity = high if region in feasible and not is_full else min(high, placed[region])
             sites.append(RegionLimits(region, low, high, capacity, previous.get(region, 0)))
         return sites
+
+    def _feasible(self, revision: Task, regions: Iterable[str]) -> list[str]:
+        """Return the regions that pass all filters, or none if routing raises an error."""
+        router, now = self._router, self._effects.now
+        with router.errors.contain():
+            scheduling_class = router.classes.of_task(revision)
+            return [
+                region for region in regions if router.is_feasible(scheduling_class, region, now)
+            ]
+        return []
 
     def _wanted_replicas(
         self,
@@ -589,6 +596,13 @@ class ServiceController:
         ready = sum(replica.state is ReplicaState.READY for replica in active)
         is_updated = all(replica.revision == current.number for replica in active)
         return is_updated and ready >= current.replicas.bounds[0]
+
+
+def _was_refused(replica: Task) -> bool:
+    run = replica.run
+    if run is None or run.started_ms or replica.failure_class is FailureClass.BUDGET:
+        return False
+    return run.outcome is Outcome.REJECTED or run.failure_class in START_FAILURES
 
 
 def _region_demand(requests: int, load: ServiceLoad | None) -> RegionDemand | None:

@@ -9,6 +9,7 @@ import pytest
 
 from federation.domain.events import ChangeService, CreateDrain, PolicyChanged, SetProject
 from federation.domain.routing.latency import KnownLatencies, Measured
+from federation.domain.routing.scheduling_class import SchedulingClasses
 from federation.domain.services.in_place import replicas_to_stop
 from federation.domain.services.scaling.store import LOAD_DAY, SCALER
 from intertie.base.values import changed
@@ -93,6 +94,7 @@ class World:
     crashing: set[str] = field(default_factory=set)
     unready: set[str] = field(default_factory=set)
     """Like `crashing`, the IDs of revisions."""
+    refusing: set[str] = field(default_factory=set)
     ignores_cancel: bool = False
     ready_counts: list[int] = field(default_factory=list)
     live_counts: list[int] = field(default_factory=list)
@@ -132,6 +134,8 @@ class World:
                 harness.end(task, Outcome.CANCELLED, region=region)
             elif task.state is TaskState.RUNNING and task.group in self.crashing:
                 harness.end(task, Outcome.FAILED, FailureClass.USER, region=region, message="boom")
+            elif task.state is TaskState.ASSIGNED and region in self.refusing:
+                harness.reject(task, "INTERNAL", region)
             elif task.state in (TaskState.ASSIGNED, TaskState.UNKNOWN):
                 has_slot = running < self.slots[region]
                 harness.update(task, RunState.RUNNING if has_slot else RunState.QUEUED, region)
@@ -283,6 +287,29 @@ def test_a_replica_that_ignores_its_stop_is_billed_only_for_its_drain(world: Wor
     world.harness.cancel(revision)
     (reservation,) = world.harness.core.ledger.open_at(replica.region)
     assert reservation.cutoff_ms == world.harness.clock.now().utc_ms + 900_000
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_refused_replicas_start_in_another_region(world: World, count: int) -> None:
+    world.refusing = {"core"}
+    world.deploy(service_spec(replicas=Replicas(min=count)), 8)
+    assert (world.states, world.ready) == ([RevisionState.SERVING], {"edge": count})
+
+
+def test_revision_fails_if_all_regions_refuse_it(world: World) -> None:
+    world.refusing = set(PLACES)
+    world.deploy(service_spec(), 8)
+    assert world.states == [RevisionState.FAILED]
+
+
+def test_routing_error_fails_an_update_and_keeps_the_old_revision(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.deploy(service_spec(), 5)
+    monkeypatch.setattr(SchedulingClasses, "of_task", lambda *_: 1 / 0)
+    world.deploy(service_spec(concurrency=3), 8)
+    assert world.states == [RevisionState.SERVING, RevisionState.FAILED]
+    assert set(world.ready_counts) == {1}
 
 
 def test_crashed_replica_is_replaced_in_its_region(world: World) -> None:

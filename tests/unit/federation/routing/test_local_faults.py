@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.effects import FederationAlarm, SendAssignment
+from federation.domain.events import PlanTask
 from federation.domain.routing import history
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClasses
@@ -25,6 +26,7 @@ from intertie.model.spec import (
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.units import DAY_MS, HOUR_MS
 from intertie.rules.residency.cache_keys import cache_keys
+from serverlib.runtime.effects import Fail
 from tests.support.federation import (
     PROJECT,
     CoreHarness,
@@ -143,6 +145,43 @@ def test_region_that_cannot_start_a_task_does_not_use_up_its_attempts(two: CoreH
         assert two.place(region)
         two.end(task, Outcome.FAILED, FailureClass.ENVIRONMENT, region=region, placements=3)
         assert two.state(task) is state
+
+
+@pytest.mark.parametrize("outcome", [Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED])
+@pytest.mark.parametrize(("kept_s", "third"), [(0, "healthy"), (61, "broken")])
+def test_task_leaves_a_region_that_stops_its_runs_at_once(
+    two: CoreHarness, outcome: Outcome, kept_s: int, third: str
+) -> None:
+    task = two.submit(make_spec(placement=PREFERS_BROKEN))
+    for _ in range(2):
+        assert _route(two, {}, 1) == ["broken"]
+        two.advance(kept_s)
+        for region in two.sessions:
+            two.send_summary(region)
+        two.end(task, outcome, region="broken")
+    assert _route(two, {}, 1) == [third]
+
+
+@pytest.mark.parametrize(("silent_s", "region"), [(0, "broken"), (61, "healthy")])
+def test_project_avoids_a_region_that_ignores_assignments(silent_s: int, region: str) -> None:
+    harness = CoreHarness()
+    harness.connect("broken")
+    harness.submit(make_spec(array=3))
+    harness.place("broken")
+    harness.advance(silent_s)
+    harness.send_inventory(harness.effects, region="broken")
+    harness.send_summary("broken")
+    harness.connect("healthy")
+    harness.submit(make_spec(placement=PREFERS_BROKEN))
+    assert _route(harness, {}, 1) == [region]
+
+
+def test_plan_that_raises_after_its_timeout_fails_alone(
+    two: CoreHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    two.handle(PlanTask(correlation_id=1, project=PROJECT, spec=make_spec()))
+    monkeypatch.setattr(Router, "facts", lambda *_: 1 / 0)
+    assert one(two.advance(2), Fail).correlation_id == 1
 
 
 def test_all_avoid_a_region_for_a_while_once_it_has_refused_two_projects(two: CoreHarness) -> None:
