@@ -91,7 +91,7 @@ def check_operations(sites: Consortium, failed_before: set[str]) -> None:
 
 def billed_seconds(sites: Consortium, user: Host) -> dict[tuple[str, str], float]:
     """Verify the invoice of a user's project. Return its device time by task ID and region."""
-    (number,) = user.run("intertie bill invoices -o name").split()
+    (number,) = user.run("intertie bill invoice -o name").split()
     user.run(f"intertie bill invoice {number} -o json > invoice.json")
     user.run("intertie bill metering pull logs")
     user.run("intertie bill verify invoice.json --logs logs")
@@ -101,7 +101,7 @@ def billed_seconds(sites: Consortium, user: Host) -> dict[tuple[str, str], float
         log.info("%s: %s", number, line)
         if (line["kind"], line["meter"]) != ("usage", DEVICE_METER):
             continue
-        traced = user.run(f"intertie bill trace invoice.json {position} --logs logs")
+        traced = user.run(f"intertie bill verify invoice.json --line {position} --logs logs")
         records = [json.loads(text) for text in traced.splitlines()]
         cost = sum(record["quantity"] for record in records) / 3_600_000 * DEVICE_HOUR_EUR
         if abs(float(line["cost"]) - cost) > 1e-6 or line["project"] != PROJECTS[user.name]:

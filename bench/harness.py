@@ -149,7 +149,6 @@ async def replica(settings: Sequence[str] = ()) -> AsyncIterator[Replica]:
             "listen=127.0.0.1:0",
             "log_level=WARNING",
             "limits.calls_per_second=1000000.0",
-            "limits.burst=1000000",
             "quotas.requests_per_second=1000000",
             *settings,
         ]

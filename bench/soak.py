@@ -75,7 +75,7 @@ class ShortRetention(Cluster):
             return tables | {"": {**tables[""], "cache": "512KiB"}}
         kept: configs.Table = {"runs": MINIMUM, "records": MINIMUM}
         tables["retention"] = {"tasks": MINIMUM} if name == "federation" else kept
-        tables["blob"] = {"retention": MINIMUM, "upload_timeout": MINIMUM}
+        tables["blob"] = {"retention": MINIMUM}
         tables["audit"] = {"changes": MINIMUM, "keep": MINIMUM}
         # The short leases of a development cluster expire on a busy machine.
         return {table: values for table, values in tables.items() if table != "timing"}

@@ -14,10 +14,7 @@ FEDERATION = {
     "lease": "20s",
     "delta": "1s",
     "unknown_after": "3s",
-    "summary_max_age": "10s",
     "offer_timeout": "1s",
-    "offer_hold": "3s",
-    "rtt_max_age": "2m",
     "savings_delay": "5s",
 }
 REGION = {
@@ -33,7 +30,7 @@ REGION = {
 }
 AGENT = {"kill": "2s", "delta": "1s", "resend": "5s", "grace": "10s"}
 ETCD_TTL_S = 10
-BEACON = {"interval": "250ms", "timeout": "2500ms", "max_age": "1m"}
+BEACON = {"interval": "250ms", "timeout": "2500ms"}
 """Frequent probes detect a change within seconds and keep one slow response on a busy machine out
 of the p95. The timeout covers the longest round trip that a plan allows.
 """

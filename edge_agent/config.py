@@ -5,9 +5,10 @@ Flags override `INTERTIE_AGENT_*` environment variables, which override the TOML
 """
 
 import os
+from collections.abc import Mapping
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Annotated, Self
+from typing import Annotated, ClassVar, Self
 
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
@@ -153,22 +154,11 @@ class TimingSection(Section):
         description="How long staging may make no progress, not counting time without the region.",
     )
     check: Millis = Field(default=millis("2m"), gt=0, description="Timeout of `check_command`.")
-    reconnect: Millis = Field(
-        default=millis("200ms"),
-        gt=0,
-        description="Initial delay before reconnecting to the region.",
-    )
     reconnect_max: Millis = Field(
         default=millis("5s"),
         gt=0,
         description="Maximum reconnect delay. The delay doubles after each failed attempt.",
     )
-
-    @model_validator(mode="after")
-    def _check_reconnect(self) -> Self:
-        if self.reconnect_max < self.reconnect:
-            raise ValueError("reconnect_max must be at least reconnect")
-        return self
 
 
 class TaskSection(Section):
@@ -467,6 +457,10 @@ class Config(Settings):
         extra="forbid", frozen=True, env_nested_delimiter=NESTED, env_prefix="INTERTIE_AGENT_"
     )
 
+    removed: ClassVar[Mapping[str, str]] = {
+        "timing.reconnect": "timing.reconnect_max divided by 25"
+    }
+
     node: Annotated[str, AfterValidator(_node_id)] = Field(
         description="ID of this node. Must match its certificate."
     )
@@ -612,7 +606,7 @@ class Config(Settings):
             delta_ms=self.timing.delta,
             resend_ms=self.timing.resend,
             grace_ms=self.timing.grace,
-            reconnect_ms=self.timing.reconnect,
+            reconnect_ms=max(1, self.timing.reconnect_max // 25),
             reconnect_max_ms=self.timing.reconnect_max,
             log_bytes=self.task.log_bytes,
             pids=self.task.pids,

@@ -28,7 +28,7 @@ from federation.adapters.restore.etcd_monitor import EtcdMonitor
 from federation.adapters.restore.new_generation import finish_restore
 from federation.adapters.retention import RESEND_DELETIONS_S, make_sweepers, resend_deletions
 from federation.adapters.scaler_training import TRAINING_PAUSE_S, train_next
-from federation.config import Config
+from federation.config import RTT_MAX_AGE_MS, Config
 from federation.domain.bulkhead import origin_of, replacement_for
 from federation.domain.core import FederationCore
 from federation.domain.effects import ExternalEffect
@@ -161,7 +161,7 @@ class Application(BaseApplication):
         self._sessions = RegionSessions(self._alarm)
         self._exporter = FederationMetrics(self.metrics, self._clock, self._sessions)
         self._prices = Prices()
-        self._latencies = LatencyTracker(self._clock, UNMEASURED, config.timing.rtt_max_age)
+        self._latencies = LatencyTracker(self._clock, UNMEASURED, RTT_MAX_AGE_MS)
         self._specs = SpecCache()
         self._backups = BackupSchedule(config, self._clock, self.metrics)
         self._archive = Archive(config.archive.url) if config.archive.url else None
@@ -228,7 +228,7 @@ class Application(BaseApplication):
         auditing = Auditing(self._store, self._clock, lambda: range(SHARDS), config.audit)
         self._prices = read_prices(config.prices_file, config.region_prices, config.currency)
         declared = read_latencies(config.latencies_file)
-        self._latencies = LatencyTracker(self._clock, declared, config.timing.rtt_max_age)
+        self._latencies = LatencyTracker(self._clock, declared, RTT_MAX_AGE_MS)
         ceiling = config.price_ceiling.as_ceiling()
         prices = await register_prices(self._store, self._prices, keys.statements, ceiling)
         commit_loop = self._commit_loop = await self._make_commit_loop(self._store, keys)

@@ -5,14 +5,15 @@ Flags override `INTERTIE_FEDERATION_*` environment variables, which override the
 """
 
 import re
+from collections.abc import Mapping
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, ClassVar
 
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from federation.domain.timing import MAX_GRANT_MS, Timing
+from federation.domain.timing import Timing
 from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.reports.settlement import SettlementTerms
 from intertie.formats.tariff_file import METER_NAMES
@@ -20,9 +21,8 @@ from intertie.model.jurisdiction import path_error
 from intertie.model.names import REGION
 from intertie.model.project import DEFAULT_QUOTAS, Quotas
 from intertie.model.spec import Priority
-from intertie.model.units import format_millis
 from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderMode
-from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, ROUTER_BOUNDS, RouterWeights
+from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, RouterWeights
 from serverlib.blobs.store import BlobLimits
 from serverlib.config import (
     DEFAULT_MAX_OUTAGE_MS,
@@ -42,6 +42,12 @@ from serverlib.config import (
 from serverlib.store.request_ids import KEEP_MS
 
 _MIN_BLOB_RETENTION_MS = 600_000
+_MIN_SUMMARY_AGE_MS = 30_000
+MAX_PENDING_UPLOADS = 1_000
+MAX_PENDING_BYTES = 1 << 40
+"""Limits on the unfinished uploads of one project."""
+RTT_MAX_AGE_MS = 120_000
+"""Age after which a round-trip measurement between regions is discarded."""
 _ANY_HOST = ("0.0.0.0:", "[::]:")
 ROLE_PATTERN = r"^(admin|billing|project/[a-z][a-z0-9-]{0,61}[a-z0-9])$"
 _GROUP_ROLE_PATTERN = ROLE_PATTERN.replace("project", "(project|manager)")
@@ -90,13 +96,6 @@ class TimingSection(Section):
     offer_timeout: Millis = Field(
         default=millis("1s"), gt=0, description="How long a routing round waits for offers."
     )
-    offer_hold: Millis = Field(
-        default=millis("3s"),
-        description="How long a region reserves the resources that it offers.",
-    )
-    summary_max_age: Millis = Field(
-        default=millis("30s"), description="Age after which a region's summary is ignored."
-    )
     savings_delay: Millis = Field(
         default=millis("10m"),
         ge=0,
@@ -105,11 +104,6 @@ class TimingSection(Section):
             "It then stays for six times as long. 0 turns such moves off."
         ),
     )
-    rtt_max_age: Millis = Field(
-        default=millis("2m"),
-        gt=0,
-        description="Age after which a round-trip measurement between regions is discarded.",
-    )
     probe_interval: Millis = Field(
         default=millis("30s"),
         ge=0,
@@ -117,11 +111,6 @@ class TimingSection(Section):
             "Interval at which the gateway and the service port of each region are probed. `0s` "
             "turns this off, for gateways that the federation is not meant to reach."
         ),
-    )
-    inventory_interval: Millis = Field(
-        default=millis("60s"),
-        gt=0,
-        description="Interval at which the federation and a region compare their run inventories.",
     )
 
     def with_defaults(self) -> "TimingSection":
@@ -159,18 +148,6 @@ class TimingSection(Section):
             raise ValueError(
                 "unknown_after must be at least 2 heartbeats, to tolerate one late heartbeat"
             )
-        if self.summary_max_age < 2 * self.heartbeat:
-            raise ValueError("summary_max_age must be at least 2 heartbeats")
-        if self.offer_hold <= self.offer_timeout:
-            raise ValueError(
-                "offer_hold must be longer than offer_timeout, or offers expire before they are "
-                "accepted"
-            )
-        if 2 * self.inventory_interval > MAX_GRANT_MS:
-            raise ValueError(
-                f"inventory_interval must be at most {format_millis(MAX_GRANT_MS // 2)}, because "
-                "grants are renewed at that interval"
-            )
         return self
 
     def as_timing(self) -> Timing:
@@ -180,9 +157,8 @@ class TimingSection(Section):
             delta_ms=self.delta,
             unknown_after_ms=self.unknown_after,
             offer_wait_ms=self.offer_timeout,
-            hold_ms=self.offer_hold,
-            summary_max_age_ms=self.summary_max_age,
-            inventory_interval_ms=self.inventory_interval,
+            hold_ms=3 * self.offer_timeout,
+            summary_max_age_ms=max(_MIN_SUMMARY_AGE_MS, 2 * self.session_timeout),
             savings_delay_ms=self.savings_delay,
         )
 
@@ -191,9 +167,10 @@ class LimitsSection(Section):
     """Rate limits of each identity."""
 
     calls_per_second: float = Field(
-        default=2_000, gt=0, description="Sustained call rate per identity."
+        default=2_000,
+        gt=0,
+        description="Sustained call rate per identity. A burst may be twice this.",
     )
-    burst: int = Field(default=4_000, gt=0, description="Maximum burst of calls per identity.")
     streams: int = Field(default=200, gt=0, description="Maximum open streams per identity.")
 
 
@@ -248,25 +225,19 @@ class QueueSection(Section):
     )
 
 
-def _weight(name: str, description: str) -> Any:  # noqa: ANN401 - like `Field`
-    lowest, highest = ROUTER_BOUNDS[name]
-    return Field(getattr(DEFAULT_WEIGHTS, name), ge=lowest, le=highest, description=description)
-
-
 class RouterSection(Section):
-    """How the router samples regions and ranks offers (docs/tasks/routing.md)."""
+    """How the router ranks offers (docs/tasks/routing.md)."""
 
-    full_share: float = _weight("full_share", "Share of a full region that is sampled as free.")
-    success_exponent: float = _weight("success_exponent", "Preference for a high success rate.")
-    health_exponent: float = _weight("health_exponent", "Preference for healthy regions.")
-    budget_penalty: float = _weight("budget_penalty", "Cost of exceeding a budget, in run times.")
-    risk_penalty: float = _weight("risk_penalty", "Cost of a loss or a late end, in run times.")
-    max_queue_wait: Millis = _weight("max_queue_wait_ms", "Longest wait in a region's queue.")
+    risk_penalty: float = Field(
+        default=DEFAULT_WEIGHTS.risk_penalty,
+        ge=1,
+        le=100,
+        description="Cost of a loss or a late end, in run times.",
+    )
 
     def as_weights(self) -> RouterWeights:
         """Convert to the domain's settings."""
-        weights = self.model_dump(exclude={"max_queue_wait"})
-        return RouterWeights(max_queue_wait_ms=self.max_queue_wait, **weights)
+        return RouterWeights(risk_penalty=self.risk_penalty)
 
 
 class BlobSection(Section):
@@ -274,19 +245,6 @@ class BlobSection(Section):
 
     max_size: Bytes = Field(
         default=1 << 40, gt=0, description="Maximum size of a blob, such as `4GiB`."
-    )
-    max_pending_uploads: int = Field(
-        default=1_000, gt=0, description="Maximum number of unfinished uploads per project."
-    )
-    max_pending_size: Bytes = Field(
-        default=1 << 40,
-        gt=0,
-        description="Maximum total size of the unfinished uploads of one project.",
-    )
-    upload_timeout: Millis = Field(
-        default=millis("1d"),
-        gt=0,
-        description="Idle time after which an unfinished upload is deleted.",
     )
     retention: Millis = Field(
         default=millis("14d"),
@@ -302,10 +260,6 @@ class BlobSection(Section):
 
     @model_validator(mode="after")
     def _check_consistency(self) -> "BlobSection":
-        if self.max_pending_size < self.max_size:
-            raise ValueError(
-                "max_pending_size must be at least max_size, or the largest blob cannot be uploaded"
-            )
         if self.retention < _MIN_BLOB_RETENTION_MS:
             raise ValueError(
                 "retention must be at least 10 minutes, so that a blob lasts until its task is "
@@ -317,8 +271,8 @@ class BlobSection(Section):
         """Convert to the blob store's limits."""
         return BlobLimits(
             max_blob_bytes=self.max_size,
-            max_owner_uploads=self.max_pending_uploads,
-            max_owner_bytes=self.max_pending_size,
+            max_owner_uploads=MAX_PENDING_UPLOADS,
+            max_owner_bytes=max(MAX_PENDING_BYTES, self.max_size),
         )
 
 
@@ -498,6 +452,22 @@ class Config(ServiceSettings):
     """Top-level settings of a federation replica."""
 
     model_config = SettingsConfigDict(env_prefix="INTERTIE_FEDERATION_")
+    removed: ClassVar[Mapping[str, str]] = {
+        "blob.max_pending_size": "1TiB, or blob.max_size if that is larger",
+        "blob.max_pending_uploads": "1000",
+        "blob.upload_timeout": "24h",
+        "gate.seeds": "5",
+        "limits.burst": "twice limits.calls_per_second",
+        "router.budget_penalty": "0.5",
+        "router.full_share": "0.05",
+        "router.health_exponent": "1",
+        "router.max_queue_wait": "10s",
+        "router.success_exponent": "1",
+        "timing.inventory_interval": "1m",
+        "timing.offer_hold": "three times timing.offer_timeout",
+        "timing.rtt_max_age": "2m",
+        "timing.summary_max_age": "twice timing.session_timeout, and at least 30s",
+    }
 
     replica: str = Field(
         default="r1",

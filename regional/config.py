@@ -7,9 +7,10 @@ docs/internals/guarantees.md are rejected at load time.
 
 import math
 import shutil
+from collections.abc import Mapping
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Self
+from typing import Annotated, ClassVar, Self
 
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator, model_validator
 from pydantic_settings import SettingsConfigDict
@@ -164,9 +165,6 @@ class FederationSection(Section):
         return ("ipv4:" + ",".join(self.endpoints),)
 
 
-Weight = Annotated[float, Field(ge=0, le=1_000)]
-
-
 class PlacementSection(Section):
     """How the scheduler chooses nodes and devices (docs/tasks/scheduling.md)."""
 
@@ -177,16 +175,6 @@ class PlacementSection(Section):
             "`fgd` leaves the most capacity usable for recent kinds of tasks. `best_fit` takes the "
             "fullest node, `spread` the emptiest, and `random` any."
         ),
-    )
-    packing_weight: Weight = Field(default=1.0, description="Weight of the policy's cost.")
-    topology_weight: Weight = Field(
-        default=1.0, description="Weight of the distance between the devices of a run."
-    )
-    locality_weight: Weight = Field(
-        default=1.0, description="Weight of a node already having the run's data."
-    )
-    reliability_weight: Weight = Field(
-        default=1.0, description="Weight of a node's failure rate, scaled by the work at risk."
     )
     share_across_projects: bool = Field(
         default=False,
@@ -210,9 +198,6 @@ class GridSection(Section):
     )
     pue: float = Field(
         default=1.0, ge=1, le=MAX_PUE, description="The site's PUE, unless the feed states it."
-    )
-    interval: Millis = Field(
-        default=0, ge=0, description="How often to read. 0 means 5s for a file and 5m for a URL."
     )
     max_age: Millis = Field(
         default=millis("2h"), gt=0, description="How long a value is used if no newer one follows."
@@ -278,9 +263,6 @@ class TimingSection(Section):
         description="Maximum time for a node to kill a task and verify that it is dead.",
     )
     delta: Millis = Field(default=millis("1s"), ge=0, description="Safety margin added to leases.")
-    drift: float = Field(
-        default=1e-3, ge=0, lt=0.1, description="Maximum relative difference between clock rates."
-    )
     session_timeout: Millis = Field(
         default=millis("6s"),
         gt=0,
@@ -360,49 +342,13 @@ class QueueSection(Section):
             "`arrival` gives longer mean waits, but shorter ones for large tasks."
         ),
     )
-    levels: tuple[Annotated[Millis, Field(gt=0)], ...] = Field(
-        default=DEFAULT_ORDER.level_limits_ms,
-        max_length=16,
-        description="Attained service, in device time, at which each lower feedback level begins.",
-    )
-    ageing_factor: float = Field(
-        default=DEFAULT_ORDER.ageing_factor,
-        ge=0,
-        le=1_000,
-        description=(
-            "A run passes newer ones after waiting this multiple of its expected device time, or "
-            "of its level's service."
-        ),
-    )
     usage_half_life: Millis = Field(
         default=DEFAULT_ORDER.usage_half_life_ms,
         gt=0,
         description="Time after which a project's past usage counts half for fair share.",
     )
-    reservations: int = Field(
-        default=4, ge=1, le=64, description="How many blocked runs can hold a reservation at once."
-    )
-    reservation_review: Millis = Field(
-        default=millis("10m"),
-        ge=1_000,
-        description="Time after which a reservation may move to better nodes. It then doubles.",
-    )
-    max_bypass: Millis = Field(
-        default=millis("6h"),
-        gt=0,
-        description=(
-            "A run goes first in its class, whatever the fair share, once later runs of its own "
-            "project have been passing it for this long."
-        ),
-    )
     backfill: bool = Field(
         default=True, description="Let runs that cannot delay a reservation use its resources."
-    )
-    backfill_depth: int = Field(
-        default=100,
-        ge=1,
-        le=1_000_000,
-        description="How many runs of one size are searched for a timeout that allows backfill.",
     )
     preemption: tuple[Annotated[PreemptionRule, Field(strict=False)], ...] = Field(
         default=tuple(PreemptionRule),
@@ -413,39 +359,17 @@ class QueueSection(Section):
         gt=0,
         description="Minimum run time before the rules `share` and `service` may preempt a run.",
     )
-    restart_cost: Millis = Field(
-        default=millis("60s"),
-        gt=0,
-        description="Time that a restart is assumed to take, when victims are compared.",
-    )
-    max_preemptions: int = Field(
-        default=32, ge=1, le=1_000, description="How many runs can wait for their victims at once."
-    )
-
-    @model_validator(mode="after")
-    def _check_levels(self) -> Self:
-        if list(self.levels) != sorted(set(self.levels)):
-            raise ValueError("levels: each value must be greater than the one before")
-        return self
 
     def as_policy(self) -> QueuePolicy:
         """Convert to the domain's settings."""
         return QueuePolicy(
             order=OrderPolicy(
                 mode=self.order,
-                level_limits_ms=self.levels,
-                ageing_factor=self.ageing_factor,
                 usage_half_life_ms=self.usage_half_life,
             ),
-            reservations=self.reservations,
-            review_ms=self.reservation_review,
-            max_bypass_ms=self.max_bypass,
             backfill=self.backfill,
-            backfill_depth=self.backfill_depth,
             preemption=frozenset(self.preemption),
             quantum_ms=self.quantum,
-            restart_cost_ms=self.restart_cost,
-            max_preemptions=self.max_preemptions,
         )
 
 
@@ -467,11 +391,6 @@ class LogSection(Section):
 class BlobSection(Section):
     """Retention of blobs that nodes and operators upload."""
 
-    upload_timeout: Millis = Field(
-        default=millis("1d"),
-        gt=0,
-        description="Idle time after which an unfinished upload is deleted.",
-    )
     retention: Millis = Field(
         default=millis("14d"),
         ge=millis("1d"),
@@ -558,9 +477,6 @@ class BeaconSection(Section):
     window: int = Field(
         default=60, ge=1, le=10_000, description="Number of recent probes used for percentiles."
     )
-    max_age: Millis = Field(
-        default=millis("10m"), gt=0, description="Age after which a probe is discarded."
-    )
     via: dict[str, Endpoint] = Field(
         default_factory=dict,
         description="host:port overrides for the beacons of other regions, by region.",
@@ -618,7 +534,7 @@ class GatewaySection(Section):
         gt=0,
         description=(
             "Maximum size of one project's uploads that no task uses yet. They are deleted after "
-            "`blob.upload_timeout`."
+            "a day."
         ),
     )
     max_stored: Bytes = Field(
@@ -657,6 +573,25 @@ class Config(ServiceSettings):
     """Top-level settings of a regional scheduler."""
 
     model_config = SettingsConfigDict(env_prefix="INTERTIE_REGIONAL_")
+    removed: ClassVar[Mapping[str, str]] = {
+        "beacon.max_age": "twice beacon.window times beacon.interval, and at least 1m",
+        "blob.upload_timeout": "24h",
+        "gate.seeds": "5",
+        "grid.interval": "5s for a file and 5m for a URL",
+        "placement.locality_weight": "1",
+        "placement.packing_weight": "1",
+        "placement.reliability_weight": "1",
+        "placement.topology_weight": "1",
+        "queue.ageing_factor": "8",
+        "queue.backfill_depth": "100",
+        "queue.levels": "1h, 5h and 25h",
+        "queue.max_bypass": "6h",
+        "queue.max_preemptions": "32",
+        "queue.reservation_review": "10m",
+        "queue.reservations": "4",
+        "queue.restart_cost": "1m",
+        "timing.drift": "0.001",
+    }
 
     region: RegionId = Field(description="ID of the region.")
     jurisdiction: Annotated[str, AfterValidator(_jurisdiction)] = Field(
@@ -785,7 +720,6 @@ class Config(ServiceSettings):
             heartbeat_ms=timing.heartbeat,
             kill_ms=timing.kill,
             delta_ms=timing.delta,
-            drift=timing.drift,
             unknown_after_ms=timing.unknown_after,
             summary_every_ms=timing.summary_interval,
             notice_ms=timing.notice,

@@ -13,7 +13,7 @@ import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Self, TypeVar
 from urllib.parse import urlsplit
 
 from pydantic import (
@@ -42,6 +42,8 @@ from intertie.transport.proxy import parse_proxy
 
 NESTED = "__"
 """Separates the parts of a key in an environment variable: INTERTIE_FEDERATION_TIMING__LEASE."""
+UPLOAD_TIMEOUT_MS = 86_400_000
+"""Idle time after which an unfinished or unclaimed upload is deleted."""
 DEFAULT_MAX_OUTAGE_MS = 10_000
 RECONNECT_MS = 20_000
 """How much longer than an outage a peer can be silent, at a round-trip time of 600 ms.
@@ -171,7 +173,6 @@ class GateSection(Section):
     timeout: Millis = Field(
         default=millis("2m"), gt=0, le=MAX_REHEARSAL_MS, description="Time limit of a rehearsal."
     )
-    seeds: int = Field(default=5, ge=2, le=100, description="Pairs of simulations per rehearsal.")
     max_memory: Bytes = Field(
         default=2 << 30, ge=256 << 20, le=1 << 50, description="Memory limit of a rehearsal."
     )
@@ -350,6 +351,9 @@ class Settings(BaseSettings):
 
     model_config = SettingsConfigDict(extra="forbid", frozen=True, env_nested_delimiter=NESTED)
 
+    removed: ClassVar[Mapping[str, str]] = {}
+    """The value that applies in place of each removed setting, by key."""
+
     _input: ConfigInput = PrivateAttr(default_factory=ConfigInput)
 
     @property
@@ -503,6 +507,7 @@ def with_overrides(config: S, values: Mapping[str, str]) -> S:
             parsed = type(section).model_validate(given)
         except ValidationError as exc:
             problem = exc.errors()[0]["msg"].removeprefix("Value error, ")
+            problem = explain_removal(type(config), name) or problem
             raise _invalid(f"{name}: {problem}.", "See docs/reference/configuration.md.") from None
         section = section.model_copy(update={key: getattr(parsed, key) for key in given})
         config = config.model_copy(update={prefix: section})
@@ -554,9 +559,11 @@ def _refuse_unknown_variables(
     known = {f"{prefix}{key}".upper() for key in _keys(settings, NESTED)}
     for name in sorted(environment):
         if name.startswith(prefix.upper()) and name not in known:
-            raise _invalid(
-                f"{name} is not a known setting{_nearest(name, known)}.", "Correct or unset it."
+            key = name[len(prefix) :].lower().replace(NESTED, ".")
+            problem = (
+                explain_removal(settings, key) or f"is not a known setting{_nearest(name, known)}"
             )
+            raise _invalid(f"{name} {problem}.", "Correct or unset it.")
 
 
 def _keys(model: type[BaseModel], separator: str, prefix: str = "") -> Iterable[str]:
@@ -575,7 +582,10 @@ def _validation_error(
     for detail in exc.errors(include_url=False, include_context=False):
         key = ".".join(str(part) for part in detail["loc"])
         if detail["type"] == "extra_forbidden":
-            fields.append(FieldViolation(key, f"is not a known setting{_nearest(key, known)}"))
+            problem = (
+                explain_removal(settings, key) or f"is not a known setting{_nearest(key, known)}"
+            )
+            fields.append(FieldViolation(key, problem))
         else:
             text = detail["msg"].removeprefix("Value error, ")
             fields.append(FieldViolation(key, text[:1].lower() + text[1:]))
@@ -587,6 +597,12 @@ def _validation_error(
         remedy="Correct the configuration and check it with --check.",
         fields=fields,
     )
+
+
+def explain_removal(settings: type[Settings], key: str) -> str:
+    """Return what replaces a removed setting, or an empty string for any other key."""
+    value = settings.removed.get(key)
+    return f"was removed, so delete it; the value is always {value}" if value else ""
 
 
 def _nearest(key: str, known: Iterable[str]) -> str:

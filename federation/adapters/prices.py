@@ -105,5 +105,5 @@ def _read(setting: str, file: Path) -> PriceList:
         raise error(
             Reason.CONFIG_INVALID,
             f"{setting}: {file}: {exc}",
-            remedy="Check the file with `intertie bill tariff validate`.",
+            remedy="Check the file with `intertie bill tariff show`.",
         ) from None

@@ -19,6 +19,7 @@ from intertie.model.federation_session import DeleteData
 from intertie.model.task import Task
 from serverlib.blobs.collector import BlobCollector, ReleaseBlob
 from serverlib.blobs.store import BlobStore
+from serverlib.config import UPLOAD_TIMEOUT_MS
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.request_ids import Retention
 from serverlib.store.sweeper import Sweeper
@@ -144,7 +145,7 @@ def make_sweepers(
     collector = BlobCollector(
         blobs,
         clock,
-        upload_ms=config.blob.upload_timeout,
+        upload_ms=UPLOAD_TIMEOUT_MS,
         keep_ms=config.blob.retention,
         release_blob=release_blob,
     )

@@ -316,7 +316,12 @@ def open_server(
         ids=ids,
         metrics=metrics,
         options=ServerOptions(
-            limits=RateLimits(limits.calls_per_second, limits.burst, limits.streams, project_rate)
+            limits=RateLimits(
+                limits.calls_per_second,
+                max(1, round(2 * limits.calls_per_second)),
+                limits.streams,
+                project_rate,
+            )
         ),
         trail=trail,
     )

@@ -45,10 +45,10 @@ class GridFeed:
         self._task = None
 
     async def _run(self) -> None:
-        default_ms = _URL_INTERVAL_MS if self._is_url else _FILE_INTERVAL_MS
+        interval_ms = _URL_INTERVAL_MS if self._is_url else _FILE_INTERVAL_MS
         while True:
             await self.refresh()
-            await asyncio.sleep((self._config.interval or default_ms) / 1000)
+            await asyncio.sleep(interval_ms / 1000)
 
     async def refresh(self) -> None:
         """Read once. After an outage the values last until they expire; bad content ends them."""

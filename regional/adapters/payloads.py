@@ -26,6 +26,7 @@ from intertie.wire.payloads import decode_payload
 from regional.config import Config
 from serverlib.blobs.root import is_digest
 from serverlib.blobs.store import BlobStore, check_digests
+from serverlib.config import UPLOAD_TIMEOUT_MS
 
 MIN_COST = 4_096
 """Bytes that each upload counts at least, so that the limit also bounds their number."""
@@ -236,7 +237,7 @@ class PayloadStore:
         await self._refresh_claims()
         now_ms, config = self._clock.now().utc_ms, self._config
         for (project, sha256), stored in list(self._stored.items()):
-            keep_ms = config.retention.runs if stored.is_claimed else config.blob.upload_timeout
+            keep_ms = config.retention.runs if stored.is_claimed else UPLOAD_TIMEOUT_MS
             if stored.used_ms + keep_ms < now_ms:
                 await self._unlink(project, sha256)
         abandoned = []
@@ -273,10 +274,10 @@ class PayloadStore:
 
     def _files_expire_ms(self, stored: _Stored) -> int:
         blob = self._config.blob
-        return stored.used_ms + (blob.retention if stored.is_claimed else blob.upload_timeout)
+        return stored.used_ms + (blob.retention if stored.is_claimed else UPLOAD_TIMEOUT_MS)
 
     def _upload_deadline_ms(self) -> int:
-        return self._clock.now().utc_ms + self._config.blob.upload_timeout
+        return self._clock.now().utc_ms + UPLOAD_TIMEOUT_MS
 
     def _set(self, project: str, sha256: str, upload: _Upload | None) -> None:
         old = self._uploads[project].pop(sha256, None)

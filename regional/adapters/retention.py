@@ -21,6 +21,7 @@ from regional.metering.publisher import Publisher
 from regional.metering.store import LogStore
 from serverlib.blobs.collector import BlobCollector
 from serverlib.blobs.store import BlobStore
+from serverlib.config import UPLOAD_TIMEOUT_MS
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.request_ids import Retention
 from serverlib.store.sweeper import Sweeper
@@ -214,7 +215,7 @@ def make_sweepers(
 
     async def sweep_uploads() -> int:
         abandoned = await payloads.expire()
-        before_ms = clock.now().utc_ms - config.blob.upload_timeout
+        before_ms = clock.now().utc_ms - UPLOAD_TIMEOUT_MS
         return sum([await collector.collect(sha256, before_ms) for sha256 in abandoned])
 
     async def sweep_blobs() -> int:
@@ -224,7 +225,7 @@ def make_sweepers(
     collector = BlobCollector(
         blobs,
         clock,
-        upload_ms=config.blob.upload_timeout,
+        upload_ms=UPLOAD_TIMEOUT_MS,
         keep_ms=config.blob.retention,
         release_blob=release,
     )

@@ -125,9 +125,7 @@ class ChangeGate:
                 asyncio.timeout(timeout_ms / 1000),  # The rehearsals of others do not use it up.
             ):
                 snapshot = await self._capture()
-                request = RehearsalRequest(
-                    snapshot=snapshot, change=change, seeds=self._config.seeds
-                )
+                request = RehearsalRequest(snapshot=snapshot, change=change)
                 report = rules.review(await _simulate(request, self._config))
         except TimeoutError:
             return f"The rehearsal took over {format_millis(timeout_ms)} (see gate.timeout).", b""

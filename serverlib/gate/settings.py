@@ -12,7 +12,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.changes import Setting
 from intertie.model.shards import GATE_SHARD
 from intertie.model.tags import suggestion
-from serverlib.config import S, with_overrides
+from serverlib.config import S, explain_removal, with_overrides
 from serverlib.gate.store import GateStore
 
 OVERRIDES = "overrides"
@@ -75,6 +75,9 @@ class RuntimeSettings(Generic[S]):
                     f"Only {sections} change at runtime here. Set other keys in the server's "
                     "configuration file, and restart it."
                 )
+                removal = explain_removal(type(self.config), name)
+                if removal:
+                    raise invalid(name, removal)
                 problem = f"is not a runtime setting{suggestion(name, known)}"
                 raise invalid(name[:80], problem, remedy=remedy)
             if name in values and name in reset:

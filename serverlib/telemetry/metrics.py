@@ -208,7 +208,7 @@ PILOT_FAILURES = CounterMetric(
     "intertie_provider_failures_total", "Pilots that were refused or never joined.", _PROVIDER
 )
 PROVIDER_HEALTHY = GaugeMetric(
-    "intertie_provider_healthy", "0 while `intertie pool pilots` reports a problem.", _PROVIDER
+    "intertie_provider_healthy", "0 while `intertie pool node list` reports a problem.", _PROVIDER
 )
 BLOB_BYTES = CounterMetric(
     "intertie_region_blob_bytes_total",

@@ -78,7 +78,7 @@ async def test_invoice_and_receipts_verify_after_pruning_and_a_key_rotation(
             what="the region prunes its log",
         )
         cli("bill", "verify", "invoice.json", "--logs", archive)
-        cli("bill", "metering", "verify", archive, "--trust", archive / "trust.policy")
+        cli("bill", "verify", archive, "--trust", archive / "trust.policy")
 
         key = NoteKey.parse(
             json.loads(cli("bill", "metering", "rotate-key", "-o", "json", context="dev"))["vkey"]

@@ -224,7 +224,7 @@ async def test_full_holder_keeps_its_copy_and_a_forced_departure_is_reported(
         leave = ("region", "drain", "west", "--leave", "--reason", "end of the lease")
         await cli(cluster, *leave, "--no-wait")
         await user.wait_until(task, lambda t: t.state is TaskState.PENDING, "the eviction")
-        drains = await cli(cluster, "region", "drains", "west")
+        drains = await cli(cluster, "region", "show", "west")
         assert "RUNNING" in drains
         assert "of 1 task" in drains
 

@@ -187,7 +187,5 @@ async def test_bill_has_the_nominal_units_and_not_the_measured_ones(
 
     totals = eventually_sync(billed)
     assert totals["cu.held_ms"] == 989 * totals["accelerator.held_device_ms"] > 0
-    verified = cluster.cli(
-        "bill", "metering", "verify", "--trust", tmp_path / "trust.policy", tmp_path
-    )
+    verified = cluster.cli("bill", "verify", "--trust", tmp_path / "trust.policy", tmp_path)
     assert verified.returncode == 0, verified.stdout + verified.stderr

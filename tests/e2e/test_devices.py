@@ -90,7 +90,7 @@ def _billed_fractions(cluster: RealCluster, tasks: list[Task], into: Path) -> li
     for record in eventually_sync(pulled):
         if record["kind"] == "usage":
             totals[record["task"], record["meter"]] += int(record["quantity"])
-    verified = cluster.cli("bill", "metering", "verify", "--trust", into / "trust.policy", into)
+    verified = cluster.cli("bill", "verify", "--trust", into / "trust.policy", into)
     assert verified.returncode == 0, verified.stdout + verified.stderr
     # Each task holds a tenth of a core.
     return [

@@ -82,7 +82,7 @@ async def test_embeddings_from_two_regions_are_on_a_verified_bill(
     assert (
         cluster.cli("--context", "dev-billing", "bill", "metering", "pull", pulled).returncode == 0
     )
-    verified = cluster.cli("bill", "metering", "verify", "--trust", pulled / "trust.policy", pulled)
+    verified = cluster.cli("bill", "verify", "--trust", pulled / "trust.policy", pulled)
     assert "all logs are valid" in verified.stdout, verified
 
 

@@ -241,7 +241,7 @@ except ConnectionResetError:
         sent = ECHO_BYTES + len(words)
         await wait_for_usage(member, task, link=sent, egress=sent if region == "nat" else 0)
     run(regions, f"--context dev-billing bill metering pull {tmp_path}")
-    run(regions, f"bill metering verify {tmp_path} --trust {tmp_path}/trust.policy")
+    run(regions, f"bill verify {tmp_path} --trust {tmp_path}/trust.policy")
 
 
 async def no_requests() -> Requests:

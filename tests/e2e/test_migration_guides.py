@@ -113,7 +113,7 @@ def test_coming_from_slurm(shell: Shell) -> None:
     run_from(shell, page, "task logs train --follow", "task outputs train --download results/")
     assert shell.run("cat $(find results -name 'rank-*')") == "volume of 16\n" * 16
     assert "SUCCEEDED" in run_from(shell, page, "task show train", "task runs train", "task list")
-    run_from(shell, page, "region list", "pool node list", "bill usage --by task", "pool shares")
+    run_from(shell, page, "region list", "pool node list", "bill usage --by task", "pool")
     shell.run("intertie task delete train")  # The next page uses the same name.
 
 

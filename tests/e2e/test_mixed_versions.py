@@ -221,7 +221,7 @@ async def check_billing(work: Workload) -> None:
     (work.files / "invoice.json").write_text(document)
     work.cli(*bill, "metering", "pull", "logs")
     work.cli(*bill, "verify", "invoice.json", "--logs", "logs")
-    work.cli(*bill, "metering", "verify", "logs", "--trust", "logs/trust.policy")
+    work.cli(*bill, "verify", "logs", "--trust", "logs/trust.policy")
     work.cli("bill", "statement", old=True)
     work.cli("bill", "usage", old=True)
     work.cli(*bill, "metering", "pull", "old-logs", old=True)

@@ -146,7 +146,7 @@ async def test_reservation_is_visible_and_only_safe_tasks_backfill(
     explained = gpu_cluster.cli("task", "explain", large.id).stdout
     assert "position 1 in the queue" in explained
     assert "estimated start (in " in explained
-    listed = json.loads(gpu_cluster.cli("pool", "queue", "-o", "json").stdout)
+    listed = json.loads(gpu_cluster.cli("pool", "-o", "json").stdout)["queue"]
     assert [run["task"] for run in listed["runs"]] == [str(large.name), str(unbounded.name)]
     overview = gpu_cluster.cli("pool").stdout
     assert all(text in overview for text in ("H100", "Reservations: 1", large.project))

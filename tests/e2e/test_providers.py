@@ -75,7 +75,7 @@ async def test_the_task_and_the_operator_learn_why_pilots_crash(cluster: RealClu
 
         # The reason changes while the region tries another pilot.
         await eventually(is_explained)
-        listed = await asyncio.to_thread(cluster.cli, "pool", "pilots", "-o", "json")
+        listed = await asyncio.to_thread(cluster.cli, "pool", "node", "list", "-o", "json")
     assert "provider broken: a pilot ended before it joined: the driver" in listed.stderr
     assert "pilots" in json.loads(listed.stdout)
 

@@ -93,7 +93,7 @@ async def test_a_task_survives_scancel(cluster: RealCluster, user: User, slurm: 
     await user.wait_for_log(task, b"training")
     (pilot,) = await list_pilots(cluster, "busy")
     assert pilot.name == last_run(await user.client.get_task(str(task.name))).node
-    assert pilot.name in (await asyncio.to_thread(cluster.cli, "pool", "pilots")).stdout
+    assert pilot.name in (await asyncio.to_thread(cluster.cli, "pool", "node", "list")).stdout
     slurm.run("scancel", pilot.job_id)
     await assert_resumed(user, task)
 

@@ -71,7 +71,7 @@ async def test_slow_staging_is_billed_until_the_timeout(
         return sum(r["quantity"] for r in records if r.get("meter") == DEVICE_METER)
 
     assert eventually_sync(device_ms) == 2 * task.runs[0].ran_ms >= 6_000
-    verified = cluster.cli("bill", "metering", "verify", "--trust", logs / "trust.policy", logs)
+    verified = cluster.cli("bill", "verify", "--trust", logs / "trust.policy", logs)
     assert verified.returncode == 0, verified.stdout
     statement = cluster.cli("bill", "statement").stdout
     assert DEVICE_METER in statement

@@ -138,6 +138,6 @@ async def test_published_tariff_prices_and_credits_a_run(
     lines = cluster.cli("bill", "statement").stdout.splitlines()
     assert any("credit" in line and "model=A100/period=peak" in line for line in lines), lines
     verified = cluster.cli(
-        "bill", "metering", "verify", "--trust", tmp_path / "logs/trust.policy", tmp_path / "logs"
+        "bill", "verify", "--trust", tmp_path / "logs/trust.policy", tmp_path / "logs"
     )
     assert verified.returncode == 0, verified.stdout + verified.stderr

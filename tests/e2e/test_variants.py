@@ -245,7 +245,7 @@ async def test_shards_survive_a_retry_as_a_variant_with_another_gang_size(
 
     await eventually(has_both_runs, 60)
     trust = tmp_path / "trust.policy"
-    verified = cluster.cli("bill", "metering", "verify", "--trust", trust, tmp_path)
+    verified = cluster.cli("bill", "verify", "--trust", trust, tmp_path)
     assert verified.returncode == 0, verified.stdout
 
 

@@ -148,7 +148,7 @@ def test_the_client_alone_runs_a_task_and_a_function_without_linux(
         assert run(USE_SDK).split() == ["42", "SUCCEEDED"]
         run(CLI, "bill", "statement")
         run(CLI, "bill", "metering", "pull", "logs")
-        run(CLI, "bill", "metering", "verify", "--trust=logs/trust.policy", "logs")
+        run(CLI, "bill", "verify", "--trust=logs/trust.policy", "logs")
     finally:
         cluster.end()
 

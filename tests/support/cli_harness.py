@@ -51,7 +51,7 @@ from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync, let_pass
 
 T = TypeVar("T")
 HEARTBEAT_S = 0.5
-_VERBATIM = frozenset({"logs", "--follow", "export", "receipt", "trace", "trust", "watch"})
+_VERBATIM = frozenset({"logs", "--follow", "export", "receipt", "--line", "trust", "watch"})
 """Arguments of commands that print logs, files or a stream of lines unchanged."""
 NOOP = 'name: {name}\nrun: {{command: ["true"]}}\n'
 

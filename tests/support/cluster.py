@@ -45,7 +45,7 @@ class LeaseSettings:
 
 
 LONG_LEASES = LeaseSettings(
-    federation={"lease": "3m", "unknown_after": "30s", "summary_max_age": "1m"},
+    federation={"lease": "3m", "unknown_after": "30s"},
     region={"agent_lease": "90s", "unknown_after": "30s"},
 )
 """The default. No pause of a busy machine makes a lease expire or a peer unreachable."""

@@ -187,7 +187,6 @@ class Site:
             "timing.kill": "2s",
             "timing.resend": "1s",
             "timing.grace": "1s",
-            "timing.reconnect": "50ms",
             "timing.reconnect_max": "400ms",
             **{key.replace("__", "."): value for key, value in settings.items()},
         }

@@ -49,7 +49,6 @@ class FederationHarness:
             "timing.delta": "100ms",
             "timing.unknown_after": "30s",
             "timing.probe_interval": "0s",  # Fake regions advertise addresses that do not exist.
-            "timing.inventory_interval": "60s",
         }
     )
     channels: list[grpc.aio.Channel] = field(default_factory=list)

@@ -1,11 +1,14 @@
-"""Every configuration key is set by some test."""
+"""Configuration keys are few, each is set by some test, and removed ones are explained."""
 
 import re
 from collections.abc import Sequence
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from intertie.errors import IntertieError
+from serverlib.config import load
 from tools.docs.configuration import SERVICES, keys_of
 
 TESTS = Path(__file__).resolve().parents[1]
@@ -54,3 +57,19 @@ def test_every_configuration_key_is_set_by_a_test(package: str) -> None:
 )
 def test_a_word_alone_does_not_count_as_a_key(source: str, expected: bool) -> None:
     assert is_set("replicas.retired", [source]) is expected
+
+
+def test_there_are_at_most_310_settings() -> None:
+    count = sum(len(keys_of(package)) for package in SERVICES.values())
+    assert count <= 310, "replace a setting that no operator needs with a constant"
+
+
+@pytest.mark.parametrize("package", SERVICES.values())
+def test_a_removed_setting_is_refused_with_its_replacement(package: str) -> None:
+    settings = import_module(f"{package}.config").Config
+    for key, value in settings.removed.items():
+        variable = settings.model_config["env_prefix"] + key.replace(".", "__").upper()
+        with pytest.raises(IntertieError, match=f"{key}: was removed.*{value}"):
+            load(settings, flags=[f"{key}=1"], environment={})
+        with pytest.raises(IntertieError, match=f"{variable} was removed.*{value}"):
+            load(settings, environment={variable: "1"})

@@ -21,7 +21,7 @@ _POLICY = (
     "timing.staging_allowance",
 )
 """Prefixes of the numbers that an operator chooses. Other numbers with a default are for tuning."""
-_OTHER_TUNING = ("queue.backfill", "queue.levels", "telemetry.probe_cache")
+_OTHER_TUNING = ("queue.backfill", "telemetry.probe_cache")
 """Tuning settings that are not numbers."""
 
 

@@ -54,7 +54,7 @@ def page() -> str:
             "128 + N after signal N."
         ),
         "",
-        "## Reason codes of `bill metering verify`",
+        "## Reason codes of `bill verify`",
         "",
         ", ".join(f"`{code}`" for code in ErrorCode) + ".",
         "",

@@ -3,8 +3,9 @@
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
+from federation.config import Config as FederationConfig
 from federation.config import RouterSection
 from intertie.base.values import changed
 from intertie.billing.metering import canonical
@@ -19,18 +20,21 @@ from intertie.model.units import parse_milli, parse_millis
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import TwinSnapshot
+from regional.config import Config as RegionConfig
 from regional.config import PlacementSection, QueueSection
 from serverlib.config import Settings, with_overrides
 from twin.rehearsal.metrics import has_devices
 from twin.workload.federation import check_region
 
-_FIELDS = {"levels": "level_limits_ms", "reservation_review": "review_ms", "order": "mode"}
+_FIELDS = {"order": "mode"}
 """Configuration keys whose field in the scheduler's settings has another name."""
 _METERS = {"gpu": "device", "core": "cpu", "gib": "memory"}
 _MAX_ADDED_NODES = 100_000
 
 
 class _Sections(Settings):
+    removed: ClassVar[Mapping[str, str]] = {**FederationConfig.removed, **RegionConfig.removed}
+
     placement: PlacementSection = PlacementSection()
     queue: QueueSection = QueueSection()
     router: RouterSection = RouterSection()

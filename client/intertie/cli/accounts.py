@@ -15,6 +15,7 @@ from intertie.cli.projects import Why
 from intertie.errors import invalid
 from intertie.formats.project_limits import parse_money
 from intertie.formats.text import format_money, format_time
+from intertie.identity.spiffe import Role
 from intertie.model.account import (
     COMPUTE_UNITS,
     AccountSettings,
@@ -82,26 +83,25 @@ ACCOUNTS: View[AccountStatus] = View(
 )
 
 
-@app.command("list")
-def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List accounts. A user sees only the one that pays for their project.
-
-    Example: intertie bill account list
-    """
-    ACCOUNTS.print_list(fetch_all(open_projects(ctx), lambda client: client.accounts()), output)
-
-
 @app.command()
 def show(
     ctx: typer.Context,
-    account: Annotated[str, typer.Argument(help="Account ID. Default: your project's payer.")] = "",
+    account: Annotated[
+        str, typer.Argument(help="Account ID. Default: all that you may read.")
+    ] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Show an account's balance, packages and events.
+    """Show an account's balance, packages and events, or list the accounts.
+
+    A user sees only the one that pays for their project.
 
     Example: intertie bill account show acme
     """
-    ACCOUNTS.print_one(call_api(open_projects(ctx), lambda client: client.account(account)), output)
+    projects = open_projects(ctx)
+    if account or projects.role is Role.PROJECT:
+        ACCOUNTS.print_one(call_api(projects, lambda client: client.account(account)), output)
+    else:
+        ACCOUNTS.print_list(fetch_all(projects, lambda client: client.accounts()), output)
 
 
 @app.command(

@@ -1,10 +1,10 @@
-"""`intertie project member`: list, invite, appoint and remove the members of a project."""
+"""`intertie project member`: invite, appoint and remove the members of a project."""
 
 from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import call_api, fetch_all, open_admin, open_client
+from intertie.cli.clients import call_api, open_admin, open_client
 from intertie.cli.joining.token import print_new_token
 from intertie.cli.options import AuditReason, Format, Output, Project, Yes, confirm
 from intertie.cli.printing import Column, View, print_notice, print_result
@@ -12,7 +12,7 @@ from intertie.identity.join_string import Purpose
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.sdk.protojson import json_of
 
-app = typer.Typer(no_args_is_help=True, help="List, invite and remove the members of a project.")
+app = typer.Typer(no_args_is_help=True, help="Invite, appoint and remove the members of a project.")
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the member.")]
 Manager = Annotated[bool, typer.Option(help="Whether they manage the project.")]
@@ -26,16 +26,6 @@ MEMBERS: View[ProjectMember] = View(
     lambda member: member.name,
     json_of,
 )
-
-
-@app.command("list")
-def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TABLE) -> None:
-    """List the people and service accounts of the project.
-
-    Example: intertie project member list
-    """
-    project = open_client(ctx, project).project
-    MEMBERS.print_list(fetch_all(open_admin(ctx), lambda c: c.list_members(project)), output)
 
 
 @app.command()

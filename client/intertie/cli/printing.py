@@ -88,13 +88,12 @@ class View(Generic[T]):
     json: Callable[[T], dict[str, Any]]
     extra: Mapping[str, Any] = field(default_factory=dict)
 
-    def print_list(self, values: Sequence[T], output: Format) -> None:
-        """Print a list."""
+    def print_list(self, values: Sequence[T], output: Format, *related: "RelatedList[Any]") -> None:
+        """Print a list, and the lists that are related to it."""
         match output:
             case Format.JSON | Format.YAML:
-                print_structured(
-                    {self.plural: [self.json(value) for value in values], **self.extra}, output
-                )
+                items = [self.json(value) for value in values]
+                print_structured({self.plural: items, **self._more_keys(related)}, output)
             case Format.NAME:
                 print_lines(self.name(value) for value in values)
             case _:
@@ -102,16 +101,38 @@ class View(Generic[T]):
                 shorten = output is Format.TABLE and sys.stdout.isatty()
                 rows = [[c.cell(value, shorten=shorten) for c in columns] for value in values]
                 print_table([c.title for c in columns], rows, wide=output is Format.WIDE)
+                _print_related(related, output)
 
-    def print_one(self, value: T, output: Format) -> None:
-        """Print one value. The table formats show every column on its own line."""
+    def print_one(self, value: T, output: Format, *related: "RelatedList[Any]") -> None:
+        """Print one value and its related lists. In a table, each column has its own line."""
         match output:
             case Format.JSON | Format.YAML:
-                print_structured({**self.json(value), **self.extra}, output)
+                print_structured({**self.json(value), **self._more_keys(related)}, output)
             case Format.NAME:
                 print_lines([self.name(value)])
             case _:
                 print_fields([(c.title, c.text(value)) for c in self.columns])
+                _print_related(related, output)
+
+    def _more_keys(self, related: Sequence["RelatedList[Any]"]) -> dict[str, Any]:
+        lists = {each.view.plural: list(map(each.view.json, each.values)) for each in related}
+        return {**lists, **self.extra}
+
+
+@dataclass(frozen=True, slots=True)
+class RelatedList(Generic[T]):
+    """A list that follows a result: as a table unless it is empty, and as one more key in JSON."""
+
+    title: str
+    view: View[T]
+    values: Sequence[T]
+
+
+def _print_related(related: Sequence[RelatedList[Any]], output: Format) -> None:
+    for each in related:
+        if each.values:
+            print_lines(["", f"{each.title}:"])
+            each.view.print_list(each.values, output)
 
 
 def print_structured(value: object, output: Format) -> None:

@@ -7,12 +7,13 @@ import typer
 
 from intertie.base.values import changed
 from intertie.cli import members
-from intertie.cli.clients import call_api, fetch_all, open_projects
+from intertie.cli.clients import call_api, fetch_all, open_admin, open_client, open_projects
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View
+from intertie.cli.printing import Column, RelatedList, View
 from intertie.errors import invalid
 from intertie.formats.project_limits import parse_limits
 from intertie.formats.text import format_money, format_time
+from intertie.identity.spiffe import Role
 from intertie.model.project import MAX_WEIGHT, Project, ProjectSettings
 from intertie.model.spec import Priority
 from intertie.model.units import format_milli, format_size
@@ -101,12 +102,23 @@ def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 
 
 @app.command()
-def show(ctx: typer.Context, project: Id, output: Output = Format.TABLE) -> None:
-    """Show a project's settings, and how much of its budget and quotas it uses.
+def show(
+    ctx: typer.Context,
+    project: Annotated[str, typer.Argument(help="Project ID. Default: your project.")] = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Show a project's settings and members, and how much of its budget and quotas it uses.
 
     Example: intertie project show vision
     """
-    PROJECTS.print_one(call_api(open_projects(ctx), lambda client: client.get(project)), output)
+    project = project or open_client(ctx).project
+    found = call_api(open_projects(ctx), lambda client: client.get(project))
+    admin = open_admin(ctx)
+    related = []
+    if admin.role is not Role.BILLING:
+        people = fetch_all(admin, lambda client: client.list_members(found.id))
+        related.append(RelatedList("Members", members.MEMBERS, people))
+    PROJECTS.print_one(found, output, *related)
 
 
 @app.command()

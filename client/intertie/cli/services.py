@@ -12,7 +12,7 @@ from intertie.cli import printing
 from intertie.cli.clients import call_api, open_client, trust_domain_of_context
 from intertie.cli.errors import print_error
 from intertie.cli.options import Format, Output, Project, WaitTimeout
-from intertie.cli.printing import Column, View, print_lines, print_notice, print_result
+from intertie.cli.printing import Column, RelatedList, View, print_lines, print_notice, print_result
 from intertie.cli.service_open import open_service
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.files import member_log
@@ -444,13 +444,13 @@ def share_key(
     _print_change(service, f"{key} is also valid for {other}", output)
 
 
-@keys.command("usage")
-def key_usage(
+@keys.command("list")
+def list_keys(
     ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """Show the tokens of a model service, by key and by the region that the caller used.
+    """List a service's API keys, and the tokens of a model service by key and caller's region.
 
-    Example: intertie service key usage chat
+    Example: intertie service key list chat
     """
     service = call_api(open_client(ctx, project), lambda client: client.get_service(name))
     names = {key.sha256: key.id for key in service.keys} | {"": "(no key)"}
@@ -460,9 +460,9 @@ def key_usage(
         for used in site.usage
         if used.key_sha256 in names
     ]
-    _USAGE.print_list(rows, output)
+    KEYS.print_list(service.keys, output, RelatedList("Tokens", _USAGE, rows))
     if not (service.models or rows):
-        print_notice("notice: tokens are counted only for a service with service.models")
+        return  # Only a model service counts tokens.
     if any(row.used.uncounted for row in rows):
         print_notice(
             "notice: the sums lack the UNCOUNTED requests, which were interrupted, had no usage "
@@ -471,17 +471,6 @@ def key_usage(
         )
     for region in (site.region for site in service.regions if not site.reachable):
         print_notice(f"notice: {region} is unreachable, so its tokens are missing")
-
-
-@keys.command("list")
-def list_keys(
-    ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
-) -> None:
-    """List the names of a service's API keys.
-
-    Example: intertie service key list classify
-    """
-    KEYS.print_list(call_api(open_client(ctx, project), lambda c: c.get_service(name)).keys, output)
 
 
 @keys.command("revoke")

@@ -23,7 +23,7 @@ _SETTINGS: View[Setting] = View(
     json_of,
 )
 _Items = Annotated[
-    list[str], typer.Argument(metavar="SETTING", help="NAME=VALUE to set, or NAME to reset.")
+    list[str], typer.Argument(metavar="SETTING", help="NAME=VALUE to set, or NAME= to reset.")
 ]
 
 
@@ -45,13 +45,14 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
         dry_run: DryRun = False,
         output: Output = Format.TABLE,
     ) -> None:
-        reset, assignments = (settings, []) if ctx.info_name == "reset" else ([], settings)
         values: dict[str, str] = {}
-        for assignment in assignments:
+        for assignment in settings:
             name, equals, value = assignment.partition("=")
             if not equals or name in values:
                 raise invalid(name, "must be given once, as NAME=VALUE", remedy=f"Try: {example}")
             values[name] = value
+        reset = [name for name, value in values.items() if not value]
+        values = {name: value for name, value in values.items() if value}
         gated = GatedChange(ctx, output, rehearse, force, dry_run, region)
         result = call_api(
             open_changes(ctx, region=region),
@@ -59,13 +60,8 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
         )
         gated.view(_SETTINGS).print_list([s for s in result if s.name in (*values, *reset)], output)
 
-    set_help = f"Override settings without a restart.\n\nExample: {example}"
-    app.command("set", help=set_help)(update)
-    app.command(
-        "reset",
-        help="Remove overrides, so that the configuration applies again.\n\n"
-        f"Example: {example.replace(' set ', ' reset ').partition('=')[0]}",
-    )(update)
+    summary = "Override settings without a restart. With an empty value, the configuration applies."
+    app.command("set", help=f"{summary}\n\nExample: {example}")(update)
     return app
 
 

@@ -198,7 +198,7 @@ _AREAS = {
 
 
 def policy_schema() -> dict[str, Any]:
-    """Return the JSON Schema of policy files, which `intertie admin policy schema` prints."""
+    """Return the JSON Schema of policy files, which `intertie task schema policy` prints."""
     name = {"type": "string", "pattern": "^[a-z][a-z0-9_-]{0,62}$"}
     text = {"type": "string"}
     rule = {

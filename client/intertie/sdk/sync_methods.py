@@ -13,6 +13,7 @@ from collections.abc import (
 )
 from pathlib import Path
 
+from intertie.identity.spiffe import Role
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.lending import WhatIfReclaim
@@ -589,3 +590,8 @@ class SyncMethods:
     def revoke_service_key(self, name: str, key: str) -> Service:
         """Revoke the API key named `key`. A disconnected region accepts it until it reconnects."""
         return self._loop.run(self._client.revoke_service_key(name, key))
+
+    @property
+    def role(self) -> Role:
+        """The role in the client's certificate."""
+        return self._client.role

@@ -75,9 +75,7 @@ class RegionCircuitBreaker:
         """Close the breaker, so that the held runs are rescheduled."""
         change = self._monitor.acknowledge(event.actor, event.reason)
         if change is None:
-            self._effects.fail(
-                event.correlation_id, not_open_error("intertie region circuit-breaker show")
-            )
+            self._effects.fail(event.correlation_id, not_open_error("intertie region list"))
             return
         self._effects.emit(change)
         self._unreachable.recheck_all()

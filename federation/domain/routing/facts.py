@@ -11,7 +11,6 @@ from intertie.base.interfaces import Now
 from intertie.base.values import Value, field
 from intertie.model.validate.limits import MAX_VARIANTS
 from intertie.rules.residency import EMPTY_POLICY, Policy
-from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, RouterWeights
 
 DeviceQuota = Callable[[str, str], tuple[int | None, int]]
 """Takes a project and a user. Returns the limit, if any, and its use, in thousandths."""
@@ -39,7 +38,6 @@ class RoutingInputs(Value, frozen=True, kw_only=True):
     latencies: Latencies = UNMEASURED
     prices: Prices = field(default_factory=Prices)
     policy: Policy = EMPTY_POLICY
-    weights: RouterWeights = DEFAULT_WEIGHTS
     down: frozenset[str] = frozenset()
     device_quota: DeviceQuota = no_quota
     price_limit: PriceLimit = no_price_limit

@@ -123,7 +123,6 @@ class Router:
             latencies=self.latencies,
             prices=self.prices,
             policy=what_if.policy or self.policy,
-            weights=self.weights,
             down=what_if.regions_down,
             device_quota=self.device_quota,
             price_limit=self.price_limits.of,

@@ -104,10 +104,8 @@ def _factors(
     saved_ms = staging_ms(uncached, s.region, bandwidth) - warm_ms
     gravity = float(weights.gravity(warm_ms, float(scheduling_class.work.ms)))
     health = summary.health if summary is not None else 0.0
-    available = float(
-        weights.available_units(free, float(s.member.inflight), capacity, facts.weights)
-    )
-    factor = float(weights.factor(reliability.low, health, near, gravity, facts.weights))
+    available = float(weights.available_units(free, float(s.member.inflight), capacity))
+    factor = float(weights.factor(reliability.low, health, near, gravity))
     pressure = s.member.pressure(devices=scheduling_class.uses_devices)
     factor *= weights.headroom(pressure.saturation)
     reclaim_risk = pressure.reclaim_risk * reclaim_exposure(scheduling_class)

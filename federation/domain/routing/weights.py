@@ -1,7 +1,6 @@
 """The sampling weight of a region, as a product of factors (docs/reference/routing.md).
 
-    w = max(free - inflight, full_share * capacity) * S^success_exponent * H^health_exponent
-        * L * G * F
+    w = max(free - inflight, FULL_REGION_SHARE * capacity) * S * H * L * G * F
 
 S is the success rate, H the health, L the nearness, G the data gravity and F the forecast. The
 functions accept numbers or arrays, so verdicts and candidate sets share them.
@@ -12,22 +11,20 @@ from typing import TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, RouterWeights
-
 Floats = NDArray[np.float64]
 N = TypeVar("N", float, Floats)
 
 L_MIN = 0.05
+FULL_REGION_SHARE = 0.05
+"""The share of its capacity that a full region counts as free, so that it is still sampled."""
 MAX_AVAILABLE_UNITS = 100_000.0
 """A region reports its own size. Without a limit, all other weights could round to zero."""
 
 
-def available_units(
-    free: N, inflight: N, capacity: N, weights: RouterWeights = DEFAULT_WEIGHTS
-) -> N:
+def available_units(free: N, inflight: N, capacity: N) -> N:
     """Return the free units minus those in flight, but at least a small share of the capacity."""
     units: N = np.minimum(
-        np.maximum(free - inflight, weights.full_share * capacity), MAX_AVAILABLE_UNITS
+        np.maximum(free - inflight, FULL_REGION_SHARE * capacity), MAX_AVAILABLE_UNITS
     )
     return units
 
@@ -48,8 +45,7 @@ def headroom(saturation: N) -> N:
     return 1.0 - 0.8 * saturation
 
 
-def factor(success: N, health: N, near: N, data_gravity: N, weights: RouterWeights) -> N:
+def factor(success: N, health: N, near: N, data_gravity: N) -> N:
     """Return the product of all factors other than the available units."""
-    trust = success**weights.success_exponent * health**weights.health_exponent
-    product: N = trust * near * data_gravity
+    product: N = success * health * near * data_gravity
     return product

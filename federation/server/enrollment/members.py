@@ -128,7 +128,7 @@ class MemberAdmin:
         require_manager(self.tasks, caller, project, "manage members")
         if self.tasks.core.members.get(project, name) is None:
             message = f"member: nobody named {name[:63]!r} has joined or used project {project}."
-            raise error(Reason.NOT_FOUND, message, remedy="Run: intertie project member list")
+            raise error(Reason.NOT_FOUND, message, remedy="Run: intertie project show")
         return f"spiffe://{self._enrollment.access.trust_domain}/project/{project}/{name}"
 
     async def set_manager(self, subject: str, *, manager: bool) -> ProjectMember:

@@ -278,7 +278,7 @@ def not_found(name: str) -> IntertieError:
     return error(
         Reason.NOT_FOUND,
         f"There is no {name}.",
-        remedy="List them (intertie region drains).",
+        remedy="List them (intertie region show ID).",
         metadata={"resource": name},
     )
 

@@ -31,7 +31,7 @@ async def share_task(
     users = tuple(sorted(set(request.users)))
     for user in users:
         if tasks.core.members.role(task.project, user) in (None, MemberRole.REMOVED):
-            remedy = "Run: intertie project member list"
+            remedy = "Run: intertie project show"
             raise invalid("users", f"{user[:63]!r} is not a member of the project", remedy=remedy)
     shared = await commit_loop.call(
         lambda correlation_id: ShareTask(

@@ -12,6 +12,7 @@ from regional.config import BeaconSection as Settings
 from serverlib.rpc.beacon_echo import BeaconServer
 
 MAX_ECHOES_PER_S = 400
+_MIN_PROBE_AGE_MS = 60_000
 
 
 class NetworkMonitor:
@@ -27,7 +28,7 @@ class NetworkMonitor:
             interval_ms=settings.interval,
             timeout_ms=settings.timeout,
             window=settings.window,
-            max_age_ms=settings.max_age,
+            max_age_ms=max(_MIN_PROBE_AGE_MS, 2 * settings.window * settings.interval),
             via=settings.via,
         )
         self._prober = Prober(clock, ids, rng, probing, self._report)

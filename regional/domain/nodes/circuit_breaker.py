@@ -70,7 +70,7 @@ class NodeCircuitBreaker:
         """Close the breaker at an operator's request."""
         change = self._monitor.acknowledge(request.actor, request.reason)
         if change is None:
-            self.effects.fail(request, not_open_error("intertie pool node circuit-breaker show"))
+            self.effects.fail(request, not_open_error("intertie pool node list"))
             return
         self.recheck_nodes()
         self.effects.emit(change)

@@ -368,7 +368,7 @@ class Placer:
         if risk := candidate.node.hardware.reliability.risk:
             rank = (rank[0] + search.risk_cost * risk, *rank[1:])
         if local := search.locality.get(candidate.node.id):
-            return (rank[0] - self._policy.locality_weight * local, *rank[1:])
+            return (rank[0] - local, *rank[1:])
         return rank
 
     def _avoided(
@@ -392,7 +392,7 @@ class Placer:
         request, node = search.request, candidate.node
         devices = _devices_of(candidate, request)
         costs = self._scorer.costs(candidate, request)
-        costs["data locality"] = -self._policy.locality_weight * search.locality.get(node.id, 0)
+        costs["data locality"] = -search.locality.get(node.id, 0)
         costs["failure risk"] = search.risk_cost * node.hardware.reliability.risk
         costs |= _signal_costs(candidate, request)
         scores = ", ".join(f"{name} {cost:.2f}" for name, cost in costs.items() if round(cost, 2))

@@ -76,19 +76,15 @@ Rank = tuple[float, int, int, int, int, str]
 
 
 class Scorer:
-    """Applies the weighted steps of a policy."""
+    """Applies the steps of a policy."""
 
     def __init__(self, policy: PlacementPolicy, mix: TaskMix) -> None:
         self._mix = mix
-        packing = _PACKING[policy.policy].items()
-        self._steps: tuple[tuple[str, float, Step], ...] = (
-            *((name, policy.packing_weight, step) for name, step in packing),
-            ("device distance", policy.topology_weight, _device_distance),
-        )
+        self._steps = {**_PACKING[policy.policy], "device distance": _device_distance}
 
     def costs(self, candidate: NodeCandidate, request: ResourceRequest) -> dict[str, float]:
-        """Return the weighted cost of each step."""
-        return {name: w * step(candidate, request, self._mix) for name, w, step in self._steps}
+        """Return the cost of each step."""
+        return {name: step(candidate, request, self._mix) for name, step in self._steps.items()}
 
     def rank(self, candidate: NodeCandidate, request: ResourceRequest) -> Rank:
         """Return the sort key of a candidate. The lowest is the best."""

@@ -172,7 +172,7 @@ class LendingMethods:
             raise error(
                 Reason.NOT_FOUND,
                 f"There is no reclaim {name[:80]!r}.",
-                remedy="List them: intertie pool reclaims.",
+                remedy="List them: intertie pool lending.",
             )
         return RECLAIM_PB.to_pb(_decode_reclaim(body))
 

@@ -27,7 +27,6 @@ def shared_cluster() -> Iterator[RealCluster]:
         cluster.change(
             "federation", "oidc", issuer=provider.url, client_secret="public", groups=GROUPS
         )
-        cluster.change("federation", "gate", seeds=2)
         try:
             cluster.up(cluster.agents)
             yield cluster

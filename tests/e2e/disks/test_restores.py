@@ -115,9 +115,7 @@ async def test_tasks_run_once_and_are_billed_after_region_and_federation_restore
             async def is_verified() -> bool:
                 await operator.cli("bill", "metering", "pull", pulled)
                 policy = ("--trust", pulled / "trust.policy")
-                report = await operator.cli(
-                    "bill", "metering", "verify", pulled, *policy, "-o", "json"
-                )
+                report = await operator.cli("bill", "verify", pulled, *policy, "-o", "json")
                 return bool(json.loads(report)["grants_checked"] == len(operator.tasks))
 
             await eventually(is_verified, what="all grants")

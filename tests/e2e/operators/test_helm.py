@@ -185,7 +185,7 @@ def test_a_training_moves_from_slurm_to_kubernetes_and_has_one_bill(deployment: 
         assert int(wait_for_log(deployment, task, r"after step (\d+)(?!.*after step)")[1]) >= 10
 
         deployment.cli("bill", "close", "--early")
-        (number,) = deployment.cli("bill", "invoices", "-o", "name", context="ann").split()
+        (number,) = deployment.cli("bill", "invoice", "-o", "name", context="ann").split()
         invoice = deployment.json("bill", "invoice", number, context="ann")
         (deployment.directory / "invoice.json").write_text(json.dumps(invoice))
         deployment.cli("bill", "metering", "pull", "logs", context="ann")
@@ -224,7 +224,7 @@ def test_the_owners_pod_preempts_a_pilot_and_the_task_resumes(deployment: Deploy
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "own"}, "spec": spec}
     )
     deployment.kubernetes.kubectl("wait", "pod/own", "--for=condition=Ready", "--timeout=120s")
-    pilots = ("intertie", "pool", "pilots", "-o", "wide")
+    pilots = ("intertie", "pool", "node", "list", "-o", "wide")
     eventually_sync(lambda: "Insufficient cpu" in deployment.operator(*pilots), WAIT_S, 2.0)
     deployment.kubernetes.kubectl("delete", "pod/own")
     assert len(finish(deployment, task)) == 2

@@ -64,7 +64,7 @@ def test_requests_spill_to_the_core_and_both_sites_are_billed(
     assert (
         campus.cli("--context", "dev-billing", "bill", "metering", "pull", pulled).returncode == 0
     )
-    verified = campus.cli("bill", "metering", "verify", "--trust", pulled / "trust.policy", pulled)
+    verified = campus.cli("bill", "verify", "--trust", pulled / "trust.policy", pulled)
     assert verified.returncode == 0, verified.stdout
     leaves = [leaf for log in list_logs(pulled) for leaf in log.leaves()]
     records = [parse_record(leaf) for leaf in leaves if isinstance(leaf, bytes)]

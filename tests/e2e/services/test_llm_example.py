@@ -67,7 +67,7 @@ def test_the_openai_client_streams_from_two_regions_through_one_url(campus: Real
     assert [model for model, *_ in answers] == ["smollm2:Q5_0", "smollm2:Q8_0"], output
 
     def is_counted() -> bool:
-        rows = [row for name in ("small", "chat") for row in read("key", "usage", name)["usage"]]
+        rows = [row for name in ("small", "chat") for row in read("key", "list", name)["usage"]]
         counted = [(row["key"], row["prompt_tokens"], row["completion_tokens"]) for row in rows]
         return counted == [("my-app", *tokens) for _, *tokens in answers]
 
@@ -77,4 +77,4 @@ def test_the_openai_client_streams_from_two_regions_through_one_url(campus: Real
     )
     rival = campus.cli("service", "deploy", EXAMPLE / "service.yaml", "--set", "name=rival")
     assert "chat already serves smollm2:Q8_0" in rival.stderr
-    assert "my-app" in service("key", "usage", "small")
+    assert "my-app" in service("key", "list", "small")

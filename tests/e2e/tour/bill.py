@@ -125,7 +125,7 @@ class _Commands:
 
     async def verify(self, directory: Path, *options: str) -> tuple[int, str]:
         """Verify a pulled directory against the trust file in it."""
-        given = ("bill", "metering", "verify", "--trust", str(_trust(directory)), str(directory))
+        given = ("bill", "verify", "--trust", str(_trust(directory)), str(directory))
         return await self.run(*given, *options)
 
     async def run(self, *arguments: str) -> tuple[int, str]:

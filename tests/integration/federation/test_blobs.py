@@ -246,9 +246,11 @@ async def test_unused_blob_is_deleted_after_the_retention_period(
 
 
 async def test_pending_uploads_are_limited_per_project(
-    harness: FederationHarness, blobs: Callable[..., BlobServiceStub]
+    harness: FederationHarness,
+    blobs: Callable[..., BlobServiceStub],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    harness.overrides |= {"blob.max_pending_uploads": "2"}
+    monkeypatch.setattr("federation.config.MAX_PENDING_UPLOADS", 2)
     replica = await harness.start()
     ann, bob = blobs(address=replica.address), blobs("project/demo/bob", replica.address)
 
@@ -282,11 +284,14 @@ async def test_failed_uploads_count_against_the_quota_of_their_project(
 
 
 async def test_size_limits_and_expiry_of_unfinished_uploads(
-    harness: FederationHarness, blobs: Callable[..., BlobServiceStub]
+    harness: FederationHarness,
+    blobs: Callable[..., BlobServiceStub],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock = ShiftedClock()
-    harness.overrides |= {"blob.max_size": "100000", "blob.max_pending_size": "150000"}
-    harness.overrides |= {"blob.upload_timeout": "5m", "blob.gc_interval": "50ms"}
+    harness.overrides |= {"blob.max_size": "100000", "blob.gc_interval": "50ms"}
+    monkeypatch.setattr("federation.config.MAX_PENDING_BYTES", 150_000)
+    monkeypatch.setattr("federation.adapters.retention.UPLOAD_TIMEOUT_MS", 300_000)
     await harness.start(clock)
     stub = blobs()
     assert not await exists(stub)  # The replica deletes nothing until a call confirms its clock.

@@ -46,11 +46,10 @@ async def test_new_project_gets_the_configured_priority_and_quota(
 
 
 async def test_calls_are_limited_per_identity(harness: FederationHarness) -> None:
-    harness.overrides |= {"limits.calls_per_second": 0.001, "limits.burst": 2}
+    harness.overrides |= {"limits.calls_per_second": 0.001}
     address = (await harness.start()).address
     ann = harness.tasks(address)
     await ann.CreateTask(make_create(1))
-    await ann.CreateTask(make_create(2))
     refusal = await refusal_of(ann.CreateTask(make_create(3)))
     assert "exceeded 0.001 calls per second" in refusal.message
 

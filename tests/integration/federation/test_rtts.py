@@ -80,7 +80,7 @@ async def test_region_receives_the_beacon_list(
 
 async def test_measurement_is_discarded_after_its_maximum_age(harness: FederationHarness) -> None:
     clock = ShiftedClock()
-    harness.overrides = {"timing.rtt_max_age": "1m", "timing.unknown_after": "5m"}
+    harness.overrides = {"timing.unknown_after": "5m"}
     address = (await harness.start(clock)).address
     eu, us = harness.region(address), harness.region(address, "us")
     await eu.attach()
@@ -92,5 +92,5 @@ async def test_measurement_is_discarded_after_its_maximum_age(harness: Federatio
         return any(rtt.measured for rtt in (await stub.ListRtts(regions_pb.ListRttsRequest())).rtts)
 
     await eventually(is_measured)
-    clock.shift_ms = 61_000
+    clock.shift_ms = 121_000
     assert not await is_measured()

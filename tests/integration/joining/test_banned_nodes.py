@@ -39,7 +39,7 @@ def test_operator_ban_disconnects_only_that_node(
         for node in harness.json("pool", "node", "list", config="eu.toml")["nodes"]
     }
     assert seen["nodes/n2"] == "REACHABILITY_REACHABLE"
-    [ban] = harness.json("pool", "node", "bans", config="eu.toml")["bans"]
+    [ban] = harness.json("pool", "node", "list", config="eu.toml")["bans"]
     assert (ban["subject"], ban["reason"]) == (f"spiffe://eu.{TD}/node/n1", "stolen")
     token = harness.token("node", config="eu.toml")
     result = harness.join_node(token, tmp_path / "again", region, "n1", expect=6)

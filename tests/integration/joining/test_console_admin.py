@@ -63,7 +63,7 @@ def test_regions_are_invited_approved_and_rejected(harness: JoinHarness, web: ht
         assert re.findall(r"fingerprint.*: (\w{64})", printed)[0] in page
         (url,) = set(re.findall(r'action="(/admin/joins/.*?)"', page))
         assert escapes(web.post(url, data={"decision": decision, "reason": HTML}))
-        joins = harness.json("region", "requests", "--all")["joins"]
+        joins = harness.json("region", "list", "--all")["joins"]
         assert joins[0]["state"].endswith(state)
     refused = web.post("/admin/joins/token", data={"role": "region", "region": HTML})
     assert refused.status_code == 400

@@ -186,9 +186,9 @@ def test_a_group_makes_a_manager_until_a_login_without_it(
 ) -> None:
     present(harness, provider.token(groups=["leads"]), expect=0)
     invitation = harness.cli("project", "member", "invite", "bob", "-o", "name", config="ann.toml")
-    (before,) = harness.json("project", "member", "list", config="ann.toml")["members"]
+    (before,) = harness.json("project", "show", config="ann.toml")["members"]
     present(harness, provider.token(groups=["ml"], email="renamed@example.org"), expect=0)
     harness.cli("project", "member", "invite", "eve", config="ann.toml", expect=DENIED)
-    (after,) = harness.json("project", "member", "list", config="ann.toml")["members"]
+    (after,) = harness.json("project", "show", config="ann.toml")["members"]
     assert after["name"] == before["name"]
     assert "revoked" in harness.join(invitation.stdout.strip(), expect=DENIED).output

@@ -33,7 +33,7 @@ def test_region_and_agent_join_and_run_a_task(harness: JoinHarness, tmp_path: Pa
 
 def test_commands_accept_the_names_that_lists_show(harness: JoinHarness, tmp_path: Path) -> None:
     harness.join_region(harness.token("region", "--region", "eu"), tmp_path / "eu", "--no-wait")
-    [request] = harness.json("region", "requests")["joins"]
+    [request] = harness.json("region", "list")["joins"]
     harness.cli("region", "approve", request["name"])
     harness.join_region(
         harness.token("region", "--region", "us", "--pre-approved"), tmp_path / "us"

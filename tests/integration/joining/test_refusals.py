@@ -214,7 +214,7 @@ def test_check_reports_success_and_changes_nothing(harness: JoinHarness) -> None
     for _ in range(2):
         result = harness.join(token, *argv)
         assert result.stdout.count("ok  ") == 4
-    assert harness.json("region", "requests")["joins"] == []
+    assert harness.json("region", "list")["joins"] == []
 
 
 def test_unreachable_federation_error_has_a_remedy(harness: JoinHarness) -> None:

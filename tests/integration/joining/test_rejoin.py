@@ -162,15 +162,15 @@ def test_drain_waits_for_guests_and_can_be_cancelled(harness: JoinHarness, tmp_p
     assert "1 of 1" not in cancelled.stdout, "a cancelled drain shows no count"
     assert "next: intertie region uncordon eu --reason" in cancelled.stderr
     assert started["name"] in cancelled.stdout
-    [listed] = harness.json("region", "drains", "regions/eu")["drains"]
+    [listed] = harness.json("region", "show", "regions/eu")["drains"]
     assert listed["state"] == "DRAIN_STATE_CANCELLED"
     assert harness.task_state("long") == "TASK_STATE_RUNNING"
     harness.json("region", "uncordon", "eu", "--reason", "goes on")
     harness.json("region", "drain", "eu", "--reason", "now", "--no-wait", "--deadline", "100ms")
     eventually_sync(lambda: harness.task_state("long") == "TASK_STATE_PENDING", what="evicted")
-    drained = harness.json("region", "drains", "eu", "--wait")["drains"][0]
+    drained = harness.json("region", "show", "eu", "--wait")["drains"][0]
     assert drained["state"] == "DRAIN_STATE_DONE"
-    result = harness.cli("region", "drains", "eo", expect=3)
+    result = harness.cli("region", "show", "eo", expect=3)
     assert "the nearest is eu" in result.output
     result = harness.cli("region", "remove", "eu", "--reason", "x", expect=2)
     assert "Add --yes" in result.output

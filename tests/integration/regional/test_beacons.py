@@ -180,7 +180,7 @@ async def test_region_advertises_the_configured_addresses(harness: RegionHarness
 
 
 async def test_probes_older_than_the_maximum_age_are_not_reported(beacon: BeaconServer) -> None:
-    settings = ("beacon.interval=100ms", "beacon.timeout=60s", "beacon.max_age=1m")
+    settings = ("beacon.interval=100ms", "beacon.timeout=60s")
     clock, client = ShiftedClock(), Mock()
     monitor = NetworkMonitor(region_config(*settings).beacon, clock, SystemIds(), random.Random(1))
     await monitor.start(lambda: [client])

@@ -109,8 +109,8 @@ def test_version_prints_text_and_json() -> None:
 
 
 def test_schemas_are_json_schemas() -> None:
-    for group in ("task", "bill tariff", "admin policy"):
-        assert "json-schema.org" in run(*group.split(), "schema").output
+    for kind in ("", "tariff", "policy"):
+        assert "json-schema.org" in run("task", "schema", *kind.split()).output
 
 
 def test_completion_works_without_loading_commands() -> None:

@@ -11,13 +11,12 @@ import pytest
 import typer
 from typer.main import get_command
 
-from intertie.cli.app import app
+from intertie.cli.app import COMMANDS, app
 from intertie.cli.help import help_rows
 
 DEVELOPMENT = ("dev",)
 WITHOUT_RESULT = {
     *("task logs", "task exec", "task ssh", "service logs"),  # the task's own output
-    "bill trace",  # always JSON Lines
     *("server federation serve", "server federation restore", "server region serve"),
     *("server agent serve", "server agent pilot", "server agent pause", "server agent resume"),
 }
@@ -144,6 +143,11 @@ def test_every_command(rule: Callable[[str, Any], Iterator[str]]) -> None:
     assert len(commands()) > 100
     problems = [f"{path}: {text}" for path, each in commands().items() for text in rule(path, each)]
     assert not problems, "\n".join(problems)
+
+
+def test_there_are_at_most_175_commands() -> None:
+    development = list(_walk(COMMANDS["dev"].load("dev"), "dev"))
+    assert len(commands()) + len(development) <= 175, "merge commands that answer one question"
 
 
 def test_an_option_takes_a_value_everywhere_or_nowhere() -> None:

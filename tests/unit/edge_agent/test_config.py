@@ -48,7 +48,7 @@ def test_task_path_is_split_into_directories() -> None:
         ("site", "Germany", "site"),
         ("state_dir", "relative/path", "state_dir must be an absolute path"),
         ("capacity__cpu", "-1", "capacity.cpu"),
-        ("timing__reconnect_max", "1ms", "reconnect_max"),
+        ("timing__reconnect_max", "0ms", "reconnect_max"),
         ("task__cgroup", "maybe", "task.cgroup"),
         ("uid_bas", "1", "nearest is uid_base"),
     ],

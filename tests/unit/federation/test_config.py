@@ -16,11 +16,11 @@ def test_flags_override_the_environment_which_overrides_the_file(tmp_path: Path)
     environment = {
         "INTERTIE_FEDERATION_REPLICA": "b",
         "INTERTIE_FEDERATION_METRICS_PORT": "2",
-        "INTERTIE_FEDERATION_TIMING__OFFER_HOLD": "5s",
+        "INTERTIE_FEDERATION_TIMING__OFFER_TIMEOUT": "5s",
     }
     config = load(Config, file=file, environment=environment, flags=["metrics_port=3"])
     assert (config.replica, config.metrics_port) == ("b", 3)
-    assert (config.timing.lease, config.timing.offer_hold) == (1_200_000, 5_000)
+    assert (config.timing.lease, config.timing.offer_timeout) == (1_200_000, 5_000)
 
 
 def test_timeouts_cover_max_outage() -> None:
@@ -62,8 +62,6 @@ def test_paths_default_to_the_state_directory(tmp_path: Path) -> None:
         ("timing.lease=3s", "lease must be at least 6 heartbeats"),
         ("timing.unknown_after=1s", "unknown_after must be at least 2 heartbeats"),
         ("timing.session_timeout=1s", "session_timeout must be between 2 heartbeats"),
-        ("timing.summary_max_age=1s", "summary_max_age must be at least 2 heartbeats"),
-        ("timing.offer_hold=1s", "offer_hold must be longer than offer_timeout"),
         ("etcd.ca=ca.pem", "ca, cert and key must be set together"),
         ("replica=R 1", "replica: "),
         (

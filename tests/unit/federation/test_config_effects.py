@@ -7,7 +7,6 @@ import pytest
 from federation.adapters.replica_locations import read_locations, register_location
 from federation.config import Config
 from federation.domain.effects import SendAssignment
-from federation.domain.routing import weights
 from federation.domain.routing.ranking import drop_long_waits, rank
 from intertie.base.values import changed
 from intertie.errors import IntertieError
@@ -24,10 +23,6 @@ from tests.support.configs import federation_config
 from tests.support.federation import CoreHarness, all_of, messages
 
 OFFER = OfferPart(region="eu", units=1, wait_ms=0, expected_ms=1_000, success=1.0, cost_nanos=100)
-
-
-def router(setting: str) -> RouterWeights:
-    return federation_config(setting).router.as_weights()
 
 
 def replica(name: str, jurisdiction: str, *settings: str) -> Config:
@@ -52,27 +47,14 @@ def test_budget_penalty_decides_between_a_fast_and_an_affordable_region(
     penalty: float, first: str
 ) -> None:
     offers = [changed(OFFER, over_budget_nanos=50), changed(OFFER, region="us", expected_ms=1_500)]
-    ranked = rank(offers, Objective.TIME, 1_000, router(f"router.budget_penalty={penalty}"))
+    ranked = rank(offers, Objective.TIME, 1_000, RouterWeights(budget_penalty=penalty))
     assert ranked[0].region == first
 
 
-@pytest.mark.parametrize(("limit", "kept"), [("29s", 0), ("30s", 1)])
-def test_offer_with_a_longer_wait_than_allowed_is_dropped(limit: str, kept: int) -> None:
-    offers = [changed(OFFER, wait_ms=30_000)]
-    assert len(drop_long_waits(offers, 2, router(f"router.max_queue_wait={limit}"))) == kept
-
-
-def test_exponents_set_how_much_less_a_bad_region_is_sampled() -> None:
-    failing, unhealthy = (0.5, 1.0, 1.0, 1.0), (1.0, 0.5, 1.0, 1.0)
-    by_success, by_health = router("router.success_exponent=3"), router("router.health_exponent=2")
-    assert [weights.factor(*region, by_success) for region in (failing, unhealthy)] == [0.125, 0.5]
-    assert [weights.factor(*region, by_health) for region in (failing, unhealthy)] == [0.5, 0.25]
-
-
-def test_full_share_sets_how_often_a_full_region_is_still_sampled() -> None:
-    configured = router("router.full_share=0.25")
-    assert weights.available_units(0.0, 0.0, 80.0, configured) == 20
-    assert weights.available_units(50.0, 10.0, 80.0, configured) == 40
+@pytest.mark.parametrize(("wait_ms", "kept"), [(10_001, 0), (10_000, 1)])
+def test_offer_with_a_longer_wait_than_allowed_is_dropped(wait_ms: int, kept: int) -> None:
+    offers = [changed(OFFER, wait_ms=wait_ms)]
+    assert len(drop_long_waits(offers, 2)) == kept
 
 
 @pytest.mark.parametrize(("timeout", "placed"), [("500ms", 1), ("2500ms", 0)])
@@ -86,12 +68,6 @@ def test_a_round_waits_for_a_slow_region_until_the_offer_timeout(timeout: str, p
     harness.offer(dict(messages(harness.effects, OfferRequest))["eu"])
     harness.advance(2)
     assert len(all_of(harness.effects, SendAssignment)) == placed
-
-
-def test_inventories_must_be_frequent_enough_to_renew_grants() -> None:
-    assert federation_config("timing.inventory_interval=12h")
-    with pytest.raises(IntertieError, match="inventory_interval must be at most 12h"):
-        federation_config("timing.inventory_interval=13h")
 
 
 @pytest.mark.parametrize(

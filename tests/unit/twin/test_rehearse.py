@@ -216,8 +216,10 @@ def test_every_setting_of_the_services_can_be_rehearsed_and_keeps_the_others() -
 
     assert parse(*defaults).scheduler["west"] == SchedulerSettings()
     assert parse(*defaults).router == RouterWeights()
-    [(region, new)] = parse('east=queue.levels=["1m"]', "east=queue.quantum=2m").scheduler.items()
-    assert (region, new.queue.order.level_limits_ms) == ("east", (MINUTE,))
+    [(region, new)] = parse(
+        "east=queue.usage_half_life=1m", "east=queue.quantum=2m"
+    ).scheduler.items()
+    assert (region, new.queue.order.usage_half_life_ms) == ("east", MINUTE)
     assert new.queue.quantum_ms == 2 * MINUTE
 
 

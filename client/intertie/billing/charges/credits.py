@@ -46,7 +46,7 @@ def reverse_charges(order: CreditOrder, charges: Sequence[Charge]) -> list[Charg
     selected = cost_of(net.values())
     left = min(selected, cost_of(charges))
     if left <= 0:
-        remedy = "Check the hours, and the earlier credit notes: intertie bill invoices"
+        remedy = "Check the hours, and the earlier credit notes: intertie bill invoice"
         raise invalid("task", f"{order.task} has no charge left to credit", remedy=remedy)
     wanted = order.amount.to_decimal() if order.amount else left
     currency = charges[0].currency

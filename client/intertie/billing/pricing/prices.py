@@ -347,7 +347,7 @@ def sign_prices(prices: PriceList, signer: StatementSigner) -> SignedPrices:
 
 
 def prices_schema() -> dict[str, Any]:
-    """Return the JSON Schema of a price list, as printed by `intertie bill tariff schema`."""
+    """Return the JSON Schema of a price list, as printed by `intertie task schema tariff`."""
     billable = sorted(name for name, meter in METERS.items() if meter.billable)
     whole = {"type": "integer", "minimum": 0}
     properties = {

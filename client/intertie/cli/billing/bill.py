@@ -11,7 +11,8 @@ import typer
 from intertie.base.clock import SystemClock
 from intertie.cli import accounts
 from intertie.cli.billing import disputes, metering, reports, tariff
-from intertie.cli.billing.invoices import close, import_invoices, invoice, invoices, trace, verify
+from intertie.cli.billing.invoices import close, import_invoices, invoice
+from intertie.cli.billing.verify import verify
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, parse_time
 from intertie.cli.printing import (
@@ -36,7 +37,7 @@ app = typer.Typer(
 )
 
 
-for _command in (close, invoices, invoice, verify, trace):
+for _command in (close, invoice, verify):
     app.command()(_command)
 app.command("import")(import_invoices)
 

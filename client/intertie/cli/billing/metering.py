@@ -1,4 +1,4 @@
-"""`intertie bill metering ...`: pull and verify logs, get and check receipts, and adjust usage."""
+"""`intertie bill metering ...`: pull logs, get receipts, and adjust usage."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,7 +9,6 @@ import typer
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.note import Note, NoteKey
 from intertie.billing.metering.log.trust import Trust, parse_trust
-from intertie.cli.billing.verify import check_receipt, verify
 from intertie.cli.clients import call_api, open_client, open_pool, run
 from intertie.cli.options import Format, Output, TrustFile
 from intertie.cli.printing import (
@@ -28,9 +27,7 @@ from intertie.sdk.metering.directory import TRUST, LogDirectory, read_file
 from intertie.sdk.metering.grants import KEYS, fetch_grants
 from intertie.sdk.metering.pull import PullResult, pull_log
 
-app = typer.Typer(no_args_is_help=True, help="Pull, verify and archive metering logs.")
-app.command("verify")(verify)
-app.command("check-receipt")(check_receipt)
+app = typer.Typer(no_args_is_help=True, help="Pull, correct and archive metering logs.")
 
 
 @app.command("pull")

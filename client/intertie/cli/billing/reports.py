@@ -1,9 +1,9 @@
-"""`intertie bill usage|export|settlement|payback|reconcile` (docs/billing/reports.md)."""
+"""`intertie bill usage|settlement|reconcile` (docs/billing/reports.md)."""
 
 from collections.abc import AsyncIterator
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, BinaryIO, Literal
+from typing import Annotated, BinaryIO
 
 import typer
 
@@ -41,55 +41,39 @@ def usage(
     month: Month = "",
     by: Annotated[
         str,
-        typer.Option(metavar="GROUP", help="project, user, name, task, region, day or label:KEY."),
+        typer.Option(
+            metavar="GROUP", help="project, user, name, task, region, day, hour or label:KEY."
+        ),
     ] = "project",
     payer: Payer = "",
     output: Output = ReportFormat.TABLE,
+    out: Annotated[
+        Path | None, typer.Option(help="File to write: Parquet if it ends in .parquet, else CSV.")
+    ] = None,
 ) -> None:
-    """Show a month's hours and cost by project, user, name, task, region, day or label.
+    """Show a month's hours and cost by project, user, name, task, region, day, hour or label.
 
-    By name, a sweep or a service is one row. The table is rounded.
-
-    Example: intertie bill usage --by name
+    By name, a sweep or a service is one row. By hour, the rows follow FOCUS 1.2, for FinOps tools.
+    The table is rounded.
 
     Example: intertie bill usage --month 2026-11 --by label:team -o csv > teams.csv
+
+    Example: intertie bill usage --month 2026-11 --by hour --out focus.parquet
     """
-    _show(ctx, "usage", output, month=month, group_by=by, payer=payer)
-
-
-@app.command()
-def export(
-    ctx: typer.Context,
-    month: Month = "",
-    format_: Annotated[
-        Literal["focus"], typer.Option("--format", help="Schema of the rows: FOCUS 1.2.")
-    ] = "focus",
-    payer: Payer = "",
-    output: Annotated[
-        Literal["csv", "parquet"] | None,
-        typer.Option(
-            "-o",
-            "--output",
-            metavar="FORMAT",
-            help="csv or parquet. Default: by the name of --out.",
-        ),
-    ] = None,
-    out: Annotated[Path | None, typer.Option(help="File to write. Default: stdout.")] = None,
-) -> None:
-    """Export a month's hourly charges for FinOps tools, as CSV or Parquet.
-
-    Example: intertie bill export --format focus --month 2026-11 --out 2026-11.parquet
-    """
-    is_parquet = output == "parquet" if output else out is not None and out.suffix == ".parquet"
+    kind: ReportKind = "focus" if by == "hour" else "usage"
+    query = {"month": month, "payer": payer, "group_by": "" if by == "hour" else by}
     if out is None:
-        if is_parquet:
-            raise invalid("--out", "is required for Parquet", remedy="Add --out FILE.parquet.")
-        _show(ctx, format_, ReportFormat.CSV, month=month, payer=payer)
-        return
+        _show(ctx, kind, output, **query)
+    elif output is ReportFormat.TABLE:
+        _export(ctx, kind, out, **query)
+    else:
+        raise invalid("--output", "cannot be combined with --out, whose name selects the format")
 
+
+def _export(ctx: typer.Context, kind: ReportKind, out: Path, **query: str) -> None:
     async def write(client: ReportClient, file: BinaryIO) -> None:
-        pages = _with_notices(client.read(format_, month=month, payer=payer))
-        if is_parquet:
+        pages = _with_notices(client.read(kind, **query))
+        if out.suffix == ".parquet":
             await write_parquet(pages, file)
         else:
             async for text in to_csv(pages):
@@ -116,32 +100,31 @@ def settlement(
     month: Month = "",
     by: Annotated[
         str,
-        typer.Option(metavar="GROUP", help="operator, pair (mutual lending) or credit (notes)."),
+        typer.Option(
+            metavar="GROUP", help="operator, pair (mutual lending), credit (notes) or month."
+        ),
     ] = "operator",
+    region: Annotated[str, typer.Option(help="Default: all that you may read.")] = "",
+    hardware_cost: Annotated[str, typer.Option(help="Price of the region's hardware.")] = "",
+    monthly_cost: Annotated[str, typer.Option(help="Running cost, such as electricity.")] = "",
     output: Output = ReportFormat.TABLE,
 ) -> None:
     """Show each operator's earnings, the federation's fee, and the net payment.
 
+    By month, it shows the idle hours that regions sold up to --month, and when the hardware is
+    paid back.
+
     Example: intertie bill settlement --month 2026-11
+
+    Example: intertie bill settlement --by month --region eu --hardware-cost '240000 EUR'
     """
-    _show(ctx, "settlement", output, month=month, group_by=by)
-
-
-@app.command()
-def payback(
-    ctx: typer.Context,
-    region: Annotated[str, typer.Option(help="Default: all that you may read.")] = "",
-    hardware_cost: Annotated[str, typer.Option(help="Price of the region's hardware.")] = "",
-    monthly_cost: Annotated[str, typer.Option(help="Running cost, such as electricity.")] = "",
-    month: Annotated[str, typer.Option(help="Last month, as YYYY-MM. Default: this month.")] = "",
-    output: Output = ReportFormat.TABLE,
-) -> None:
-    """Show the idle hours that regions sold each month, and when the hardware is paid back.
-
-    Example: intertie bill payback --region eu --hardware-cost '240000 EUR'
-    """
-    costs = {"hardware_cost": hardware_cost, "monthly_cost": monthly_cost}
-    _show(ctx, "payback", output, month=month, region=region, **costs)
+    payback = {"region": region, "hardware_cost": hardware_cost, "monthly_cost": monthly_cost}
+    if by == "month":
+        _show(ctx, "payback", output, month=month, **payback)
+    elif any(payback.values()):
+        raise invalid("--by", "must be month with --region, --hardware-cost or --monthly-cost")
+    else:
+        _show(ctx, "settlement", output, month=month, group_by=by)
 
 
 @app.command()

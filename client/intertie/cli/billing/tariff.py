@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from intertie.billing.metering.grant import RateTerms, resources_of
-from intertie.billing.pricing.prices import PriceList, prices_schema
+from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.schedule import WEEK_MINUTES
 from intertie.cli.clients import call_api, open_client, run
 from intertie.cli.options import Format, Output, Yes, confirm
@@ -40,12 +40,7 @@ _File = Annotated[
 ]
 
 
-@app.command()
-def validate(file: _File, output: Output = Format.TABLE) -> None:
-    """Check a tariff for gaps, overlaps and mixed currencies, and show it. Works offline.
-
-    Example: intertie bill tariff validate examples/tariffs/frankfurt.yaml
-    """
+def _show_file(file: Path, output: Format) -> None:
     tariff = parse_tariff(file.read_bytes(), str(file))
     if output.is_structured:
         print_structured(tariff.to_fields(), output)
@@ -102,7 +97,7 @@ def show(
     version: Annotated[
         str,
         typer.Argument(
-            metavar="[VERSION]", help="A current or past version. Default: all current tariffs."
+            metavar="[TARIFF]", help="A file or a version. Default: all current tariffs."
         ),
     ] = "",
     grant_keys: Annotated[
@@ -113,8 +108,15 @@ def show(
 ) -> None:
     """Show the tariffs of the federation and its regions, and verify their signatures.
 
+    A file is checked offline for gaps, overlaps and mixed currencies.
+
     Example: intertie bill tariff show frankfurt-1
     """
+    if _is_file(version):
+        if grant_keys:
+            raise invalid("--grant-keys", "does not apply to a file, which has no signature")
+        _show_file(Path(version), output)
+        return
     tariffs = _fetch(ctx, version, grant_keys)
     if grant_keys is None:
         print_notice(
@@ -146,10 +148,8 @@ def compare(
     """
     tariffs: list[PriceList] = []
     for name in names or [""]:
-        if Path(name).is_file():
+        if _is_file(name):
             tariffs.append(parse_tariff(Path(name).read_bytes(), name))
-        elif "/" in name or name.endswith((".yaml", ".yml", ".json")):
-            raise invalid("TARIFF", f"there is no file {name}")
         else:
             tariffs += [tariff for tariff, _ in _fetch(ctx, name, None)]
     if len({tariff.currency for tariff in tariffs if tariff.meters}) > 1:
@@ -163,6 +163,15 @@ def compare(
     else:
         rows = [[label, *(column[label] for column in columns)] for label in columns[0]]
         print_table(["", *(tariff.version for tariff in tariffs)], rows)
+
+
+def _is_file(name: str) -> bool:
+    """Return whether an argument names a file, and not the version of a published tariff."""
+    if Path(name).exists() and not Path(name).is_dir():
+        return True
+    if "/" in name or name.endswith((".yaml", ".yml", ".json")):
+        raise invalid("TARIFF", f"there is no file {name}")
+    return False
 
 
 def _column(
@@ -269,12 +278,3 @@ def _json(tariff: PriceList, published: PublishedPrices) -> dict[str, Any]:
         "regions": list(published.regions),
         "envelope": b64encode(published.envelope).decode(),
     }
-
-
-@app.command()
-def schema(output: Output = Format.JSON) -> None:
-    """Print the JSON Schema of price lists.
-
-    Example: intertie bill tariff schema > prices.schema.json
-    """
-    print_structured(prices_schema(), output)

@@ -1,4 +1,4 @@
-"""`intertie bill metering verify` and `check-receipt`: offline verification against a trust file.
+"""`intertie bill verify`: offline verification of an invoice, of logs or of a receipt.
 
 Each finding has a reason code (docs/reference/errors.md). The exit code is 1 if verification fails.
 """
@@ -9,27 +9,39 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from msgspec import to_builtins
 
 from intertie.base.clock import SystemClock
+from intertie.billing.charges.usage import Record
 from intertie.billing.metering.audit.findings import MeteringFinding
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import MeteringError
-from intertie.billing.metering.log.receipt import check_receipt as check
+from intertie.billing.metering.log.receipt import check_receipt
 from intertie.billing.metering.log.trust import Trust, parse_trust
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.metering.records import parse_record
 from intertie.billing.metering.verify import Freshness, VerificationReport, verify_log
+from intertie.billing.pricing.charges import Charge
+from intertie.billing.pricing.invoice import Line
+from intertie.cli.clients import run
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import print_fields, print_lines, print_structured, print_table
-from intertie.errors import Exit
+from intertie.cli.printing import (
+    print_fields,
+    print_json_line,
+    print_lines,
+    print_notice,
+    print_structured,
+    print_table,
+    print_text,
+    should_show_progress,
+)
+from intertie.errors import Exit, invalid
 from intertie.formats.text import format_time
 from intertie.model.units import parse_millis
-from intertie.sdk.metering.directory import LogDirectory, list_logs, read_file
+from intertie.sdk.metering.directory import TRUST, LogDirectory, list_logs, read_file
 from intertie.sdk.metering.grants import KEYS, load_grants, read_keys
+from intertie.sdk.metering.invoices import InvoiceVerifier, read_invoice
 
-RequiredTrustFile = Annotated[
-    Path, typer.Option("--trust", metavar="FILE", help="Trust file to verify against.")
-]
 _MAX_PRINTED_FINDINGS = 20
 
 
@@ -52,29 +64,111 @@ class Verified:
 
 
 def verify(
-    directory: Annotated[
+    path: Annotated[
         Path,
-        typer.Argument(metavar="DIR", help="Directory from `bill metering pull`, or an archive."),
+        typer.Argument(metavar="PATH", help="An invoice, a receipt, or pulled or archived logs."),
     ],
-    policy: RequiredTrustFile,
-    max_age: Annotated[
-        str, typer.Option("--max-age", help="Maximum age of the checkpoint, such as 2h.")
-    ] = "",
+    logs: Annotated[
+        Path | None, typer.Option(metavar="DIR", help="The logs behind the invoice.")
+    ] = None,
+    policy: Annotated[
+        Path | None,
+        typer.Option("--trust", metavar="FILE", help="Trust file. Default: that of --logs."),
+    ] = None,
     grant_keys: Annotated[
         Path | None,
+        typer.Option(metavar="FILE", help="Trusted signing keys. Default: grant.keys of the logs."),
+    ] = None,
+    max_age: Annotated[
+        str, typer.Option("--max-age", help="Maximum age of a log's checkpoint, such as 2h.")
+    ] = "",
+    line: Annotated[
+        int | None,
         typer.Option(
-            "--grant-keys",
-            metavar="FILE",
-            help="File of trusted grant keys. Default: DIR/grant.keys.",
+            min=1, metavar="N", help="Print the records behind this invoice line, as JSON Lines."
         ),
     ] = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Verify pulled logs offline: signatures, completeness, each record and the grant caps.
+    """Verify an invoice, metering logs or a receipt offline. Exits with 1 if that fails.
 
-    Example: intertie bill metering verify ./logs --trust ./logs/trust.policy
+    An invoice from `bill invoice NUMBER -o json` is recomputed from the logs, grants and tariffs.
+    In logs from `bill metering pull`, the signatures, completeness, records and grant caps are
+    checked. A receipt must prove that its record is included in a trusted log.
+
+    Example: intertie bill verify invoice.json --logs ./logs
+
+    Example: intertie bill verify ./logs --trust ./logs/trust.policy
     """
-    trust = _trust(policy)
+    if path.is_dir():
+        _refuse_options("logs", logs=logs, line=line)
+        _verify_logs(path, _trust(policy), grant_keys, max_age, output)
+    elif logs is not None:
+        _refuse_options("an invoice", max_age=max_age)
+        _verify_invoice(_verifier(path, logs, policy, grant_keys), line, output)
+    elif (data := read_file(path)).lstrip().startswith(b"{"):
+        remedy = "Get them with: intertie bill metering pull DIR"
+        raise invalid("--logs", "is required for an invoice", remedy=remedy)
+    else:
+        _refuse_options("a receipt", grant_keys=grant_keys, max_age=max_age, line=line)
+        _verify_receipt(data, policy, output)
+
+
+def _refuse_options(subject: str, **options: object) -> None:
+    for name, value in options.items():
+        if value:
+            raise invalid(f"--{name.replace('_', '-')}", f"does not apply to {subject}")
+
+
+def _verifier(
+    file: Path, logs: Path, policy: Path | None, grant_keys: Path | None
+) -> InvoiceVerifier:
+    keys = read_keys(grant_keys or logs / KEYS)
+    trust = _trust(policy or logs / TRUST)
+
+    def on_progress(region: str, done: int, size: int) -> None:
+        if should_show_progress() and done < size:
+            print_notice(f"{region}: {done} of {size} entries")
+
+    return InvoiceVerifier(read_invoice(file, keys), logs, trust, keys, on_progress=on_progress)
+
+
+def _verify_invoice(verifier: InvoiceVerifier, line: int | None, output: Format) -> None:
+    if line:
+        _trace_line(verifier, line)
+    verdict, of = run(verifier.verify()), verifier.invoice
+    if line:
+        for message in (*verdict.refused, *verdict.errors):
+            print_notice(message)
+    elif output.is_structured:
+        result = {"ok": not verdict.errors, "number": of.number, **to_builtins(verdict)}
+        print_structured(result, output)
+    else:
+        confirmed = f"OK: {of.number} matches the logs; its total is {of.total} {of.currency}"
+        print_text([*verdict.refused, *verdict.errors, "NOT OK" if verdict.errors else confirmed])
+    raise typer.Exit(Exit.ERROR if verdict.errors else Exit.OK)
+
+
+def _trace_line(verifier: InvoiceVerifier, line: int) -> None:
+    """Make the verifier print the records behind a line of its invoice, counted from 1."""
+    of = verifier.invoice
+    if line > len(of.lines):
+        raise invalid("--line", f"{of.number} has {len(of.lines)} lines")
+
+    def key(each: Line | Charge) -> tuple[str, ...]:
+        return each.project, each.region, each.month, each.kind, each.sku, each.price_version
+
+    def on_record(seq: int, record: Record, charge: Charge) -> None:
+        is_in_period = (charge.period, charge.part) == (of.close.period, of.close.part)
+        if is_in_period and key(charge) == key(of.lines[line - 1]):
+            print_json_line({**record, "seq": seq})
+
+    verifier.on_record = on_record
+
+
+def _verify_logs(
+    directory: Path, trust: Trust, grant_keys: Path | None, max_age: str, output: Format
+) -> None:
     grants = _grants(directory, grant_keys)
     freshness = None
     if max_age:
@@ -94,7 +188,10 @@ def verify(
     raise typer.Exit(Exit.OK if ok else Exit.ERROR)
 
 
-def _trust(policy: Path) -> Trust:
+def _trust(policy: Path | None) -> Trust:
+    if policy is None:
+        remedy = "Get a trust file with: intertie bill metering trust"
+        raise invalid("--trust", "is required for logs and receipts", remedy=remedy)
     return parse_trust(read_file(policy).decode("utf-8", "replace"))
 
 
@@ -176,18 +273,10 @@ def _print(verified: list[Verified], grants: Mapping[str, RunObservation]) -> No
                 )
 
 
-def check_receipt(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Receipt file.")],
-    policy: RequiredTrustFile,
-    output: Output = Format.TABLE,
-) -> None:
-    """Check offline that a receipt's record is included in a trusted log.
-
-    Example: intertie bill metering check-receipt receipt.txt --trust ./logs/trust.policy
-    """
+def _verify_receipt(data: bytes, policy: Path | None, output: Format) -> None:
     structure = output.is_structured
     try:
-        checked = check(read_file(file), _trust(policy))
+        checked = check_receipt(data, _trust(policy))
         record = dict(parse_record(checked.record))
     except MeteringError as exc:
         if structure:

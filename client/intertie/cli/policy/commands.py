@@ -23,7 +23,6 @@ from intertie.formats.policy_file import (
     evaluate_cases,
     load_cases,
     load_policy,
-    policy_schema,
 )
 from intertie.formats.text import format_time
 from intertie.rules.residency import day_of
@@ -182,12 +181,3 @@ def run_cases(
             if not item.passed:
                 print_notice(f"case {item.number}: {item.ruling.rule}: {item.ruling.reason}")
         raise typer.Exit(1)
-
-
-@app.command()
-def schema(output: Output = Format.JSON) -> None:
-    """Print the JSON Schema of residency policies.
-
-    Example: intertie admin policy schema > policy.schema.json
-    """
-    print_structured(policy_schema(), output)

@@ -18,7 +18,6 @@ from intertie.billing.metering.log.receipt import check_receipt
 from intertie.billing.metering.log.trust import Trust, parse_trust
 from intertie.billing.metering.records import parse_record
 from intertie.billing.metering.verify import verify_log
-from intertie.cli.billing.verify import RequiredTrustFile
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import Exit, Reason, error
@@ -64,7 +63,9 @@ _PLACED: View[ProvenPlacement] = View(
 
 def residency(
     task_id: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the task.")],
-    trust: RequiredTrustFile,
+    trust: Annotated[
+        Path, typer.Option("--trust", metavar="FILE", help="Trust file to verify against.")
+    ],
     directory: Annotated[
         Path | None,
         typer.Option("--logs", metavar="DIR", help="Directory from `bill metering pull`."),

@@ -1,22 +1,16 @@
-"""`intertie pool node revoke` and `intertie pool node bans`: ban identities within a region."""
+"""`intertie pool node revoke`: ban identities within a region."""
 
 from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import fetch_all, open_operator, open_pool, run
+from intertie.cli.clients import open_operator, open_pool, run
 from intertie.cli.joining.identity import BANS
 from intertie.cli.options import AuditReason, Format, Output
 from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 from intertie.model.names import full_name
 from intertie.sdk.membership.values import Ban
-
-
-def register_commands(nodes: typer.Typer) -> None:
-    """Register the commands in the `node` group."""
-    nodes.command()(revoke)
-    nodes.command()(bans)
 
 
 def revoke(
@@ -56,12 +50,3 @@ def revoke(
         return ban
 
     BANS.print_one(run(call()), output)
-
-
-def bans(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the bans that this region issued. The federation's bans apply too.
-
-    Example: intertie pool node bans
-    """
-    items = fetch_all(open_operator(ctx), lambda client: client.list_bans())
-    BANS.print_list(items, output)

@@ -9,7 +9,7 @@ import typer
 
 from intertie.cli.clients import call_api, open_admin, open_pool
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View
+from intertie.cli.printing import Column, RelatedList, View
 from intertie.formats.text import format_age, format_time_left
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.sdk.protojson import json_of
@@ -32,14 +32,20 @@ CIRCUIT_BREAKER: View[CircuitBreakerStatus] = View(
 
 regions = typer.Typer(
     no_args_is_help=True,
-    help="Show or acknowledge the circuit breaker. It pauses rescheduling when many "
+    help="Acknowledge the circuit breaker. It pauses rescheduling when many "
     "regions become unreachable at once.",
 )
 nodes = typer.Typer(
     no_args_is_help=True,
-    help="Show or acknowledge the circuit breaker. It pauses rescheduling when many "
+    help="Acknowledge the circuit breaker. It pauses rescheduling when many "
     "nodes become unreachable at once.",
 )
+
+
+def if_tripped(breaker: CircuitBreakerStatus) -> RelatedList[CircuitBreakerStatus]:
+    """Return the breaker for the list of regions or nodes, which shows it only while it is open."""
+    tripped = [breaker] if breaker.is_open else []
+    return RelatedList("Rescheduling is paused", CIRCUIT_BREAKER, tripped)
 
 
 def _resume_condition(breaker: CircuitBreakerStatus) -> str:
@@ -53,16 +59,6 @@ def _resume_condition(breaker: CircuitBreakerStatus) -> str:
     return f"when half have reconnected, after `circuit-breaker ack`, or {gradually}"
 
 
-@regions.command("show")
-def show_regions(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show whether rescheduling between regions is paused, and why.
-
-    Example: intertie region circuit-breaker show
-    """
-    result = call_api(open_admin(ctx), lambda client: client.get_circuit_breaker())
-    CIRCUIT_BREAKER.print_one(result, output)
-
-
 @regions.command("ack")
 def ack_regions(ctx: typer.Context, reason: ReasonOption, output: Output = Format.TABLE) -> None:
     """Confirm that the unreachable regions are down, and resume rescheduling.
@@ -70,16 +66,6 @@ def ack_regions(ctx: typer.Context, reason: ReasonOption, output: Output = Forma
     Example: intertie region circuit-breaker ack --reason "the site has no power"
     """
     result = call_api(open_admin(ctx), lambda client: client.acknowledge_circuit_breaker(reason))
-    CIRCUIT_BREAKER.print_one(result, output)
-
-
-@nodes.command("show")
-def show_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show whether rescheduling between nodes is paused, and why.
-
-    Example: intertie pool node circuit-breaker show
-    """
-    result = call_api(open_pool(ctx), lambda client: client.get_circuit_breaker())
     CIRCUIT_BREAKER.print_one(result, output)
 
 

@@ -1,4 +1,4 @@
-"""`intertie region drain|drains|cancel-drain`. A drain runs on the server, not in the CLI."""
+"""`intertie region drain|cancel-drain`. A drain runs on the server, not in the CLI."""
 
 import asyncio
 from typing import Annotated
@@ -107,7 +107,7 @@ def drain(
 ) -> None:
     """Stop routing tasks to a region, move its interruptible runs and wait for the others.
 
-    Ctrl-C leaves the drain running; `intertie region drains ID` shows it.
+    Ctrl-C leaves the drain running; `intertie region show ID` shows it.
 
     Example: intertie region drain eu --deadline 2h --reason maintenance
     """
@@ -127,40 +127,10 @@ def drain(
                     gate=gated.gate,
                 )
             )
-            return created if no_wait else await _wait_with_progress(client, created)
+            return created if no_wait else await wait_for_drain(client, created)
 
-    ended = run(call(), lambda: f"The drain continues: intertie region drains {region}")
+    ended = run(call(), lambda: f"The drain continues: intertie region show {region}")
     gated.view(DRAINS).print_one(ended, output)
-
-
-def drains(
-    ctx: typer.Context,
-    target: _Drains,
-    wait: Annotated[
-        bool, typer.Option("--wait", help="Wait until the running drain ends.")
-    ] = False,
-    output: Output = Format.TABLE,
-) -> None:
-    """List the drains of a region, newest first. Ctrl-C leaves a drain running.
-
-    Example: intertie region drains eu --wait
-    """
-
-    async def call() -> list[Drain]:
-        async with open_admin(ctx) as client:
-            matches = await _resolve(client, target)
-            if not wait:
-                return matches
-            return [
-                await _wait_with_progress(client, item)
-                if item.state is DrainState.RUNNING
-                else item
-                for item in matches
-            ]
-
-    DRAINS.print_list(
-        run(call(), lambda: f"The drain continues: intertie region drains {target}"), output
-    )
 
 
 def cancel_drain(
@@ -199,7 +169,7 @@ async def _resolve(client: AdminClient, text: str) -> list[Drain]:
     return [item async for item in client.list_drains(text)]
 
 
-async def _wait_with_progress(client: AdminClient, drain: Drain) -> Drain:
+async def wait_for_drain(client: AdminClient, drain: Drain) -> Drain:
     """Show progress until the drain ends, then return it."""
     console = Console(stderr=True)
     columns = (TextColumn("draining"), BarColumn(), TextColumn("{task.fields[status]}"))

@@ -1,4 +1,4 @@
-"""`intertie pool lending|lend|reclaim|reclaims|give-back`: lend and reclaim capacity."""
+"""`intertie pool lending|lend|reclaim|give-back`: lend and reclaim capacity."""
 
 import asyncio
 from dataclasses import replace
@@ -13,7 +13,7 @@ from intertie.base.values import changed
 from intertie.cli.clients import call_api, fetch_all, open_pool, region_of, run
 from intertie.cli.gate import GatedChange
 from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse
-from intertie.cli.printing import Column, View, print_notice, should_show_progress
+from intertie.cli.printing import Column, RelatedList, View, print_notice, should_show_progress
 from intertie.errors import invalid
 from intertie.formats.lending_file import load_lending
 from intertie.formats.text import (
@@ -115,7 +115,6 @@ def register_commands(app: typer.Typer) -> None:
     app.command()(lend)
     app.command()(ban)
     app.command()(reclaim)
-    app.command()(reclaims)
     app.command("give-back")(give_back)
 
 
@@ -126,13 +125,14 @@ def _with_region_column(ctx: typer.Context, view: View[T]) -> View[T]:
 
 
 def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show the region's lending policy.
+    """Show the region's lending policy, and its reclaims, newest first.
 
     Example: intertie pool lending
     """
     view = _with_region_column(ctx, LENDING)
     result = call_api(open_pool(ctx), lambda client: client.get_lending_policy())
-    view.print_one(result, output)
+    reclaims = fetch_all(open_pool(ctx), lambda client: client.list_reclaims())
+    view.print_one(result, output, RelatedList("Reclaims", RECLAIMS, reclaims))
 
 
 def lend(
@@ -223,7 +223,7 @@ def reclaim(
 ) -> None:
     """Reclaim capacity from guests. They receive notice, checkpoint and move elsewhere.
 
-    Ctrl-C leaves the reclaim running; `intertie pool reclaims` shows it.
+    Ctrl-C leaves the reclaim running; `intertie pool lending` shows it.
 
     Example: intertie pool reclaim --devices 4 --for 8h --reason "paper deadline"
     """
@@ -244,7 +244,7 @@ def reclaim(
             )
             return created if no_wait else await _wait_with_progress(client, created)
 
-    view.print_one(run(call(), lambda: "The reclaim continues: intertie pool reclaims"), output)
+    view.print_one(run(call(), lambda: "The reclaim continues: intertie pool lending"), output)
 
 
 def _check(quantity: Quantity) -> None:
@@ -280,16 +280,6 @@ async def _wait_with_progress(client: PoolClient, created: Reclaim) -> Reclaim:
             await asyncio.sleep(POLL_INTERVAL_S)
             current = await client.get_reclaim(created.name)
     return current
-
-
-def reclaims(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List reclaims, newest first.
-
-    Example: intertie pool reclaims
-    """
-    view = _with_region_column(ctx, RECLAIMS)
-    items = fetch_all(open_pool(ctx), lambda client: client.list_reclaims())
-    view.print_list(items, output)
 
 
 def give_back(

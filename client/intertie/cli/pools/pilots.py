@@ -1,12 +1,10 @@
-"""`intertie pool pilots`."""
+"""The pilots of a region's providers, for `intertie pool node list`."""
 
-import typer
+from collections.abc import Sequence
 
-from intertie.cli.clients import call_api, open_pool
-from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.formats.text import format_age, format_time_left
-from intertie.model.providers import PilotInfo
+from intertie.model.providers import PilotInfo, ProviderStatus
 from intertie.sdk.protojson import json_of
 
 PILOTS: View[PilotInfo] = View(
@@ -27,15 +25,8 @@ PILOTS: View[PilotInfo] = View(
 )
 
 
-def pilots(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the pilots of the region's providers, and why a provider fails.
-
-    Example: intertie pool pilots -o wide
-    """
-    providers = call_api(open_pool(ctx), lambda client: client.list_providers())
-    PILOTS.print_list([pilot for provider in providers for pilot in provider.pilots], output)
-    if not providers:
-        print_notice("This region has no providers; see docs/operate/existing-clusters.md.")
+def print_problems(providers: Sequence[ProviderStatus]) -> None:
+    """Report why providers fail."""
     for each in providers:
         retry = f"; next attempt in {format_time_left(each.next_ms)}" if each.next_ms else ""
         if each.problem:

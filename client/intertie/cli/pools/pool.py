@@ -5,14 +5,17 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_pool, run
+from intertie.cli.joining.identity import BANS
 from intertie.cli.options import Attestation, AuditReason, Format, Output, confirm
 from intertie.cli.pools import bans, circuit_breaker, devices, lending, native, pilots, queue
 from intertie.cli.pools.forecast import forecast
 from intertie.cli.pools.health import health_details
 from intertie.cli.pools.views import NODES, RUNS
-from intertie.cli.printing import print_fields, print_result
+from intertie.cli.printing import RelatedList, print_fields, print_result
 from intertie.cli.settings import scheduler
 from intertie.errors import Reason, error, invalid
+from intertie.sdk.membership.operator import OperatorClient
+from intertie.sdk.pool import PoolClient
 from intertie.sdk.pool_devices import natural_order
 from intertie.sdk.resources import Node, PoolRun
 
@@ -22,12 +25,11 @@ pool = typer.Typer()
 pool.add_typer(nodes, name="node")
 pool.add_typer(runs, name="run")
 nodes.add_typer(circuit_breaker.nodes, name="circuit-breaker")
-bans.register_commands(nodes)
+nodes.command()(bans.revoke)
 native.register_commands(pool)
 lending.register_commands(pool)
-queue.register_commands(pool)
+pool.callback(invoke_without_command=True)(queue.overview)
 pool.add_typer(scheduler, name="scheduler")
-pool.command()(pilots.pilots)
 pool.command()(forecast)
 pool.command("devices")(devices.list_devices)
 
@@ -45,12 +47,27 @@ RunTask = Annotated[str, typer.Argument(metavar="TASK", help="Task ID or full na
 
 @nodes.command("list")
 def list_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the nodes of the region.
+    """List the nodes of the region, its pilots and its bans. The federation's bans apply too.
+
+    It also shows why a provider fails, and whether the circuit breaker has paused rescheduling.
 
     Example: intertie pool node list -o wide
     """
-    items = fetch_all(open_pool(ctx), lambda client: client.list_nodes())
-    NODES.print_list(sorted(items, key=natural_order), output)
+
+    async def call(client: PoolClient) -> None:
+        items = [node async for node in client.list_nodes()]
+        providers = await client.list_providers()
+        banned = [ban async for ban in OperatorClient(client.connection).list_bans()]
+        NODES.print_list(
+            sorted(items, key=natural_order),
+            output,
+            RelatedList("Pilots", pilots.PILOTS, [p for each in providers for p in each.pilots]),
+            RelatedList("Bans", BANS, banned),
+            circuit_breaker.if_tripped(await client.get_circuit_breaker()),
+        )
+        pilots.print_problems(providers)
+
+    call_api(open_pool(ctx), call)
 
 
 @nodes.command("show")

@@ -1,4 +1,4 @@
-"""`intertie pool queue|reservations|shares`, and the overview that `intertie pool` prints."""
+"""The overview that `intertie pool` prints: devices, queue, reservations and shares."""
 
 from collections import Counter
 
@@ -92,50 +92,19 @@ def _shares_view(status: QueueStatus) -> View[ProjectShare]:
     return View("shares", columns, lambda share: share.project, json_of)
 
 
-def _status(ctx: typer.Context) -> QueueStatus:
-    return call_api(open_pool(ctx), lambda client: client.get_queue())
-
-
-def queue(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the queued runs in order, with their estimated start.
-
-    Example: intertie pool queue -o wide
-    """
-    status = _status(ctx)
-    QUEUE.print_list(status.runs, output)
-    if hidden := status.queued - len(status.runs):
-        print_notice(f"{hidden} more are further back, or fit no connected node")
-
-
-def reservations(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the nodes that are kept for blocked runs.
-
-    Example: intertie pool reservations
-    """
-    RESERVATIONS.print_list(_status(ctx).reservations, output)
-
-
-def shares(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show each project's weight and recent usage, which decide its place in the queue.
-
-    Eight CPU cores count as one device. Only the region's operators can see the shares.
-
-    Example: intertie pool shares
-    """
-    status = _status(ctx)
-    _shares_view(status).print_list(status.shares, output)
-    if status.shares and output in (Format.TABLE, Format.WIDE):
-        print_notice("Eight CPU cores count as one device.")
-
-
 def overview(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show the pool and its queue; lend and reclaim capacity.
 
-    Without a command, print an overview of the devices, queue, reservations and shares.
+    Without a command, print the devices, the queued runs with their estimated start, the nodes
+    that are reserved for blocked runs, and each project's weight and recent usage.
     """
     if ctx.invoked_subcommand is not None:
         return
-    nodes, status = fetch_all(open_pool(ctx), lambda client: client.list_nodes()), _status(ctx)
+    status = call_api(open_pool(ctx), lambda client: client.get_queue())
+    if output is Format.NAME:
+        QUEUE.print_list(status.runs, output)
+        return
+    nodes = fetch_all(open_pool(ctx), lambda client: client.list_nodes())
     counts = Counter((row.device.model, row.state) for row in pool_devices(nodes))
     if output.is_structured:
         devices = [{"model": m, "state": state, "count": n} for (m, state), n in counts.items()]
@@ -148,19 +117,17 @@ def overview(ctx: typer.Context, output: Output = Format.TABLE) -> None:
         rows = [[model, state, str(count)] for (model, state), count in sorted(counts.items())]
         print_table(["MODEL", "STATE", "COUNT"], rows)
     print_lines(["", f"Queued runs: {status.queued}"])
-    if status.runs:
-        QUEUE.print_list(status.runs[:_OVERVIEW_RUNS], Format.TABLE)
+    shown = status.runs if output is Format.WIDE else status.runs[:_OVERVIEW_RUNS]
+    if shown:
+        QUEUE.print_list(shown, output)
+    if len(shown) < len(status.runs):
+        print_notice("To list more runs: intertie pool -o wide")
+    elif hidden := status.queued - len(status.runs):
+        print_notice(f"{hidden} more are further back, or fit no connected node")
     print_lines(["", f"Reservations: {len(status.reservations)}"])
     if status.reservations:
-        RESERVATIONS.print_list(status.reservations, Format.TABLE)
+        RESERVATIONS.print_list(status.reservations, output)
     print_lines(["", f"Shares: {len(status.shares)}"])
     if status.shares:
-        _shares_view(status).print_list(status.shares, Format.TABLE)
-    print_lines(["", "For details: intertie pool devices|queue|reservations|shares, or --help."])
-
-
-def register_commands(pool: typer.Typer) -> None:
-    """Register the commands in the `pool` group."""
-    pool.callback(invoke_without_command=True)(overview)
-    for command in (queue, reservations, shares):
-        pool.command()(command)
+        _shares_view(status).print_list(status.shares, output)
+        print_notice("Eight CPU cores count as one device.")

@@ -1,19 +1,22 @@
 """`intertie region ...`: the regions of the federation."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from intertie.cli.clients import call_api, open_admin, open_client, run
+from intertie.cli.clients import call_api, open_client, region_of, run
 from intertie.cli.options import Format, Output, RegionId
 from intertie.cli.pools import circuit_breaker, region_admin
+from intertie.cli.pools.drains import DRAINS, wait_for_drain
 from intertie.cli.pools.rtt import from_here, show_rtts
 from intertie.cli.pools.views import REGIONS
+from intertie.cli.printing import RelatedList
 from intertie.errors import invalid
+from intertie.identity.spiffe import Role
 from intertie.model.spec import HERE
-from intertie.model.states import Reachability, RegionState
-from intertie.sdk.membership.values import Join
-from intertie.sdk.resources import Region, Rtt
+from intertie.sdk.client import Client
+from intertie.sdk.membership.admin import AdminClient
+from intertie.sdk.resources import Rtt
 
 app = typer.Typer(no_args_is_help=True, help="List and manage the regions of the federation.")
 region_admin.register_commands(app)
@@ -21,51 +24,60 @@ app.add_typer(circuit_breaker.regions, name="circuit-breaker")
 
 
 @app.command("list")
-def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the regions. Administrators also see regions that are waiting for approval.
+def list_(
+    ctx: typer.Context,
+    decided: Annotated[
+        bool, typer.Option("--all", help="Include approved and rejected join requests.")
+    ] = False,
+    output: Output = Format.TABLE,
+) -> None:
+    """List the regions. Administrators also see the pending join requests.
+
+    Administrators and operators see whether the circuit breaker has paused rescheduling.
 
     Example: intertie region list -o wide
     """
 
-    async def call() -> list[Region]:
-        async with open_client(ctx) as client:
-            members = [region async for region in client.list_regions()]
-        return [*members, *await _pending_regions({region.id for region in members})]
+    async def call(client: Client) -> None:
+        regions = [region async for region in client.list_regions()]
+        admin = AdminClient(client.connection)
+        related: list[RelatedList[Any]] = []
+        if admin.is_admin or decided:
+            joins = [join async for join in admin.list_joins(decided=decided)]
+            related.append(RelatedList("Join requests", region_admin.JOINS, joins))
+        if admin.role in (Role.ADMIN, Role.OPERATOR):
+            related.append(circuit_breaker.if_tripped(await admin.get_circuit_breaker()))
+        REGIONS.print_list(regions, output, *related)
 
-    async def _pending_regions(known: set[str]) -> list[Region]:
-        async with open_admin(ctx) as admin:
-            if not admin.is_admin:
-                return []
-            joins = [join async for join in admin.list_joins(decided=False)]
-        return [_requested(join) for join in joins if join.region not in known]
-
-    REGIONS.print_list(run(call()), output)
-
-
-def _requested(join: Join) -> Region:
-    """Represent a pending join request as a row of the region list."""
-    return Region(
-        name=f"regions/{join.region}",
-        state=RegionState.REQUESTED,
-        reachability=Reachability.UNKNOWN,
-        jurisdiction=join.jurisdiction,
-        software=join.software,
-        state_reason="waiting for approval",
-    )
+    call_api(open_client(ctx), call)
 
 
 @app.command()
 def show(
     ctx: typer.Context,
     region: RegionId,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait until the running drain ends.")
+    ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show one region.
+    """Show one region. Administrators and its operators also see its drains, newest first.
 
     Example: intertie region show eu
     """
-    result = call_api(open_client(ctx), lambda client: client.get_region(region))
-    REGIONS.print_one(result, output)
+
+    async def call(client: Client) -> None:
+        admin = AdminClient(client.connection)
+        is_own = admin.role is Role.OPERATOR and region_of(ctx) == region.removeprefix("regions/")
+        related = []
+        if admin.is_admin or is_own or wait:
+            drains = [drain async for drain in admin.list_drains(region)]
+            if wait and drains:
+                drains[0] = await wait_for_drain(admin, drains[0])
+            related.append(RelatedList("Drains", DRAINS, drains))
+        REGIONS.print_one(await client.get_region(region), output, *related)
+
+    call_api(open_client(ctx), call)
 
 
 @app.command()

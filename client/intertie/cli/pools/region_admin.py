@@ -1,13 +1,13 @@
-"""`intertie region requests|approve|reject|cordon|uncordon|remove`: administrator commands."""
+"""`intertie region approve|reject|cordon|uncordon|remove`: administrator commands."""
 
 from collections.abc import Awaitable, Callable
 from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import call_api, fetch_all, open_admin, run
+from intertie.cli.clients import call_api, open_admin, run
 from intertie.cli.options import AuditReason, Format, Output, RegionId, Yes, confirm
-from intertie.cli.pools.drains import cancel_drain, drain, drains
+from intertie.cli.pools.drains import cancel_drain, drain
 from intertie.cli.pools.views import REGIONS
 from intertie.cli.printing import Column, View
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -47,30 +47,13 @@ JOINS: View[Join] = View(
 
 def register_commands(app: typer.Typer) -> None:
     """Register the commands in the `region` group."""
-    app.command()(requests)
     app.command()(approve)
     app.command()(reject)
     app.command()(cordon)
     app.command()(uncordon)
     app.command()(drain)
-    app.command()(drains)
     app.command("cancel-drain")(cancel_drain)
     app.command()(remove)
-
-
-def requests(
-    ctx: typer.Context,
-    decided: Annotated[
-        bool, typer.Option("--all", help="Include approved and rejected requests.")
-    ] = False,
-    output: Output = Format.TABLE,
-) -> None:
-    """List pending join requests.
-
-    Example: intertie region requests --all
-    """
-    items = fetch_all(open_admin(ctx), lambda client: client.list_joins(decided=decided))
-    JOINS.print_list(items, output)
 
 
 def approve(
@@ -182,7 +165,7 @@ def _no_pending_request_error(text: str, history: list[Join]) -> IntertieError:
         return error(
             Reason.NOT_FOUND,
             f"There is no pending join request for {text!r}.",
-            remedy="List them: intertie region requests.",
+            remedy="List them: intertie region list.",
         )
     last = max(history, key=lambda join: join.decided_ms)
     state = last.state.lower() if last.state else "decided"

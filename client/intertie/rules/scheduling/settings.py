@@ -1,6 +1,5 @@
 """The settings of the regional scheduler and of the router (docs/tasks/scheduling.md)."""
 
-from collections.abc import Mapping
 from enum import StrEnum
 from typing import Annotated
 
@@ -16,9 +15,6 @@ class PlacementPolicy(Value, frozen=True, kw_only=True):
     """How nodes and devices are scored, and whether projects may share a device."""
 
     policy: Annotated[str, Meta(pattern="^(fgd|best_fit|spread|random)$")] = "fgd"
-    packing_weight: Weight = 1.0
-    topology_weight: Weight = 1.0
-    locality_weight: Weight = 1.0
     reliability_weight: Weight = 1.0
     share_across_projects: bool = False
 
@@ -56,15 +52,11 @@ class SchedulerSettings(Value, frozen=True, kw_only=True):
 
 
 class RouterWeights(Value, frozen=True, kw_only=True):
-    """The weights with which the router samples regions and ranks offers (docs/tasks/routing.md).
+    """The weights with which the router ranks offers (docs/tasks/routing.md).
 
     They apply after the filters, so no value can admit a region that a task may not use.
 
     Attributes:
-        full_share: The share of its capacity that a full region counts as free, so that it is
-            still sampled.
-        success_exponent: How strongly sampling prefers regions with a high success rate.
-        health_exponent: How strongly sampling prefers healthy regions.
         budget_penalty: The cost of exceeding the budget by the whole quote, in multiples of the
             work's duration.
         risk_penalty: The cost of a certain loss or deadline miss, in the same unit.
@@ -72,22 +64,9 @@ class RouterWeights(Value, frozen=True, kw_only=True):
             first task of a class goes there anyway after it has waited this long.
     """
 
-    full_share: float = 0.05
-    success_exponent: float = 1.0
-    health_exponent: float = 1.0
     budget_penalty: float = 0.5
     risk_penalty: float = 10.0
     max_queue_wait_ms: int = 10_000
 
 
 DEFAULT_WEIGHTS = RouterWeights()
-ROUTER_BOUNDS: Mapping[str, tuple[float, float]] = {
-    "full_share": (0.005, 1.0),
-    "success_exponent": (0.25, 4.0),
-    "health_exponent": (0.25, 4.0),
-    "budget_penalty": (0.05, 5.0),
-    "risk_penalty": (1.0, 100.0),
-    "max_queue_wait_ms": (1_000, 600_000),
-}
-"""The lowest and highest value of each field. Within them, every feasible region is still sampled,
-and every task reaches a queue in which it can get a reservation."""

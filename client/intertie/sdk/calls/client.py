@@ -6,6 +6,7 @@ from typing import Self
 
 from intertie.base.clock import SystemIds
 from intertie.base.interfaces import IdSource
+from intertie.identity.spiffe import Role
 from intertie.model.run_identity import SOCKET_VARIABLE
 from intertie.sdk.connection import Connection, Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context
@@ -68,6 +69,11 @@ class ServiceClient:
     def _endpoint(context: Context) -> Endpoint:
         """Return the server to connect to. Clients of a region override this."""
         return context.federation()
+
+    @property
+    def role(self) -> Role:
+        """The role in the client's certificate."""
+        return self.connection.identity.current.identity.role
 
     async def __aenter__(self) -> Self:
         return self

@@ -53,7 +53,7 @@ class AdminClient(ServiceClient):
     @property
     def is_admin(self) -> bool:
         """Whether the client certificate has the administrator role."""
-        return self.connection.identity.current.identity.role is Role.ADMIN
+        return self.role is Role.ADMIN
 
     # --- identities ------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Store pulled logs as files, with everything that `intertie bill metering verify` needs offline.
+"""Store pulled logs as files, with everything that `intertie bill verify` needs offline.
 
     <dir>/<origin>/entries/<N>     256 leaves each, as C2SP entry bundles
     <dir>/<origin>/hidden/<N>      (index, hash) of leaves that the reader may not see

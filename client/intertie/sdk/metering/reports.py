@@ -56,7 +56,7 @@ async def write_parquet(pages: AsyncIterator[Page], file: BinaryIO) -> None:
         import pyarrow as pa  # optional, and slow to import
         from pyarrow import parquet
     except ImportError:
-        raise invalid("--output", "Parquet needs pyarrow", remedy="pip install pyarrow") from None
+        raise invalid("--out", "Parquet needs pyarrow", remedy="pip install pyarrow") from None
     types = {
         CellType.TEXT: pa.string(),
         CellType.INTEGER: pa.int64(),

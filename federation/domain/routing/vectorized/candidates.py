@@ -43,7 +43,6 @@ from intertie.model.meters import CU_METER
 from intertie.model.project import TRUST_ALL
 from intertie.rules.residency import Constraints, day_of, decide
 from intertie.rules.residency.trust import destination_refusal
-from intertie.rules.scheduling.settings import RouterWeights
 
 MAX_CACHED_CELLS = 8_000_000
 """The cache limit, as regions times classes. The least recently used set is evicted first."""
@@ -79,11 +78,11 @@ class CandidateSet:
             new[: len(old)] = old
             setattr(self, name, new)
 
-    def update_weights(self, columns: Columns, settings: RouterWeights) -> None:
+    def update_weights(self, columns: Columns) -> None:
         """Recompute the weights, the rows that can be sampled, and their cumulative weights."""
         count = len(self.factor)
         assert count <= len(columns), "more rows than regions"
-        fit = weights.available_units(self.free, columns.inflight[:count], self.capacity, settings)
+        fit = weights.available_units(self.free, columns.inflight[:count], self.capacity)
         self.weight = fit * self.factor
         self.loads = columns.loads
         self.rows = (self.weight > 0.0).nonzero()[0]
@@ -130,17 +129,17 @@ class Candidates:
             facts.price_limit(scheduling_class.of_variant(variant), facts.prices, facts.now)
             for variant in scheduling_class.variants
         ]
-        revisions = (*known, facts.policy.sha256, minute, facts.weights, limits)
+        revisions = (*known, facts.policy.sha256, minute, limits)
         start = result.position if result.revisions == revisions else BEFORE_JOURNAL
         if start == columns.position:
             self.hits += 1
             if result.loads != columns.loads:
-                result.update_weights(columns, facts.weights)
+                result.update_weights(columns)
             return result
         if len(result.fails) < len(columns):
             result.resize(len(columns))
         self._evaluate(result, self._slice(start, facts), facts)
-        result.update_weights(columns, facts.weights)
+        result.update_weights(columns)
         result.position, result.revisions = columns.position, revisions
         return result
 
@@ -154,7 +153,6 @@ class Candidates:
             columns.position,
             facts.latencies.revision,
             facts.now.utc_ms // CACHE_MS,
-            facts.weights,
         )
         if at != self._shared_at:
             self._shared_at = at
@@ -201,9 +199,7 @@ class Candidates:
                 self._near(scheduling_class, rows, facts),
                 self._gravity(scheduling_class, rows, facts),
             )
-            result = weights.factor(
-                success, self._columns.health[rows], near, gravity, facts.weights
-            )
+            result = weights.factor(success, self._columns.health[rows], near, gravity)
             result *= weights.headroom(
                 self._columns.saturation[rows, int(scheduling_class.uses_devices)]
             )

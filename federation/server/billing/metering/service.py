@@ -215,7 +215,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
                 return
         if number:
             message = f"There is no invoice {number[:40]!r} that you may read."
-            raise error(Reason.NOT_FOUND, message, remedy="List them: intertie bill invoices")
+            raise error(Reason.NOT_FOUND, message, remedy="List them: intertie bill invoice")
 
     async def ArchiveLogs(
         self, request: pb.ArchiveLogsRequest, context: Context

@@ -102,7 +102,7 @@ def test_dispute_is_credited_once_and_all_totals_agree(
     assert not bill(BILLING, "close", "--early")["closed"]
 
     bill(ACME, "metering", "pull", str(tmp_path / "logs"))
-    for each in bill(ACME, "invoices")["invoices"]:
+    for each in bill(ACME, "invoice")["invoices"]:
         file = tmp_path / "note.json"
         file.write_text(json.dumps(bill(ACME, "invoice", each["number"])))
         assert bill(ACME, "verify", str(file), "--logs", str(tmp_path / "logs"))["ok"]
@@ -157,12 +157,12 @@ def test_reconcile_reports_a_charge_that_is_voided_a_month_after_its_credit(
 
 
 def _assert_totals_agree(billed: BilledMonth) -> None:
-    invoices = json.loads(billed.bill("invoices", "-o", "json"))["invoices"]
+    invoices = json.loads(billed.bill("invoice", "-o", "json"))["invoices"]
     settled = sum(
         Decimal(row["fee"]) + Decimal(row["earnings"]) for row in billed.rows("settlement")
     )
     assert settled == sum(Decimal(each["total"]) for each in invoices)
-    focus = billed.rows("export")
+    focus = billed.rows("usage", "--by=hour")
     for each in invoices:
         costs = [Decimal(row["BilledCost"]) for row in focus if row["InvoiceId"] == each["number"]]
         assert sum(costs) == Decimal(each["due"])
@@ -214,7 +214,7 @@ def test_lost_documents_are_imported_and_nothing_is_billed_twice(
         return " ".join(billed.harness.cli("bill", "import", file, identity=BILLING).stderr.split())
 
     def save_all() -> list[str]:
-        numbers = [each["number"] for each in bill("invoices")["invoices"]]
+        numbers = [each["number"] for each in bill("invoice")["invoices"]]
         for number in numbers:
             (tmp_path / number).write_text(json.dumps(bill("invoice", number)))
         return [str(tmp_path / number) for number in numbers]

@@ -29,7 +29,7 @@ def billed(
 ) -> Iterator[BilledMonth]:
     with billed_month(last_month(), tmp_path_factory.mktemp("month"), background) as billed:
         provisional = billed.rows("settlement")
-        assert {row["InvoiceId"] for row in billed.rows("export")} == {""}
+        assert {row["InvoiceId"] for row in billed.rows("usage", "--by=hour")} == {""}
         billed.close_month()
         assert billed.rows("settlement") == provisional
         yield billed
@@ -37,7 +37,7 @@ def billed(
 
 @pytest.fixture(scope="module")
 def invoices(billed: BilledMonth) -> list[dict[str, Any]]:
-    numbers = billed.bill("invoices", "-o", "name").split()
+    numbers = billed.bill("invoice", "-o", "name").split()
     return [billed.harness.json("bill", "invoice", n, identity=BILLING)["invoice"] for n in numbers]
 
 
@@ -55,7 +55,7 @@ def totals(rows: Rows, column: str, by: str) -> dict[str, Decimal]:
 def test_invoices_settlement_and_focus_agree_to_the_last_digit(
     billed: BilledMonth, invoices: list[dict[str, Any]], tmp_path: Path
 ) -> None:
-    operators, focus = billed.rows("settlement"), billed.rows("export", "--format", "focus")
+    operators, focus = billed.rows("settlement"), billed.rows("usage", "--by=hour")
     assert (len(invoices), len(operators)) == (3, 4)
     assert total(invoices, "total") == total(operators, "earnings") + total(operators, "fee") > 0
     assert total(invoices, "total") != total(invoices, "exact")
@@ -64,7 +64,7 @@ def test_invoices_settlement_and_focus_agree_to_the_last_digit(
     for row in (row for row in focus if row["PricingQuantity"]):
         cost = Decimal(row["PricingQuantity"]) * Decimal(row["ListUnitPrice"])
         assert cost == Decimal(row["ListCost"])
-    billed.bill("export", "--out", str(tmp_path / "focus.parquet"))
+    billed.bill("usage", "--by=hour", "--out", str(tmp_path / "focus.parquet"))
     stored = parquet.read_table(tmp_path / "focus.parquet").to_pylist()
     assert [row["BilledCost"] for row in stored] == [Decimal(row["BilledCost"]) for row in focus]
     assert billed.rows("reconcile") == []
@@ -89,7 +89,9 @@ def test_formulas_in_labels_are_escaped_in_csv_only(billed: BilledMonth) -> None
     assert cells == {"", "'=1+1", "'+cmd|' /C calc'!A0", 'a, "b"', "'@研究"}
     rows = json.loads(billed.bill("usage", "--by", "label:team", "-o", "json"))["rows"]
     assert {row["label:team"] for row in rows} == {None, *TEAMS}
-    tags = {json.loads(row["Tags"])["team"] for row in billed.rows("export") if row["Tags"]}
+    tags = {
+        json.loads(row["Tags"])["team"] for row in billed.rows("usage", "--by=hour") if row["Tags"]
+    }
     assert tags == set(TEAMS)
 
 
@@ -113,18 +115,20 @@ def test_operators_that_lend_and_borrow_are_netted(
 def test_payback_follows_from_the_earnings(billed: BilledMonth) -> None:
     (own,) = billed.rows("settlement", identity="eu:operator/olga")
     costs = ("--hardware-cost", "1000 EUR", "--monthly-cost", "2 EUR")
-    (row,) = billed.rows("payback", *costs, identity="eu:operator/olga")
+    (row,) = billed.rows("settlement", "--by=month", *costs, identity="eu:operator/olga")
     assert (row["region"], row["earnings"]) == ("eu", own["earnings"])
     assert Decimal(row["payback_months"]) == round(1000 / (Decimal(own["earnings"]) - 2), 1)
     usage = totals(billed.rows("usage", "--by", "region"), "core_hours", "region")
-    assert totals(billed.rows("payback"), "core_hours", "region") == usage
+    assert totals(billed.rows("settlement", "--by=month"), "core_hours", "region") == usage
 
 
 def test_a_project_reads_only_its_own_usage(billed: BilledMonth) -> None:
     user = "project/demo/ann"
     assert [row["project"] for row in billed.rows("usage", identity=user)] == ["demo"]
-    assert {row["SubAccountId"] for row in billed.rows("export", identity=user)} == {"demo"}
-    assert billed.rows("export", "--payer", "acme", identity=user) == []
+    assert {row["SubAccountId"] for row in billed.rows("usage", "--by=hour", identity=user)} == {
+        "demo"
+    }
+    assert billed.rows("usage", "--by=hour", "--payer", "acme", identity=user) == []
 
 
 @pytest.mark.parametrize(
@@ -133,14 +137,15 @@ def test_a_project_reads_only_its_own_usage(billed: BilledMonth) -> None:
         ("project/demo/ann", "settlement", "may not read"),
         ("project/demo/ann", "reconcile", "may not read"),
         ("eu:operator/olga", "usage", "may not read"),
-        ("eu:operator/olga", "payback --region us", "may not read"),
+        ("eu:operator/olga", "settlement --by month --region us", "may not read"),
         (BILLING, "usage --month 2026-13", "is not a month"),
         (BILLING, "usage --by team", "label:KEY"),
         (BILLING, "usage --payer acne", "acme"),
-        (BILLING, "payback --region eu --hardware-cost 5USD", "earns EUR"),
-        (BILLING, "payback --region nowhere", "nowhere"),
-        (BILLING, "export -o parquet", "--out"),
-        (BILLING, "export --out /missing/focus.csv", "cannot write"),
+        (BILLING, "settlement --by month --region eu --hardware-cost 5USD", "earns EUR"),
+        (BILLING, "settlement --by month --region nowhere", "nowhere"),
+        (BILLING, "usage -o json --out usage.csv", "--out"),
+        (BILLING, "settlement --region eu", "must be month"),
+        (BILLING, "usage --out /missing/focus.csv", "cannot write"),
     ],
 )
 def test_bad_requests_are_explained(
@@ -217,7 +222,7 @@ def test_finops_validator_accepts_the_export_and_catches_an_error(
     billed: BilledMonth, tmp_path: Path
 ) -> None:
     for name in ("focus.csv", "focus.parquet"):
-        billed.bill("export", "--format", "focus", "--out", str(tmp_path / name))
+        billed.bill("usage", "--by=hour", "--out", str(tmp_path / name))
         assert failed_rules(tmp_path / name) == set()
     # A credit must not have a consumed quantity.
     planted = tmp_path / "planted.csv"
@@ -233,13 +238,15 @@ def test_finops_validator_accepts_credit_notes(tmp_path: Path, background: Backg
             billed.harness.ok(
                 "bill", "credit", target, "--amount=0.1EUR", "--reason=slow", identity=BILLING
             )
-        billed.harness.ok("bill", "export", "--out", str(tmp_path / "focus.csv"), identity=BILLING)
+        billed.harness.ok(
+            "bill", "usage", "--by=hour", "--out", str(tmp_path / "focus.csv"), identity=BILLING
+        )
     assert "goodwill" in (tmp_path / "focus.csv").read_text()
     assert failed_rules(tmp_path / "focus.csv") == set()
 
 
 def test_usage_by_day_agrees_with_the_hourly_export(billed: BilledMonth) -> None:
-    hours = [row for row in billed.rows("export") if row["PricingQuantity"]]
+    hours = [row for row in billed.rows("usage", "--by=hour") if row["PricingQuantity"]]
     days = [{**row, "day": row["ChargePeriodStart"][:10]} for row in hours]
     rows = billed.rows("usage", "--by", "day")
     assert totals(rows, "cost", "day") == totals(days, "ListCost", "day")

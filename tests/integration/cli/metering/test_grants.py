@@ -36,7 +36,7 @@ def pull(harness: CliHarness, directory: Path, identity: str = "billing/acme") -
 def verify(harness: CliHarness, directory: Path, *options: str) -> tuple[int, dict[str, Any]]:
     policy = str(directory / "trust.policy")
     result = harness.cli(
-        "bill", "metering", "verify", "--trust", policy, str(directory), "-o", "json", *options
+        "bill", "verify", "--trust", policy, str(directory), "-o", "json", *options
     )
     return result.exit_code, json.loads(result.stdout)
 
@@ -52,9 +52,7 @@ def test_pull_fetches_grants_and_verify_checks_caps_by_default(
     assert (tmp_path / "grants" / f"{capped_run.grant_sha256}.json").exists()
     code, output = verify(metered, tmp_path)
     assert (code, output["grants_checked"]) == (0, 1)
-    text = metered.ok(
-        "bill", "metering", "verify", "--trust", str(tmp_path / "trust.policy"), str(tmp_path)
-    )
+    text = metered.ok("bill", "verify", "--trust", str(tmp_path / "trust.policy"), str(tmp_path))
     assert "checked: 1 grants" in text
 
 
@@ -103,7 +101,7 @@ def test_verify_rejects_grant_without_observation(metered: CliHarness, tmp_path:
     (saved,) = (tmp_path / "grants").glob("*.json")
     saved.write_text(json.dumps(json.loads(saved.read_text()) | {"observation": ""}))
     policy = str(tmp_path / "trust.policy")
-    result = metered.cli("bill", "metering", "verify", "--trust", policy, str(tmp_path))
+    result = metered.cli("bill", "verify", "--trust", policy, str(tmp_path))
     assert result.exit_code != 0
     assert saved.name in result.stderr
 
@@ -115,7 +113,6 @@ def test_verify_rejects_grants_signed_by_another_key(metered: CliHarness, tmp_pa
     policy = str(tmp_path / "trust.policy")
     arguments = (
         "bill",
-        "metering",
         "verify",
         "--trust",
         policy,

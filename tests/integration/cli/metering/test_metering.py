@@ -30,7 +30,7 @@ def pull(harness: CliHarness, directory: Path, identity: str = "billing/acme") -
 
 def verify(harness: CliHarness, directory: Path, *options: str) -> Result:
     policy = str(directory / "trust.policy")
-    return harness.cli("bill", "metering", "verify", "--trust", policy, str(directory), *options)
+    return harness.cli("bill", "verify", "--trust", policy, str(directory), *options)
 
 
 def reasons(harness: CliHarness, directory: Path, *options: str) -> list[str]:
@@ -143,12 +143,14 @@ def test_receipt_is_fetched_and_checked_offline(metered: CliHarness, tmp_path: P
     pull(metered, tmp_path)
     receipt = tmp_path / "receipt"
     metered.ok("bill", "metering", "receipt", "1", "--out", str(receipt), identity="billing/acme")
-    arguments = ("bill", "metering", "check-receipt", str(receipt), "--trust")
+    arguments = ("bill", "verify", str(receipt), "--trust")
     policy = str(tmp_path / "trust.policy")
     output = metered.json(*arguments, policy)
     assert output["ok"] is True
     assert output["record"]["quantity"] == 300
     assert "OK: the record is included in the log" in metered.ok(*arguments, policy)
+    assert "--trust: is required" in metered.cli(*arguments[:-1]).stderr
+    assert "does not apply" in metered.cli(*arguments, policy, "--max-age=1h").stderr
     receipt.write_bytes(receipt.read_bytes().replace(b"index 1\n", b"index 2\n"))
     result = metered.cli(*arguments, policy)
     assert result.exit_code == 1
@@ -183,8 +185,8 @@ def test_invoice_is_issued_printed_verified_and_traced(metered: CliHarness, tmp_
         assert [(each["number"], each["due"]) for each in closed["invoices"]] == [
             ("INV-000001", "0.00")
         ]
-    assert "INV-000001" in metered.ok("bill", "invoices")
-    assert "INV-000001" not in metered.ok("bill", "invoices", identity="project/other/bob")
+    assert "INV-000001" in metered.ok("bill", "invoice")
+    assert "INV-000001" not in metered.ok("bill", "invoice", identity="project/other/bob")
     assert metered.cli("bill", "invoice", "INV-000001", identity="project/other/bob").exit_code == 3
     assert "0.0009 EUR" in metered.ok("bill", "invoice", "INV-000001")
     page, file, logs = tmp_path / "invoice.html", tmp_path / "invoice.json", tmp_path / "logs"
@@ -192,7 +194,10 @@ def test_invoice_is_issued_printed_verified_and_traced(metered: CliHarness, tmp_
     assert "<h1>Invoice INV-000001</h1>" in page.read_text()
     pull(metered, logs, "project/demo/ann")
     assert "OK: INV-000001" in metered.ok("bill", "verify", str(file), "--logs", str(logs))
-    traced = metered.ok("bill", "trace", str(file), "1", "--logs", str(logs)).splitlines()
+    assert "--logs: is required" in metered.cli("bill", "verify", str(file)).stderr
+    traced = metered.ok(
+        "bill", "verify", str(file), "--line", "1", "--logs", str(logs)
+    ).splitlines()
     assert [json.loads(line)["seq"] for line in traced] == [1, 2, 3]
 
 

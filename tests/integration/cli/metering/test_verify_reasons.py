@@ -1,4 +1,4 @@
-"""`bill metering verify` reports a distinct reason code for each kind of invalid record."""
+"""`bill verify` reports a distinct reason code for each kind of invalid record."""
 
 import json
 from base64 import b64encode
@@ -102,7 +102,7 @@ class Log:
 
 
 def verify(path: Path, policy: Path, *options: str) -> Result:
-    arguments = ["bill", "metering", "verify", "--trust", str(policy), str(path), *options]
+    arguments = ["bill", "verify", "--trust", str(policy), str(path), *options]
     return CliRunner().invoke(app, arguments)
 
 

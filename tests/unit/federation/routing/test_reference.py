@@ -3,7 +3,6 @@
 import random
 from typing import Any
 
-import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -287,19 +286,6 @@ def test_incremental_candidate_set_equals_rebuilt_one(
             by_region = dict(zip(again.regions, rebuilt.weight.tolist(), strict=True))
             now_ = dict(zip(router.regions, followed.weight.tolist(), strict=True))
             assert now_ == by_region
-
-
-@pytest.mark.parametrize("name", ["full_share", "success_exponent", "health_exponent"])
-def test_changed_weights_reach_cached_candidate_sets_and_verdicts(name: str) -> None:
-    full = NodeClass(architecture="x86_64", nodes=1, max_cpu=8_000, max_memory=GIB, max_disk=GIB)
-    _, router = build([(True, True, 0, 0, (full,), True)] * 4, PLACES, {}, NO_PRICES)
-    requested = Resources(cpu=1_000, memory=GIB, disk=GIB)
-    group = router.classes.of(TaskSpec(run=RunSpec(command=("true",)), resources=requested))
-    before = router.candidate_set(group, NOW).weight.tolist()
-    router.weights = changed(router.weights, **{name: 0.5})
-    after = router.candidate_set(group, NOW).weight.tolist()
-    assert after != pytest.approx(before)
-    assert after == pytest.approx([v.factor("weight") for v in router.verdicts(group, NOW)])
 
 
 def test_unused_node_kinds_are_dropped() -> None:

@@ -13,7 +13,6 @@ from intertie.wire.payloads import encode_payload
 from regional.adapters.payloads import PayloadStore
 from regional.config import Config
 from serverlib.blobs.store import BlobStore
-from serverlib.config import with_overrides
 
 DAY_MS = 86_400_000
 SIZE = 400_000
@@ -115,11 +114,9 @@ async def test_unfinished_uploads_count_against_the_limit(region: Region) -> Non
         region.store.check_pending("a", SIZE, pending=2 * SIZE)
 
 
-async def test_unclaimed_upload_expires_after_the_configured_timeout(region: Region) -> None:
-    region.config = with_overrides(region.config, {"blob.upload_timeout": "10m"})
-    await region.restart()
+async def test_unclaimed_upload_expires_after_a_day(region: Region) -> None:
     _, digest = await region.submit(1)
-    region.utc_ms += 9 * 60_000
+    region.utc_ms += (24 * 60 - 1) * 60_000
     assert not await region.store.expire()
     region.utc_ms += 3 * 60_000
     assert await region.store.expire()

@@ -212,30 +212,6 @@ def _configured(nodes: Sequence[NodeCapability], *settings: str) -> Placer:
     return _placer(*nodes, **asdict(region_site(*settings).placement))
 
 
-@pytest.mark.parametrize(
-    ("setting", "node"),
-    [
-        ("placement.packing_weight=100", "n0"),
-        ("placement.packing_weight=0.01", "n1"),
-        ("placement.locality_weight=0.01", "n0"),
-        ("placement.locality_weight=100", "n1"),
-    ],
-)
-def test_weights_decide_between_a_full_node_and_one_with_the_data(setting: str, node: str) -> None:
-    placer = _configured([_node(), _node()], "placement.policy=best_fit", setting)
-    assert _place(placer, _request(4))[0].node == "n0"
-    (rank,) = placer.find(_request(), locality={"n1": 1.0})
-    assert rank.node == node
-
-
-@pytest.mark.parametrize(("weight", "node"), [(0, "n0"), (100, "n1")])
-def test_topology_weight_prefers_linked_devices_to_a_small_node(weight: int, node: str) -> None:
-    nodes = [_node("T4:2"), _node("H100:8")]
-    placer = _configured(nodes, "placement.policy=best_fit", f"placement.topology_weight={weight}")
-    (rank,) = placer.find(_request(2))
-    assert rank.node == node
-
-
 @pytest.mark.parametrize("allowed", ["true", "false"])
 def test_operator_decides_whether_projects_share_a_device(allowed: str) -> None:
     placer = _configured([_node("T4:1")], f"placement.share_across_projects={allowed}")

@@ -30,6 +30,7 @@ from intertie.model.spec import (
 )
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch
+from intertie.model.units import parse_millis
 from intertie.model.validate import resource_requests
 from intertie.rules.scheduling.order import OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
@@ -522,10 +523,11 @@ def test_new_settings_start_a_pass(pool: Region) -> None:
 # --- the [queue] section -------------------------------------------------------------------------
 
 
-def configured(*settings: str) -> Region:
-    """Return a region like `pool` that has loaded these settings."""
+def configured(*settings: str, **constants: Any) -> Region:
+    """Return a region like `pool` that has these settings, and other constants in its policy."""
     region = new_region()
-    region.restart(site=region_site("queue.order=arrival", *settings))
+    site = region_site("queue.order=arrival", *settings)
+    region.restart(site=changed(site, queue=changed(site.queue, **constants)))
     region.connect_federation(lease_ms=30 * DAY)
     region.attach("n1", capability=NODE)
     return region
@@ -545,7 +547,8 @@ def test_past_usage_fades_with_the_half_life(half_life: str, left: float) -> Non
 
 @pytest.mark.parametrize(("factor", "is_first"), [(0.5, True), (2, False)])
 def test_ageing_lets_a_served_run_pass_newer_ones(factor: float, is_first: bool) -> None:
-    pool = configured(f"queue.ageing_factor={factor}", 'queue.levels=["1m"]')
+    order = OrderPolicy(mode=OrderMode.ARRIVAL, ageing_factor=factor, level_limits_ms=(MINUTE,))
+    pool = configured(order=order)
     running = start(pool, job(8))
     served, _ = pool.assign(job(8), queue=QueueInfo(project="vision", attained_ms=2 * HOUR))
     wait(pool, MINUTE)
@@ -555,7 +558,7 @@ def test_ageing_lets_a_served_run_pass_newer_ones(factor: float, is_first: bool)
 
 @pytest.mark.parametrize(("depth", "starts"), [(1, False), (3, True)])
 def test_backfill_looks_only_as_deep_as_configured(depth: int, starts: bool) -> None:
-    pool = configured(f"queue.backfill_depth={depth}")
+    pool = configured(backfill_depth=depth)
     start(pool, job(4, timeout=HOUR))
     for spec in (job(8), job(1, timeout=3 * HOUR), job(1, timeout=2 * HOUR)):
         pool.assign(spec)
@@ -564,7 +567,7 @@ def test_backfill_looks_only_as_deep_as_configured(depth: int, starts: bool) -> 
 
 @pytest.mark.parametrize("limit", [1, 2])
 def test_only_the_configured_number_of_runs_preempt_at_once(limit: int) -> None:
-    pool = configured(f"queue.max_preemptions={limit}")
+    pool = configured(max_preemptions=limit)
     for _ in range(4):
         start(pool, job(2, priority=OPPORTUNISTIC))
     stops = [stop for _ in range(3) for stop in sent(pool.assign(job(2))[1], StopRun)]
@@ -573,7 +576,7 @@ def test_only_the_configured_number_of_runs_preempt_at_once(limit: int) -> None:
 
 @pytest.mark.parametrize(("cost", "stops_new"), [("1s", True), ("1h", False)])
 def test_restart_cost_is_weighed_against_lost_work(cost: str, stops_new: bool) -> None:
-    pool = configured(f"queue.restart_cost={cost}")
+    pool = configured(restart_cost_ms=parse_millis(cost))
     old_and_small = start(pool, job(2, priority=OPPORTUNISTIC))
     wait(pool, 10 * MINUTE)
     new_and_large = start(pool, job(6, priority=OPPORTUNISTIC))
@@ -583,7 +586,7 @@ def test_restart_cost_is_weighed_against_lost_work(cost: str, stops_new: bool) -
 
 @pytest.mark.parametrize(("review", "moves"), [("2m", True), ("1h", False)])
 def test_reservation_moves_only_at_its_review(review: str, moves: bool) -> None:
-    pool = configured(f"queue.reservation_review={review}")
+    pool = configured(review_ms=parse_millis(review))
     pool.attach("n2", capability=NODE)
     ending = start(pool, job(5))
     wait(pool, 1_000)
@@ -599,7 +602,7 @@ def test_reservation_moves_only_at_its_review(review: str, moves: bool) -> None:
 
 @pytest.mark.parametrize(("limit", "is_first"), [("1m", True), ("6h", False)])
 def test_bypassed_run_goes_before_a_project_with_less_usage(limit: str, is_first: bool) -> None:
-    pool = configured(f"queue.max_bypass={limit}", "queue.reservations=1")
+    pool = configured(max_bypass_ms=parse_millis(limit), reservations=1)
     running = start(pool, job(4, timeout=HOUR))
     other = task_name(99).replace("vision", "speech")
     pool.assign(job(8), other, queue=QueueInfo(project="speech"))
