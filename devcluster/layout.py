@@ -25,7 +25,7 @@ REGION = "suzhou-core"
 JURISDICTION = "CN/CN-JS/suzhou-park"
 TRUST_DOMAIN = "intertie.example"
 PROJECT = "demo"
-FORMAT = 4
+FORMAT = 5
 ETCD_MEMBERS = 3
 """Size of etcd in a cluster with several replicas. It tolerates the loss of one member."""
 

@@ -497,7 +497,7 @@ class Application:
         self.session = self._make_session(connection, commit_loop.post)
         site, blobs = await self._open_site(connection, self.session)
         trees = self._trees = TreePool(directories, has_quotas=not self.support.disk_quotas)
-        await asyncio.to_thread(trees.start)
+        trees.start()
         cache = self._blob_cache
         await asyncio.to_thread(cache.load)
         task_settings = self._task_settings(capability)

@@ -32,7 +32,7 @@ from edge_agent.sandbox.runtime import (
     Sandbox,
     bind,
 )
-from edge_agent.supervisor.container import links, reusable_network
+from edge_agent.supervisor.container import links
 from edge_agent.supervisor.container.spec import (
     STOP_SIGNAL,
     WRITABLE_LAYER,
@@ -44,7 +44,6 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
-from intertie.model.names import project_of
 from intertie.tree.paths import portable_name
 
 SHM_BYTES = 1 << 30
@@ -204,9 +203,6 @@ def describe_run(
     container.files.update(toolbox.login_files(user, source.rootfs if source else None))
     if source is not None and source.stop_signal:
         container.config.setdefault("annotations", {})[STOP_SIGNAL] = str(source.stop_signal)
-    if network == FILTERED and gang_of(command) is None and not prepared.buckets:
-        annotations = container.config.setdefault("annotations", {})
-        annotations[reusable_network.ANNOTATION] = project_of(command.task)
     if uid is None:
         # The task's user owns the run's directory, and could replace `out` with a link that the
         # agent would follow. A mount point cannot be replaced, even if the mount is hidden.

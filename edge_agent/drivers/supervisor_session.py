@@ -93,9 +93,6 @@ class SupervisorSession:
 
     async def stop(self) -> None:
         """Disconnect. The supervisor and its tasks keep running."""
-        # Idle networks must be gone before the agent can restore the host's forwarding.
-        with suppress(errors.IntertieError):
-            await self.call(protocol.CLOSE_NETWORKS, {})
         await cancel_and_wait(*self._requests, self._task)
         if self._client is not None:
             self._client.close()

@@ -10,7 +10,6 @@
       cache/          0700   blob cache
       trees/          0711   directory cache: images, environments, remote inputs
       connections/    0700   which run contacted which address
-      spare/          0700   empty run directories, ready for reuse
       sandbox/        0711   a mount point for sandboxes, and the files of staging helpers
       selftest/       0711   a state directory for trial tasks, while the self-test runs
       runs/NAME/      0750   owned by the agent, so a task cannot replace its entries
@@ -171,7 +170,6 @@ class Directories:
         self.cache = state / "cache"
         self.trees = state / "trees"
         self.connections = state / connection_log.DIRECTORY
-        self.spare = state / "spare"
         self.ballast = state / "ballast"
         self.runs = state / "runs"
         self.sandbox = state / "sandbox"
@@ -197,7 +195,6 @@ class Directories:
             (self.supervisor, PRIVATE),
             (self.cache, PRIVATE),
             (self.trees, TRAVERSABLE),
-            (self.spare, PRIVATE),
         ):
             directory.mkdir(mode=mode, parents=True, exist_ok=True)
             directory.chmod(mode)

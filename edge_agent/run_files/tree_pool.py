@@ -1,9 +1,4 @@
-"""Create and remove the directory trees of runs, and reuse trees that a run did not touch.
-
-Creating seven directories would be most of the cost of a short task. A directory is reused if it is
-empty and its ctime is unchanged. The kernel updates the ctime on any change of entries or
-attributes, and a task cannot set it back. The ctime has only tick resolution, so the mode and
-extended attributes are checked too.
+"""Create and remove the directory trees of runs.
 
 Removal blocks on the disk, so it runs in a dedicated thread.
 """
@@ -13,10 +8,8 @@ Removal blocks on the disk, so it runs in a dedicated thread.
 import os
 import queue
 import shutil
-import stat
 import subprocess
 import threading
-from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
@@ -33,21 +26,18 @@ from edge_agent.supervisor.machine import project_quota
 from edge_agent.supervisor.machine.walk import WalkError, walk
 from intertie.base.logs import logger
 
-MAX_SPARE = 64
 _SMALL_TREE_STEPS = 200
 ROOT_MODE = 0o750
 """Mode of a tree's root directory, which belongs to the run's group. Other tasks cannot enter it,
 regardless of the modes that the task sets on its own directories.
 """
 
-Stamps = tuple[int, ...]
-"""The ctimes of the directories that the run's user owns."""
 
 _log = logger(__name__)
 
 
 class TreePool:
-    """A pool of run directory trees. Call `start` before use.
+    """The directory trees of a node's runs. Call `start` before `discard`.
 
     With `has_quotas`, each run gets a project, which the supervisor limits (`project_quota`).
     """
@@ -55,19 +45,11 @@ class TreePool:
     def __init__(self, directories: Directories, *, has_quotas: bool = False) -> None:
         self._directories = directories
         self._has_quotas = has_quotas
-        self._spare: deque[str] = deque()
-        self._stamps: dict[RunKey, Stamps] = {}
-        self._number = 0
-        self._queue: queue.SimpleQueue[tuple[str, Stamps | None] | None] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[str | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Start the removal thread. Blocks.
-
-        Spare trees from an earlier agent process are deleted, because their history is unknown.
-        """
-        for name in os.listdir(self._directories.spare):
-            remove_tree(f"{self._directories.spare}/{name}")
+        """Start the removal thread."""
         self._thread = threading.Thread(target=self._remove_all, name="removals", daemon=True)
         self._thread.start()
 
@@ -87,9 +69,7 @@ class TreePool:
         """
         directories = self._directories.for_run(key)
         if not os.path.isdir(directories.root):
-            tree = RunDirectories(
-                self._spare.popleft() if self._spare else _build_tree(directories.root)
-            )
+            tree = RunDirectories(_build_tree(directories.root))
             uid = self._directories.uid(slot)
             if uid is not None:
                 os.chown(tree.root, -1, uid, follow_symlinks=False)
@@ -100,7 +80,6 @@ class TreePool:
                 project_quota.assign((*tree.task_owned(), tree.restored_layer))
             # The rename is atomic, so a crash cannot leave an incomplete tree under this name.
             os.rename(tree.root, directories.root)
-            self._stamps[key] = _stamps(directories)
         return directories
 
     def lock(self, key: RunKey) -> None:
@@ -110,7 +89,7 @@ class TreePool:
 
     def discard(self, key: RunKey) -> None:
         """Queue a run's tree for removal. All processes of the run must be dead."""
-        self._queue.put((self._directories.for_run(key).root, self._stamps.pop(key, None)))
+        self._queue.put(self._directories.for_run(key).root)
 
     def discard_unknown(self, known: Iterable[RunKey]) -> None:
         """Queue the trees of all other runs for removal. A crash can leave those behind. Blocks."""
@@ -118,40 +97,14 @@ class TreePool:
         for name in os.listdir(self._directories.runs):
             root = f"{self._directories.runs}/{name}"
             if root not in roots:
-                self._queue.put((root, None))
+                self._queue.put(root)
 
     def _remove_all(self) -> None:
-        while (item := self._queue.get()) is not None:
-            root, stamps = item
+        while (root := self._queue.get()) is not None:
             try:
-                if stamps is None or not self._recycle(RunDirectories(root), stamps):
-                    remove_tree(root)
+                remove_tree(root)
             except Exception:  # noqa: BLE001 - the trees of other runs must still be removed
                 _log.exception("cannot remove a directory", path=root)
-
-    def _recycle(self, directories: RunDirectories, stamps: Stamps) -> bool:
-        """Move an untouched tree to the pool. Return False if it cannot be reused."""
-        if len(self._spare) >= MAX_SPARE:
-            return False
-        try:
-            if _stamps(directories) != stamps or not all(
-                _is_blank(p) for p in directories.task_owned()
-            ):
-                return False
-            if not _has_original_root(directories.root):
-                return False
-            remove_tree(directories.sandbox)
-            remove_tree(directories.restored_layer)
-            logs = f"{directories.root}/{LOGS}"
-            for name in os.listdir(logs):
-                os.unlink(f"{logs}/{name}")
-            self._number += 1
-            spare = f"{self._directories.spare}/{self._number}"
-            os.rename(directories.root, spare)
-        except OSError:
-            return False
-        self._spare.append(spare)
-        return True
 
 
 def _build_tree(root: str) -> str:
@@ -163,23 +116,6 @@ def _build_tree(root: str) -> str:
     for name in (*TASK_DIRECTORIES, LOGS):
         os.mkdir(f"{unfinished}/{name}", PRIVATE)
     return unfinished
-
-
-def _has_original_root(root: str) -> bool:
-    """A run can change its root directory if it has the agent's user."""
-    has_entries = set(os.listdir(root)) == {*TASK_DIRECTORIES, LOGS}
-    return (
-        has_entries and stat.S_IMODE(os.lstat(root).st_mode) == ROOT_MODE and not os.listxattr(root)
-    )
-
-
-def _is_blank(path: str) -> bool:
-    mode = stat.S_IMODE(os.lstat(path).st_mode)
-    return mode == PRIVATE and not os.listdir(path) and not os.listxattr(path)
-
-
-def _stamps(directories: RunDirectories) -> Stamps:
-    return tuple(os.lstat(path).st_ctime_ns for path in directories.task_owned())
 
 
 def remove_tree(path: str) -> None:

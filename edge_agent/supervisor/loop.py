@@ -131,7 +131,6 @@ class EventLoop:
         for callback in ready:
             callback()
             self._handle_events()
-        self._children.networks.expire(linux.boot_ns())
         self._events.extend(self._children.measure_disks(linux.boot_ns()))
         self._events.extend(self._children.measure_memory(linux.boot_ns()))
         self._handle_events()
@@ -176,9 +175,6 @@ class EventLoop:
     def _request(self, tag: int, op: str, body: Body) -> None:
         if op in READS:
             self._outbox.put(SendReply(tag, self._read(op, body)))
-        elif op == protocol.CLOSE_NETWORKS:
-            self._children.networks.close()
-            self._outbox.put(SendReply(tag, {}))
         elif op == protocol.FREEZE:  # Nothing is stored, so it also works with a full disk.
             self._server.reply(tag, self._freeze(read_key(body)))
         elif op == protocol.THAW:

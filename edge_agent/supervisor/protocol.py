@@ -3,7 +3,7 @@
 A request has `id` and `op`, and gets one reply with the same `id`. A notification has `note` and no
 `id`. The first request on a connection must be `hello`. Both sides import this module.
 
-    agent      -> {"id": 1, "op": "hello", "versions": [2, 2]}
+    agent      -> {"id": 1, "op": "hello", "versions": [3, 3]}
     supervisor -> {"id": 1, "ok": true, "result": {"version": 2, "pid": 4711, ...}}
     agent      -> {"id": 2, "op": "stop", "run": "...", "token": [1, 4, 1], ...}
     supervisor -> {"id": 2, "ok": false, "error": {"reason": "STALE_TOKEN", "field": "token", ...}}
@@ -13,10 +13,8 @@ A request has `id` and `op`, and gets one reply with the same `id`. A notificati
 import json
 from typing import Any, Final, NamedTuple
 
-VERSION_OLDEST: Final = 2
-VERSION_NEWEST: Final = 2
-CLOSE_NETWORKS: Final = "close_networks"
-"""A request: destroy the idle networks, and keep none until the next `hello`."""
+VERSION_OLDEST: Final = 3
+VERSION_NEWEST: Final = 3
 FREEZE: Final = "freeze"
 """A request: start to freeze a run. The result is a `FreezerState`, or empty if it cannot be."""
 THAW: Final = "thaw"
@@ -38,7 +36,6 @@ OPS: Final = (
     "purge",
     "usage",
     "processes",
-    CLOSE_NETWORKS,
     FREEZE,
     THAW,
 )

@@ -110,7 +110,6 @@ from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
 from serverlib.runtime.timers import earliest
-from serverlib.scheduling.circuit_breaker import CircuitBreaker
 
 
 class FederationCore:
@@ -196,11 +195,10 @@ class FederationCore:
         )
         self._dependencies = Dependencies(effects, tasks)
         self._init_links()
-        breaker = new_breaker(timing)
         self._deadlines = Deadlines(effects, tasks, self._resync.blocks, is_clock_confirmed)
         self._workspaces = WorkspaceTracker(effects, tasks, self._resync.blocks, is_clock_confirmed)
-        self._init_placement(timing, rng, breaker, spec_digest, price_version, shard_epochs)
-        self._init_regions(timing, breaker, replica, shard_epochs.get(GLOBAL_SHARD, 0))
+        self._init_placement(timing, rng, spec_digest, price_version, shard_epochs)
+        self._init_regions(timing, replica, shard_epochs.get(GLOBAL_SHARD, 0))
         self._init_services()
         self._init_moves(timing.savings_delay_ms)
         self._init_requests(timing, ceiling)
@@ -238,7 +236,6 @@ class FederationCore:
         self,
         timing: Timing,
         rng: random.Random,
-        breaker: CircuitBreaker,
         spec_digest: Callable[[TaskSpec], str],
         price_version: str,
         shard_epochs: Mapping[int, int],
@@ -260,7 +257,6 @@ class FederationCore:
             self._deadlines,
             self._resync,
             self.checkpoints,
-            breaker.try_release,
             self.arrays.awaits_turn,
             self._links,
             self._spread,
@@ -304,9 +300,7 @@ class FederationCore:
         )
         self._history_writer = HistoryWriter(effects, router)
 
-    def _init_regions(
-        self, timing: Timing, breaker: CircuitBreaker, replica: str, leader_epoch: int
-    ) -> None:
+    def _init_regions(self, timing: Timing, replica: str, leader_epoch: int) -> None:
         """Create the components that track regions and their runs."""
         effects = self.effects
         fleet = self.fleet
@@ -314,7 +308,6 @@ class FederationCore:
         registry = self.registry
         ledger = self.ledger
         router = self.router
-        enqueuer = self._enqueuer
         generations, resync = self.generations, self._resync
         self._sessions = Sessions(
             effects,
@@ -328,7 +321,7 @@ class FederationCore:
         )
         weights_at = partial(self.projects.weights_at, tasks)
         self._leases = Leases(effects, timing, fleet, registry, generations, resync, weights_at)
-        self._runs = runs = RunTracker(effects, tasks, ledger, router, enqueuer, resync)
+        self._runs = runs = RunTracker(effects, tasks, ledger, router, resync)
         self._inventory = inventory = InventoryReconciler(
             effects,
             timing,
@@ -336,7 +329,6 @@ class FederationCore:
             registry,
             tasks,
             runs,
-            enqueuer,
             resync,
             self._region_resync,
             resend=self._assigner.resend,
@@ -353,8 +345,9 @@ class FederationCore:
             self.arrays.recover_member,
         )
         destinations = MoveDestinations(fleet, registry, self.router)
+        breaker = new_breaker(timing)
         self._unreachable = UnreachableRegions(
-            effects, timing, fleet, tasks, enqueuer, destinations, breaker.try_release
+            effects, timing, fleet, tasks, destinations, breaker.try_release
         )
         self.circuit_breaker = RegionCircuitBreaker(
             effects, timing, fleet, self._unreachable, breaker

@@ -34,7 +34,7 @@ class Send(Value, frozen=True, kw_only=True):
 
 
 class SendAssignment(Value, frozen=True, kw_only=True):
-    """Send the primary run of a task to its region.
+    """Send the current run of a task to its region.
 
     The adapter encodes the spec and signs `grant`, which holds canonical bytes. See `Assignment`
     for `payer`, `places`, `deadline_ms` and `last_seen`, and `Send` for `session`.

@@ -103,7 +103,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
 
 
 class FenceRun(TaskRequest, frozen=True, kw_only=True):
-    """`actor` attests that no process of the task's primary run is alive; `reason` is the proof.
+    """`actor` attests that no process of the task's current run is alive; `reason` is the proof.
 
     A request `by_user` proves nothing. The user only accepts that the task may run twice.
     `ended` is the task if it is final, because final tasks are not in memory.

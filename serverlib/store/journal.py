@@ -38,7 +38,7 @@ from serverlib.store.durable import sync_directory, write_all
 from serverlib.store.lock import StateDirLock
 from serverlib.store.memory import MemoryStore, _Shard
 
-SCHEMA_VERSION = 3
+SCHEMA_VERSION = 4
 """Covers the JSON in row bodies too, and the rest of an agent's state directory."""
 COMPACT_FROM_BYTES = 4 << 20
 COMPACT_FACTOR = 4

@@ -3,6 +3,8 @@
 import json
 import os
 import re
+import subprocess
+import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -16,7 +18,7 @@ from intertie.model.task import Task
 from intertie.sdk.client import Client
 from tests.e2e.services.test_service import call
 from tests.support.cluster import User, last_run, make_cluster
-from tests.support.upgrade import TIMEOUT_S, MixedFederation
+from tests.support.upgrade import OLD_COMMIT, REFUSED_COMMIT, TIMEOUT_S, MixedFederation
 from tests.support.waiting import eventually
 
 pytestmark = [
@@ -42,9 +44,7 @@ def federation() -> Iterator[MixedFederation]:
     with tempfile.TemporaryDirectory(prefix="it-old-") as directory:
         Path(directory).chmod(0o755)
         try:
-            federation = MixedFederation(cluster, Path(directory))
-            federation.start_old()
-            yield federation
+            yield MixedFederation(cluster, Path(directory))
         finally:
             cluster.end()
 
@@ -96,7 +96,32 @@ class Workload:
             assert task.state is TaskState.SUCCEEDED, task
 
 
+def test_version_0_4_is_refused_and_left_unchanged(federation: MixedFederation) -> None:
+    federation.start_old(REFUSED_COMMIT)
+    cluster = federation.cluster
+    listing = federation.run(["task", "list"], old=False)
+    federation.cli("dev", "down", "--state", str(cluster.layout.root), old=True)
+    cluster.layout.description_file.unlink()  # The fixture would refuse to read it.
+    assert "same release" in listing.stderr
+
+    def contents() -> dict[Path, bytes | None]:
+        paths = cluster.layout.root.rglob("*")
+        return {path: path.read_bytes() if path.is_file() else None for path in paths}
+
+    before = contents()
+    modules = {"federation": "federation", "east": "regional", "east-1": "edge_agent"}
+    for name, module in modules.items():
+        command = [sys.executable, "-m", module, "--config", str(cluster.layout.config(name))]
+        result = subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+        )
+        assert result.returncode, name
+        assert "written by an older version" in result.stderr, result.stderr
+        assert contents() == before, name
+
+
 async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: MixedFederation) -> None:
+    federation.start_old(OLD_COMMIT)
     async with Client.from_context("dev", config=federation.cluster.layout.context_file) as client:
         work = Workload(federation, User(client))
         await start_work(work)

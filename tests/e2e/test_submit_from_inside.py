@@ -147,8 +147,7 @@ async def test_a_run_cannot_name_the_payload_of_another_task(
     cluster: RealCluster, user: User
 ) -> None:
     parent = await user.submit("sleep 600", allow_submit=True)
-    await user.wait_running(parent)
-    regions = (await user.client.get_task(str(parent.name))).regions
+    regions = ((await user.wait_running(parent)).region,)
 
     def request(digest: str, **fields: Any) -> CreateTaskRequest:
         spec = without_payload(user.spec("true", **fields))

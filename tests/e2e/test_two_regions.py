@@ -2,9 +2,7 @@
 
 import asyncio
 import json
-import os
 import shutil
-import signal
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
@@ -30,13 +28,13 @@ from intertie.model.spec import (
     TaskSpec,
     Tolerance,
 )
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, TaskState, WaitReason
+from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.rules.residency import OnDeny, Zone
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.policy.client import PolicyClient
-from tests.support.cluster import RealCluster, User, last_run, separate_regions
+from tests.support.cluster import RealCluster, last_run, separate_regions
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
@@ -341,61 +339,6 @@ async def test_a_task_is_stopped_when_its_deadline_passes(client: Client) -> Non
     ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.TIME_LIMIT)
     assert ended.attempts == 1, "a missed deadline is not retried"
-
-
-@pytest.mark.heavy
-async def test_duplicate_task_uses_the_first_result_and_bills_both_runs(
-    cluster: Cluster, client: Client
-) -> None:
-    """The first region's scheduler is frozen, but its run continues."""
-    before = await billed_cpu(client)
-    fifo = cluster.layout.root / "fifo"
-    os.mkfifo(fifo)
-    script = f'test "$INTERTIE_RUN" = 1 && exec cat {fifo}; exec sleep 600'
-    tolerance = Tolerance(on_disconnect=OnDisconnect.DUPLICATE)
-    run = RunSpec(command=("/bin/sh", "-c", script))
-    task = await client.create_task(changed(within("DE", "CN"), run=run, tolerance=tolerance))
-    name = str(task.name)
-    first = await eventually(lambda: running(client, name, 1))
-    assert first is not None
-    pid = cluster.processes.all()[first].pid
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        second = await eventually(lambda: running(client, name, 2))
-        assert second not in (None, first)
-        assert len(User(client).processes(task)) >= 2
-    finally:
-        os.kill(pid, signal.SIGCONT)
-    os.close(os.open(fifo, os.O_WRONLY | os.O_NONBLOCK))  # This ends the first run.
-    ended = await client.wait(name, timeout_s=2 * WAIT_TIMEOUT_S)
-    assert (ended.state, ended.region) == (TaskState.SUCCEEDED, first)
-    outcomes = {run.region: run.outcome for run in ended.runs}
-    assert outcomes == {first: Outcome.SUCCEEDED, second: Outcome.SUPERSEDED}
-    await eventually(lambda: not User(client).processes(task))
-
-    async def both_are_billed() -> bool:
-        now = await billed_cpu(client)
-        return all(now.get(region, 0) > before.get(region, 0) for region in outcomes)
-
-    await eventually(both_are_billed)
-
-
-async def running(client: Client, name: str, n: int) -> str | None:
-    """Return the region of run `n`, or None if it has not started."""
-    task = await client.get_task(name)
-    run = next((run for run in task.runs if run.n == n and run.started_ms), None)
-    return run.region if run is not None else None
-
-
-async def billed_cpu(client: Client) -> dict[str, Decimal]:
-    """Return the CPU quantity billed to the project, by region."""
-    lines = json.loads((await client.metering.statement()).statement)["lines"]
-    found: dict[str, Decimal] = {}
-    for line in lines:
-        if line["meter"] == "cpu.held_core_ms":
-            quantity = Decimal(line["quantity"])
-            found[line["region"]] = found.get(line["region"], Decimal()) + quantity
-    return found
 
 
 async def test_policy_change_moves_tasks_out_of_a_denied_region(

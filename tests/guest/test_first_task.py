@@ -18,15 +18,6 @@ async def test_a_root_unit_runs_a_task(guest: Guest, nodes: GuestNodes, user: Us
     assert task.state is TaskState.SUCCEEDED, task.message
     assert (await user.logs(task)).decode().strip() == guest.output("uname -r")
 
-    # Networks are reused under systemd and cgroup v2 too. Option 71 is SO_NETNS_COOKIE.
-    script = "python3 -Sc 'import _socket; print(_socket.socket().getsockopt(1, 71, 8).hex())'"
-    networks: list[bytes] = []
-    while len(set(networks)) == len(networks):
-        assert len(networks) < 5, "no network is reused"
-        task = await user.wait(await user.submit(script), TIMEOUT_S)
-        assert task.state is TaskState.SUCCEEDED, task.message
-        networks.append(await user.logs(task))
-
 
 async def test_a_host_without_network_namespaces_keeps_its_sandbox(
     guest: Guest, nodes: GuestNodes, user: User

@@ -24,7 +24,6 @@ from federation.domain.events import (
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.rows import DONE, GRANT, LIVE, SPEC
 from federation.domain.tasks.blobs import blobs_of
-from federation.domain.tasks.lifecycle import needs_duplicate
 from federation.domain.timing import Timing
 from intertie.base.values import changed
 from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
@@ -460,7 +459,7 @@ class CoreHarness:
             assert not task.is_final
             is_blocked = task.members or task.waits_for or core.arrays.awaits_turn(task)
             waits = task.state is TaskState.PENDING and not is_blocked
-            assert (task.id in core.queue) == waits or needs_duplicate(task)
+            assert (task.id in core.queue) == waits
             assert not any(self.read(id_).is_final for id_ in task.waits_for)
             if task.members is not None and task.spec is not None:
                 states = Counter(member.state for member in self.members(task))
@@ -469,7 +468,7 @@ class CoreHarness:
                 assert states[TaskState.FAILED] == task.members.failed
                 started = [m for m in core.arrays.live_members(task) if m.region]
                 assert len(started) <= (task.spec.max_parallel or task.members.size)
-        held = {(region, task.id) for task in core.tasks.live.values() for region in task.regions}
+        held = {(task.region, task.id) for task in core.tasks.live.values() if task.region}
         assert held == {
             (region, id_) for region, ids in core.tasks.at_region.items() for id_ in ids
         }
@@ -479,10 +478,10 @@ class CoreHarness:
         for task in core.tasks.live.values():
             assert task.spec is not None
             for _, sha256, _ in blobs_of(task.spec):
-                assert all(core.blob_usage.is_needed_at(at, sha256) for at in task.regions or ("",))
+                assert core.blob_usage.is_needed_at(task.region, sha256)
         for sha256, regions in core.blob_usage.counts().items():
             needing = [t for t in core.tasks.live.values() if sha256 in _digests(t)]
-            references = {(t.group or t.id, at) for t in needing for at in t.regions or ("",)}
+            references = {(t.group or t.id, t.region) for t in needing}
             where = [region for _, region in references]
             assert sorted(where) == sorted(Counter(regions).elements())
 

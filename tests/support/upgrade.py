@@ -16,8 +16,10 @@ from tests.support.cluster import RealCluster
 from tests.support.waiting import eventually_sync
 from tools.environment import ROOT
 
-OLD_COMMIT = "eab07173de55745aa07223ffea13d9142972355d"
-"""The commit from which an upgrade is tested: the last release, 0.4.0."""
+REFUSED_COMMIT = "eab07173de55745aa07223ffea13d9142972355d"
+"""Release 0.4.0, whose state and peers are refused (ADR 47)."""
+OLD_COMMIT = "HEAD"
+"""The commit from which an upgrade is tested. From 0.5.0 on, it is the last release."""
 
 TIMEOUT_S = 120
 PLAN = """
@@ -72,9 +74,9 @@ class MixedFederation:
         self._imports = directory / "imports"
         self._old_python = str(directory / "venv/bin/python")
 
-    def start_old(self) -> None:
+    def start_old(self, commit: str) -> None:
         """Install and start the old version, or skip the test if git does not have it."""
-        self._install()
+        self._install(commit)
         self.files.mkdir()
         self.files.chmod(0o777)
         plan = self._directory / "plan.toml"
@@ -82,12 +84,12 @@ class MixedFederation:
         command = [self._old_python, "-c", START, str(self.cluster.layout.root), str(plan)]
         subprocess.run(command, cwd=self._source, check=True)
 
-    def _install(self) -> None:
-        command = ["git", "archive", OLD_COMMIT, *PACKAGES, "tests/support"]
+    def _install(self, commit: str) -> None:
+        command = ["git", "archive", commit, *PACKAGES, "tests/support"]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
         if archive.returncode:
             pytest.skip(
-                f"needs commit {OLD_COMMIT[:8]}, which a shallow clone or an export lacks "
+                f"needs commit {commit[:8]}, which a shallow clone or an export lacks "
                 f"(git fetch --unshallow): {archive.stderr.decode().strip()}"
             )
         self._source.mkdir()
@@ -127,11 +129,12 @@ class MixedFederation:
 
     def cli(self, *arguments: str, old: bool = False) -> str:
         """Run the old or the new `intertie` command, which must succeed, and return its output."""
-        result = self._run(arguments, old=old)
+        result = self.run(arguments, old=old)
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
-    def _run(self, arguments: Sequence[str], *, old: bool) -> subprocess.CompletedProcess[str]:
+    def run(self, arguments: Sequence[str], *, old: bool) -> subprocess.CompletedProcess[str]:
+        """Run the old or the new `intertie` command, which may fail."""
         return subprocess.run(
             [self._old_python if old else sys.executable, "-m", "intertie.cli", *arguments],
             env={**os.environ, "INTERTIE_CONFIG": str(self.cluster.layout.context_file)},

@@ -497,6 +497,8 @@ class _Converter:
         values = [member.value for member in enum]
         if isinstance(node.value, str) and node.value in values:
             return enum(node.value)
+        if (path, node.value) == ("tolerance.on_disconnect", "duplicate"):
+            return self._reject(path, "duplicate was removed; use move, which restarts elsewhere")
         matches = difflib.get_close_matches(_describe(node).lower(), values, n=1)
         hint = f"did you mean {matches[0]}?" if matches else f"valid values are {', '.join(values)}"
         return self._reject(path, f"{_describe(node)} is not allowed; {hint}")

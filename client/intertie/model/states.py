@@ -152,7 +152,6 @@ class OnDisconnect(StrEnum):
 
     STAY = "stay"
     MOVE = "move"
-    DUPLICATE = "duplicate"
 
 
 _T = TaskState

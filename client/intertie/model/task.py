@@ -483,7 +483,7 @@ class Task(Value, frozen=True, kw_only=True):
 
     @property
     def run(self) -> Run | None:
-        """The current run: the latest one, or the run that a `duplicate` task continued with."""
+        """The current run, which is the latest one. All earlier runs have ended."""
         return self.runs[-1] if self.runs else None
 
     @property
@@ -496,21 +496,7 @@ class Task(Value, frozen=True, kw_only=True):
         """Whether the current run is unreachable, and only its return or a fence ends the wait."""
         wait = self.wait
         is_unreachable = wait is not None and wait.reason is WaitReason.STALE and not wait.next_ms
-        return is_unreachable and self.live_run is not None and self.duplicate_run is None
-
-    @property
-    def duplicate_run(self) -> Run | None:
-        """The second run of a `duplicate` task, if it may still be active and finish the task."""
-        before = self.runs[-2] if len(self.runs) > 1 else None
-        return before if before is not None and before.state is not RunState.ENDED else None
-
-    @property
-    def regions(self) -> tuple[str, ...]:
-        """The regions in which the task may have an active run."""
-        if not self.region:
-            return ()
-        other = self.duplicate_run
-        return (self.region,) if other is None else (self.region, other.region)
+        return is_unreachable and self.live_run is not None
 
     @property
     def checkpoint_origin(self) -> CheckpointOrigin | None:
@@ -554,10 +540,7 @@ class Task(Value, frozen=True, kw_only=True):
 
     def run_at(self, region: str) -> Run | None:
         """Return the run that may be active in `region`, or None."""
-        if region == self.region:
-            return self.run
-        other = self.duplicate_run
-        return other if other is not None and other.region == region else None
+        return self.run if region == self.region else None
 
 
 class TaskEvent(Value, frozen=True, kw_only=True):

@@ -9,8 +9,8 @@ from functools import cache
 
 from intertie.errors import IntertieError, Reason, error
 
-PROTOCOL_MIN = 2
-PROTOCOL_MAX = 2
+PROTOCOL_MIN = 3
+PROTOCOL_MAX = 3
 
 
 @cache

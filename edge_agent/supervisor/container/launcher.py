@@ -4,8 +4,6 @@
 2. slirp4netns and possibly a veth pair connect the network namespace, and nft restricts it.
 3. `crun exec` starts the command.
 
-A network that later runs may reuse is connected first, or exists already (`reusable_network.py`).
-
 The launcher then exits, and its parent, a subreaper, adopts all three. The parent thus gets the
 command's true exit status, and background processes outlive the command until the init is killed.
 
@@ -31,14 +29,8 @@ from edge_agent.supervisor.container import (
     hooks,
     links,
     overlay_mounts,
-    reusable_network,
     rootfs,
     veth,
-)
-from edge_agent.supervisor.container.reusable_network import (
-    ExistingNetwork,
-    NetworkSource,
-    NewNetwork,
 )
 from edge_agent.supervisor.container.spec import NAME, ContainerSpec, MountServer, runtime_command
 from edge_agent.supervisor.machine import linux, procfs, programs
@@ -88,7 +80,6 @@ def launch(
     uid: int | None,
     lifeline: int,
     join: Callable[[int], None],
-    network: NetworkSource | None = None,
 ) -> Started:
     """Start a container. The command inherits this process's output streams and limits.
 
@@ -98,7 +89,6 @@ def launch(
         uid: The container's user on the host, or None for this process's own user.
         lifeline: The container's end of the lifeline.
         join: Moves a process into the run's cgroups. The setup itself is not throttled by them.
-        network: A network that can outlive the container, or None for one that crun creates.
 
     Raises:
         StageError: The command's program cannot run, namespaces are denied, or a hook or `join`
@@ -113,17 +103,12 @@ def launch(
         rootfs.enter_namespace(uid)
     except PermissionError as error:
         raise StageError("namespace", error.errno, f"cannot create namespaces: {error}") from None
-    if isinstance(network, NewNetwork):
-        # Before the root is mounted, because slirp4netns would keep that mount alive.
-        network = _create_network(spec, network.lifeline)
     # Against CVE-2019-5736, crun executes itself again from such a mount, unless it finds one.
     with contextlib.suppress(OSError):
         linux.make_read_only(spec.runtime)
     rootfs.build(spec, uid or 0)
     overlay_mounts.mount_all(spec, uid or 0)
     server_pids = _attach_servers(spec, servers)
-    if network is not None:
-        reusable_network.attach(spec, network.namespace)
     if uid is not None and stat.S_ISCHR(os.fstat(0).st_mode):
         # Some versions of crun change the owner of their streams, so keep /dev/null from them.
         os.mknod("null", stat.S_IFCHR | 0o666, os.stat(os.devnull).st_rdev)
@@ -132,15 +117,9 @@ def launch(
         devices.make_private(spec)
     with hooks.prepared(spec, uid):
         init = _start_init(spec, command, lifeline)
-    helpers: tuple[int, ...] = (init,)
-    if network is not None:
-        helpers = (init, network.slirp)
-    elif spec.network:
-        slirp, handles = _connect(spec, f"/proc/{init}/ns/net", lifeline)
-        helpers = (init, slirp)
-        if handles:
-            _send_to_parent(lifeline, b"\0", handles)
-    _announce_network(spec.config.get("annotations", {}), init)
+    helpers = (init, _connect(spec, init, lifeline)) if spec.network else (init,)
+    if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
+        links.hand_over(annotation, init)
     _check_command(command, init, "in the image" if spec.image else "on the node")
     _wait_for_exec(init)
     for pid in (*helpers, 0):
@@ -148,15 +127,6 @@ def launch(
     process = linux.memory_file(json.dumps(process_config(spec.config, command)))
     arguments = ("exec", "--detach", "--process", f"/proc/{os.getpid()}/fd/{process}")
     return Started(_crun(spec, arguments, {}), (*helpers, *server_pids))
-
-
-def _announce_network(annotations: Mapping[str, str], init: int) -> None:
-    """Give the agent what it needs of a container's network, before the command can use it."""
-    if owner := annotations.get(veth.OWNER_ANNOTATION):
-        with open(f"/proc/{init}/ns/net", "rb") as file, reusable_network.entered(file.fileno()):
-            veth.record_owner(*json.loads(owner))
-    if annotation := annotations.get(links.ANNOTATION):
-        links.hand_over(annotation, init)
 
 
 def _start_server(
@@ -168,7 +138,7 @@ def _start_server(
     """
     channel, stdin = socket.socketpair()
     held, own_lifeline = (end.detach() for end in socket.socketpair())
-    _send_to_parent(lifeline, b"\0", [held])
+    _send_to_parent(lifeline, held)
     result = linux.memory_file()
     if (pid := os.fork()) == 0:
         try:
@@ -284,29 +254,18 @@ def _message(log_line: bytes) -> str:
     return message
 
 
-def _create_network(spec: ContainerSpec, lifeline: int) -> ExistingNetwork:
-    namespace = reusable_network.create_namespace(spec)
-    slirp, handles = _connect(spec, reusable_network.path_of(namespace), lifeline)
-    counters = reusable_network.read_counters(namespace)
-    _send_to_parent(lifeline, counters, [os.dup(namespace), *handles])
-    return ExistingNetwork(namespace, slirp)
-
-
-def _send_to_parent(lifeline: int, message: bytes, fds: Sequence[int]) -> None:
-    """Move descriptors into a lifeline. They stay open there until the parent closes its end."""
+def _send_to_parent(lifeline: int, fd: int) -> None:
+    """Move a descriptor into a lifeline. It stays open there until the parent closes its end."""
     with socket.socket(fileno=os.dup(lifeline)) as sender:
-        socket.send_fds(sender, [message], fds)
-    for fd in fds:
-        os.close(fd)
+        socket.send_fds(sender, [b"\0"], [fd])
+    os.close(fd)
 
 
-def _connect(spec: ContainerSpec, namespace: str, lifeline: int) -> tuple[int, list[int]]:
-    """Connect the network namespace at a path, enter it and restrict it.
-
-    Returns:
-        The PID of slirp4netns, and the descriptors that must stay open while the network is used.
-    """
-    annotation = spec.config.get("annotations", {}).get(veth.ANNOTATION)
+def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
+    """Connect the container's network, enter it and restrict it. Return the PID of slirp4netns."""
+    namespace = f"/proc/{init}/ns/net"
+    annotations = spec.config.get("annotations", {})
+    annotation = annotations.get(veth.ANNOTATION)
     veth_spec = veth.VethSpec.parse(annotation) if annotation else None
     link = veth.create(veth_spec, namespace) if veth_spec else None
     ready, ready_writer = os.pipe()
@@ -322,8 +281,10 @@ def _connect(spec: ContainerSpec, namespace: str, lifeline: int) -> tuple[int, l
         raise OSError(errno.EIO, f"cannot set up the network: {' '.join(text.split())}")
     if veth_spec and link:
         veth.configure(veth_spec, link)
-        return slirp, [link.owner.detach()]
-    return slirp, []
+        _send_to_parent(lifeline, link.owner.detach())
+    if owner := annotations.get(veth.OWNER_ANNOTATION):
+        veth.record_owner(*json.loads(owner))
+    return slirp
 
 
 def _spawn(argv: Sequence[str], streams: Mapping[int, int], blocked: Sequence[int] = ()) -> int:

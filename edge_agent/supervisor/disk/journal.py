@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from edge_agent.supervisor.domain.record import SupervisedRun
 from edge_agent.supervisor.spec import FencingToken, task_of
 
-SCHEMA: Final = 4
+SCHEMA: Final = 5
 SCHEMA_NAME: Final = "schema.json"
 LOG_NAME: Final = "journal.log"
 GROWTH_BYTES: Final = 4 << 20

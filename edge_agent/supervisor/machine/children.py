@@ -35,7 +35,6 @@ from edge_agent.supervisor.logs import LogWriter
 from edge_agent.supervisor.machine import members, memory, process, procfs, tmpdir
 from edge_agent.supervisor.machine.cgroup import MEMORY, PIDS, Backend, RunCgroup
 from edge_agent.supervisor.machine.members import RunIdentity
-from edge_agent.supervisor.machine.network_pool import NetworkPool, PooledNetwork, reuse_key
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from edge_agent.supervisor.machine.quota import DiskMeasurement, DiskMeter
 from edge_agent.supervisor.machine.throttle import TURN_NS, OutputThrottle
@@ -78,7 +77,6 @@ class RunProcess:
         """The init process of its sandbox, once the launcher has succeeded."""
         self._confines_processes = bool(spec.container and spec.container.confines_processes)
         self._has_mount_servers = bool(spec.container and spec.container.servers)
-        self.network: PooledNetwork | None = None
         self.is_killed = False
         """Whether its whole cgroup has been sent SIGKILL."""
         self.lifeline: int | None = None
@@ -101,13 +99,7 @@ class RunProcess:
         self.pid = started.pid
         self.reaped = False
         self.init = started.helpers[0]
-        if self.network is not None and self.network.slirp:
-            # A reused slirp4netns is a helper already, unless it has been reaped meanwhile.
-            self.helpers = (self.init, *self.helpers)
-            return
         self.helpers = started.helpers
-        if self.network is not None:
-            self.network.set_started(started.helpers[1])
 
     def on_helper_exit(self, pid: int) -> None:
         """End the sandbox if it loses a mount, which `glob` would take for an empty directory."""
@@ -165,7 +157,6 @@ class Children:
         self._unremoved: list[RunCgroup] = []
         self._memory_due_at: int | None = None
         self._throttle = OutputThrottle()
-        self.networks = NetworkPool()
 
     @contextmanager
     def contained(self, key: PlacementKey) -> Iterator[None]:
@@ -213,8 +204,6 @@ class Children:
             stage = "disk"
             child_run.meter = self._limit_disk(child_run, spec)
             stage = "fork"
-            if child_run.group is not None and (network_key := reuse_key(spec)):
-                child_run.network = self.networks.take(network_key, self._clock())
             if spec.tmp_link is not None:
                 short = tmpdir.create_link(mark, spec.tmp_link)
                 spec = spec._replace(env={"TMPDIR": short, **spec.env})
@@ -260,9 +249,7 @@ class Children:
         child_run.streams = dict(zip(pipes, child_run.logs, strict=True))
         self._sample_if_unlimited(child_run)
         self._runs[child_run.key] = child_run
-        if child_run.network is not None and child_run.network.slirp:
-            child_run.helpers = (child_run.network.slirp,)
-        self._by_pid |= dict.fromkeys((child.pid, *child_run.helpers), child_run)
+        self._by_pid[child.pid] = child_run
         if child.lifeline is None:  # A launcher's result is read when it exits.
             self._watch(child.error_fd, partial(self._read_exec_result, child_run))
         self._watch_output(child_run)
@@ -278,7 +265,6 @@ class Children:
             join=child_run.group.join_paths() if child_run.group else (),
             processes=None if capped is None or user == 0 else capped + procfs.threads_of(user),
             open_files=self._task_open_files,
-            network=child_run.network.source if child_run.network else None,
         )
 
     @property
@@ -295,7 +281,6 @@ class Children:
 
         A new controller would not count the memory that they already have.
         """
-        self.networks.close()
         if self._backend is not None:
             self._backend.suspend()
         for child_run in self._runs.values():
@@ -303,7 +288,6 @@ class Children:
 
     def resume(self) -> None:
         """Restore the cgroups, because an agent has connected."""
-        self.networks.open()
         if self._backend is not None:
             self._backend.resume()
 
@@ -348,7 +332,6 @@ class Children:
                 return exits
             child_run = self._by_pid.pop(pid, None)
             if child_run is None:
-                self.networks.on_reaped(pid)
                 continue
             if pid != child_run.pid:
                 with self.contained(child_run.key):
@@ -441,12 +424,10 @@ class Children:
         return samples
 
     def next_due(self) -> int | None:
-        """Return when a measurement is due, a paused run resumes or an idle network expires."""
+        """Return when a measurement is due or a paused run resumes."""
         intact = (each for each in self._runs.values() if not each.internal_error)
         due = [each.meter.due_at for each in intact if each.meter is not None]
-        due += filter(
-            None, (self._memory_due_at, self._throttle.next_due(), self.networks.next_due())
-        )
+        due += filter(None, (self._memory_due_at, self._throttle.next_due()))
         return min(due, default=None)
 
     def usage(self, key: PlacementKey) -> Usage:
@@ -538,12 +519,6 @@ class Children:
         """
         child_run = self._runs[key]
         child_run.read_egress()
-        if self._may_keep_network(child_run):
-            if child_run.init is not None and child_run.init in child_run.helpers:
-                os.kill(child_run.init, signal.SIGKILL)
-                return Swept(key, len(child_run.helpers), 0, None)
-            with self.contained(key):
-                self._offer_network(child_run)
         child_run.is_killed = True
         seen = set(child_run.group.kill()) if child_run.group else set()
         if child_run.group is None or (
@@ -569,23 +544,6 @@ class Children:
                 final = final._replace(internal_error=child_run.internal_error)
         return Swept(key, left, len(seen) if child_run.reaped else 0, final)
 
-    def _may_keep_network(self, child_run: RunProcess) -> bool:
-        """Return whether the task's processes have all exited, and have sent nothing out."""
-        if child_run.network is None or child_run.group is None or not child_run.is_confined:
-            return False
-        if child_run.is_killed or child_run.egress_bytes or not child_run.reaped:
-            return False
-        return set(child_run.group.pids()) <= set(child_run.helpers)
-
-    def _offer_network(self, child_run: RunProcess) -> None:
-        network, group = child_run.network, child_run.group
-        if network is None or group is None or child_run.helpers != (network.slirp,):
-            return
-        if self.networks.offer(network, group, self._clock()):
-            del self._by_pid[network.slirp]
-            child_run.helpers = ()
-            child_run.network = None
-
     def _drain(self, child_run: RunProcess, in_turns: bool) -> bool:
         """Copy the remaining output of an ended run. Return False if time ran out first."""
         until = self._clock() + TURN_NS
@@ -610,7 +568,7 @@ class Children:
         return FinalFacts(usage, stdout.offset, stderr.offset, disk.error)
 
     def _identities(self) -> list[RunIdentity]:
-        return [self.networks.identity, *(each.identity for each in self._runs.values())]
+        return [each.identity for each in self._runs.values()]
 
     def _others(self, child_run: RunProcess) -> list[RunIdentity]:
         return [each for each in self._identities() if each.mark != child_run.mark]
@@ -631,8 +589,6 @@ class Children:
         if child_run.error_fd is not None:
             self._unwatch(child_run.error_fd)
         child_run.close_lifeline()
-        if child_run.network is not None:
-            child_run.network.close()
         if child_run.meter is not None:
             child_run.meter.close()
             child_run.meter = None  # It refers to the run, and a cycle would keep both in memory.

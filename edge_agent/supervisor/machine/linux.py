@@ -118,12 +118,7 @@ def unshare_mounts() -> None:
 def enter_namespace(path: str) -> None:
     """Move this process into the namespace of a file in /proc/PID/ns."""
     with open(path, "rb") as file:
-        set_namespace(file.fileno())
-
-
-def set_namespace(fd: int) -> None:
-    """Move this process into the namespace of a descriptor."""
-    _check(_LIBC.setns(fd, 0), "setns")
+        _check(_LIBC.setns(file.fileno(), 0), "setns")
 
 
 def mount(kind: str, target: str, options: str) -> None:

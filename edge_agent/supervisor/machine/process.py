@@ -19,7 +19,6 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple, NoReturn
 
 from edge_agent.supervisor.container import launcher
-from edge_agent.supervisor.container.reusable_network import NetworkSource
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux, programs
 from edge_agent.supervisor.machine.procfs import MARK_LIMIT, MARK_VARIABLE
@@ -45,7 +44,6 @@ class LaunchPlan(NamedTuple):
     """RLIMIT_NPROC, set if there is no pids controller and the user is not root."""
     open_files: int
     """Default soft RLIMIT_NOFILE of a task. The supervisor's own limit is higher."""
-    network: NetworkSource | None = None
 
 
 class Child(NamedTuple):
@@ -72,7 +70,6 @@ class ExecPlan(NamedTuple):
     umask: int
     command: launcher.ContainerCommand
     cpus: tuple[int, ...] = ()
-    network: NetworkSource | None = None
 
 
 def build_exec_plan(plan: LaunchPlan) -> ExecPlan:
@@ -94,7 +91,6 @@ def build_exec_plan(plan: LaunchPlan) -> ExecPlan:
         umask=0o077 if spec.uid is not None else 0o022,
         command=launcher.ContainerCommand(spec.argv, environment, spec.cwd),
         cpus=spec.cpus,
-        network=plan.network,
     )
 
 
@@ -250,9 +246,7 @@ def _launch(exec_plan: ExecPlan, container: ContainerSpec, lifeline: int) -> lau
 
     container.config["mounts"] += launcher.cgroup_mounts(map(os.path.dirname, exec_plan.join))
     command, uid = exec_plan.command, exec_plan.uid
-    return launcher.launch(
-        container, command, uid=uid, lifeline=lifeline, join=join, network=exec_plan.network
-    )
+    return launcher.launch(container, command, uid=uid, lifeline=lifeline, join=join)
 
 
 def _execute(exec_plan: ExecPlan, supervisor: int, stage: list[str]) -> NoReturn:

@@ -18,7 +18,7 @@ from federation.domain.copies.holdings import (
 )
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
-from federation.domain.tasks.lifecycle import needs_duplicate, spec_of
+from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
@@ -72,8 +72,8 @@ class CopyFallback:
         if best is None:
             return 0
         is_current = best.position == (ref.token, ref.step)
-        needs_run = task.state is TaskState.PENDING or needs_duplicate(task)
-        if not needs_run and (not is_current or region in task.regions):
+        needs_run = task.state is TaskState.PENDING
+        if not needs_run and (not is_current or region == task.region):
             return 0
         since_ns = self._fleet.unreachable_since(region)
         if since_ns is None:

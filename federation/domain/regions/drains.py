@@ -247,8 +247,7 @@ class RegionDrains:
         # A checkpoint section makes `move` the default, but is no consent to an eviction.
         tolerance = spec_of(task).tolerance
         may_move = tolerance.interruptible or tolerance.on_disconnect is OnDisconnect.MOVE
-        run = task.run_at(drain.region)
-        assert run is not None, "a task at a region has a run there"
+        run = task.runs[-1]
         return is_overdue or may_move or LIVE_STATE[run.state] is TaskState.ASSIGNED
 
     def _running(self, region: str | None = None) -> list[RegionDrain]:
@@ -288,8 +287,7 @@ def newest_first(drains: Iterable[RegionDrain]) -> list[RegionDrain]:
 
 
 def _eviction(task: Task, drain: RegionDrain, now_ms: int) -> CancelRun:
-    run = task.run_at(drain.region)
-    assert run is not None, "a task at a region has a run there"
+    run = task.runs[-1]
     reason = f"{drain.region} is being drained: {drain.reason}"
     cancel = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=reason, evict=True)
     if drain.immediate:

@@ -18,7 +18,6 @@ from federation.domain.restore.region_resync import RegionResync
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
-from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
@@ -42,7 +41,6 @@ class InventoryReconciler:
         registry: RegionRegistry,
         tasks: TaskStore,
         runs: RunTracker,
-        enqueuer: Enqueuer,
         resync: ResyncTracker,
         region_resync: RegionResync,
         *,
@@ -54,7 +52,6 @@ class InventoryReconciler:
         self._registry = registry
         self._tasks = tasks
         self._runs = runs
-        self._enqueuer = enqueuer
         self._resync = resync
         self._region_resync = region_resync
         self._resend = resend
@@ -133,8 +130,7 @@ class InventoryReconciler:
         missing_before, self._missing_since[region] = self._missing_since.get(region, {}), {}
         for task_id in self._tasks.ids_at(region):
             task = self._tasks.live[task_id]
-            run = task.run_at(region)
-            assert run is not None, "a task at a region has a run there"
+            run = task.runs[-1]
             entry = entries.pop(str(task.name), None)
             if entry is not None and entry.token.epoch == run.token.epoch:
                 self._on_listed(task, run, entry)
@@ -154,25 +150,23 @@ class InventoryReconciler:
 
     def _on_listed(self, task: Task, run: Run, entry: InventoryEntry) -> None:
         if task.state is TaskState.CANCELLING:
-            send_cancel(self._effects, task, run.region)
+            send_cancel(self._effects, task)
             return
         send_idle_timeout(self._effects, task)
         if entry.state is not run.state or entry.token != run.token:
             self._resend(task, run)
-        is_unknown = task.state is TaskState.UNKNOWN and run is task.run
-        if is_unknown and entry.state is not RunState.ENDED:
+        if task.state is TaskState.UNKNOWN and entry.state is not RunState.ENDED:
             after = lifecycle.confirm_run(task, entry.state, self._effects.now.utc_ms)
             self._tasks.update(task, after, "RECONNECTED", actor=task.region)
-        self._enqueuer.enqueue_duplicate_if_due(self._tasks.live[task.id])
 
     def _on_unlisted(self, task: Task, run: Run, missing_before: Mapping[str, int]) -> None:
         """Handle a run that the region lacks. Regions commit before they accept an assignment."""
         if task.state is TaskState.CANCELLING:
-            send_cancel(self._effects, task, run.region)
+            send_cancel(self._effects, task)
         elif run.state is RunState.ASSIGNED:
             self._runs.on_assignment_missing(task, run)
             self._resend(task, run)
-        elif run is task.run:
+        else:
             since_ns = missing_before.get(task.id, self._effects.now.boot_ns)
             self._missing_since[task.region][task.id] = since_ns
             self._on_missing(task, since_ns)
@@ -188,7 +182,6 @@ class InventoryReconciler:
         if task.state is not TaskState.UNKNOWN:
             after = lifecycle.transition(task, TaskState.UNKNOWN, now.utc_ms)
             self._tasks.update(task, after, "MISSING", message)
-            self._enqueuer.enqueue_duplicate_if_due(after)
             return
         missing_ms = (now.boot_ns - since_ns) // NS_PER_MS
         lease_ms = max(self._timing.lease_ms, self._registry.records[task.region].lease_ms)

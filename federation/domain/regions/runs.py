@@ -13,7 +13,6 @@ from federation.domain.routing.router import Router
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
 from federation.domain.tasks.billing.ledger import ReservationLedger
-from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.recovery import (
     choose_recovery,
     explain_end,
@@ -61,14 +60,12 @@ class RunTracker:
         tasks: TaskStore,
         ledger: ReservationLedger,
         router: Router,
-        enqueuer: Enqueuer,
         resync: ResyncTracker,
     ) -> None:
         self._effects = effects
         self._tasks = tasks
         self._ledger = ledger
         self._router = router
-        self._enqueuer = enqueuer
         self._resync = resync
         self._newest: dict[str, dict[str, tuple[Token, int]]] = {}
         """The token and revision of the newest update in this session, by region and task ID."""
@@ -85,11 +82,10 @@ class RunTracker:
         (task, run), now = current, self._effects.now
         if run.state is not RunState.ASSIGNED and task.state is not TaskState.CANCELLING:
             return  # The region accepted the run earlier and rejects only the repetition.
-        primary = lifecycle.with_primary_run(task, run)
         reason = shortened(ack.reason, MAX_NAME_BYTES)
         message = shortened(ack.message, MAX_MESSAGE_BYTES)
         failure = _FAILING_REJECTIONS.get(ack.reason)
-        after = lifecycle.reject_run(primary, reason, message, failure, now.utc_ms)
+        after = lifecycle.reject_run(task, reason, message, failure, now.utc_ms)
         if ack.reason in _PERMANENT_REJECTIONS and not after.is_final:
             after = lifecycle.exclude_region(after, region)
         if failure and after.state is TaskState.PENDING and self._is_final_refusal(after):
@@ -151,19 +147,15 @@ class RunTracker:
         if update.state is RunState.ENDED:
             self._on_end(task, run, update)
             return
-        is_primary = run is task.run
-        apply = lifecycle.apply_update if is_primary else lifecycle.apply_duplicate_update
-        after = apply(task, update, self._effects.now.utc_ms)
-        if after.run_at(region) == run and after.state is task.state:
-            self._enqueuer.enqueue_duplicate_if_due(task)
+        after = lifecycle.apply_update(task, update, self._effects.now.utc_ms)
+        if after.run == run and after.state is task.state:
             return
         retries = explain_retries(task, run, update)
         reason = "RECOVERY" if retries else update.state.value
         self._tasks.update(task, after, reason, retries or update.message, actor=region)
         if task.state is TaskState.CANCELLING:
-            send_cancel(self._effects, after, region)
-        elif is_primary:
-            self._enqueuer.enqueue_duplicate_if_due(after)
+            send_cancel(self._effects, after)
+        else:
             send_idle_timeout(self._effects, after)
 
     def _without_forged_checkpoint(self, task: Task, update: RunUpdate) -> RunUpdate:
@@ -204,16 +196,16 @@ class RunTracker:
         return (task, run) if run is not None and run.token.epoch == epoch else None
 
     def _on_end(self, task: Task, run: Run, update: RunUpdate) -> None:
-        """Apply the end of a run. If that ends the task, stop its other run."""
+        """Apply the end of a run. Settle its grant, and let its region close it."""
         region, now_ms = run.region, self._effects.now.utc_ms
-        primary = self._resync.with_lost_cancel(lifecycle.with_primary_run(task, run), update)
-        recovery = choose_recovery(primary, update, self._router, self._effects.now)
-        after = lifecycle.end_run(primary, update, recovery, now_ms)
+        ending = self._resync.with_lost_cancel(task, update)
+        recovery = choose_recovery(ending, update, self._router, self._effects.now)
+        after = lifecycle.end_run(ending, update, recovery, now_ms)
         is_refusal = _has_failed_to_start(run, update)
         if is_refusal and after.state is TaskState.HELD and not self._is_final_refusal(after):
             # One broken region must not use up the attempts of a task that another could run.
             update = changed(update, outcome=Outcome.REJECTED, placements=1, failures=())
-            after = lifecycle.end_run(primary, update, recovery, now_ms)
+            after = lifecycle.end_run(ending, update, recovery, now_ms)
         if update.outcome is Outcome.REJECTED and not after.is_final:
             after = lifecycle.exclude_region(after, region)
         texts = explain_retries(task, run, update), explain_end(run, update, recovery, after)
@@ -225,20 +217,12 @@ class RunTracker:
             if shortfall is not None and shortfall.final:
                 reason, detail = "BUDGET_EXHAUSTED", shortfall.message
                 after = lifecycle.fail_for_budget(after, detail, now_ms)
-        assert after.run is not None, "a task keeps its ended run"
-        assert not after.is_final or after.run.n == run.n, "the result comes from the ended run"
-        others = (task.run_at(r) for r in task.regions if r != region and after.is_final)
-        superseded = [other for other in others if other is not None]
-        notes = [f"run {other.n} at {other.region} is superseded" for other in superseded]
-        message = "; ".join(text for text in (detail, *notes) if text)
-        self._tasks.update(task, after, reason, message, actor=region)
+        self._tasks.update(task, after, reason, detail, actor=region)
         if is_refusal or update.outcome is Outcome.REJECTED:
             self._record_refusal(after, region, update.failure_class or Outcome.REJECTED)
         elif _is_repeated_early_stop(after, now_ms):
             self._record_refusal(after, region, reason)
         self._effects.send(region, RunClosed(task=update.task, token=update.token))
-        for other in superseded:
-            self.stop_stale_run(other.region, update.task, other.token, other.state)
 
     def _is_out_of_order(self, region: str, task_id: str, update: RunUpdate) -> bool:
         """Record an update's position, and return whether a newer one has already arrived."""

@@ -4,9 +4,8 @@ After `unknown_after_ms` their tasks become UNKNOWN. What follows depends on `on
 
     stay        nothing, until the region reconnects or the run is fenced
     move        reschedule, once `move_after` has passed and every lease of the region has expired
-    duplicate   start a second run in another region
 
-The circuit breaker can delay both kinds of rescheduling. A move can also wait for a destination
+The circuit breaker can delay a move. A move can also wait for a destination
 (`federation.domain.tasks.destinations`).
 """
 
@@ -16,7 +15,6 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.destinations import MoveDestinations
-from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.fence import fence_advice
 from federation.domain.tasks.lifecycle import is_movable
 from federation.domain.tasks.store import TaskStore
@@ -46,7 +44,6 @@ class UnreachableRegions:
         timing: Timing,
         fleet: Fleet,
         tasks: TaskStore,
-        enqueuer: Enqueuer,
         destinations: MoveDestinations,
         may_reschedule: Callable[[int], bool],
     ) -> None:
@@ -54,7 +51,6 @@ class UnreachableRegions:
         self._timing = timing
         self._fleet = fleet
         self._tasks = tasks
-        self._enqueuer = enqueuer
         self._destinations = destinations
         self._may_reschedule = may_reschedule
         self._next_check_ns: dict[str, int] = {}
@@ -85,7 +81,7 @@ class UnreachableRegions:
             self._recheck(region)
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
-        """Check a region again if a task's primary run is now there, or was UNKNOWN."""
+        """Check a region again if a task's run is now there, or was UNKNOWN."""
         if before is None or after.is_final or after.region not in self._next_check_ns:
             return
         if after.region != before.region or before.state is TaskState.UNKNOWN:
@@ -96,9 +92,9 @@ class UnreachableRegions:
         return {region: self._fleet.lease_expiry_ns(region) for region in self._next_check_ns}
 
     def count_due(self) -> int:
-        """Return the number of runs that are due to be rescheduled or duplicated."""
+        """Return the number of runs that are due to be rescheduled."""
         return sum(
-            self._is_move_due(task) or self._enqueuer.is_duplicate_due(task)
+            self._is_move_due(task)
             for region in self._next_check_ns
             for task in self._tasks_at(region)
         )
@@ -120,12 +116,8 @@ class UnreachableRegions:
         if member is not None and not member.is_unknown:
             self._fleet.update(member, is_unknown=True)
         for task_id in self._tasks.ids_at(region):
-            task = self._tasks.live[task_id]
-            if task.region == region:  # A duplicate run does not affect the task's state.
-                self._check_task(task)
+            self._check_task(self._tasks.live[task_id])
         tasks = self._tasks_at(region)
-        if any(self._enqueuer.is_duplicate_due(task) for task in tasks):
-            return now_ns + _RECHECK_NS
         move_times = (reschedule_at_ns(t, self._fleet, now_ns) for t in tasks if is_movable(t))
         return max(min(move_times, default=_NEVER), now_ns + _RECHECK_NS)
 
@@ -138,7 +130,6 @@ class UnreachableRegions:
                 message += f". The task waits for it. {fence_advice(task)}."
             self._tasks.update(task, after, "UNREACHABLE", message)
             task = after
-        self._enqueuer.enqueue_duplicate_if_due(task)
         if self._is_move_due(task) and self._may_reschedule(now.boot_ns):
             message = f"{task.region} was unreachable until its lease expired"
             self._tasks.update(task, lifecycle.lose_run(task, now.utc_ms, message), "LOST")
@@ -178,6 +169,5 @@ def describe_policy(spec: TaskSpec, timing: Timing) -> str:
     actions = {
         OnDisconnect.STAY: "the task waits for it",
         OnDisconnect.MOVE: f"the task moves within about {after}",
-        OnDisconnect.DUPLICATE: "a second run starts",
     }
     return f"If its node or region is unreachable, {actions[policy]} (on_disconnect: {policy})."

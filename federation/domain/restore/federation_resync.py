@@ -101,5 +101,5 @@ class FederationResync:
         after = lifecycle.adopt_run(task, run, self._effects.now.utc_ms)
         message = "assigned after the restored backup was taken"
         self._tasks.update(task, after, "RESYNCED", message, actor=region)
-        for old in filter(None, map(task.run_at, task.regions)):
+        if (old := task.live_run) is not None:
             self._runs.stop_stale_run(old.region, str(task.name), old.token, old.state)

@@ -5,8 +5,7 @@ before its first inventory, each region is asked for all its runs; `federation_r
 them. Until every region has answered:
 
 - A task from the backup is not assigned, because it may be running or finished anywhere. A task
-  with `on_disconnect: move` or `duplicate` waits for unreachable regions only until their leases
-  have expired.
+  with `on_disconnect: move` waits for unreachable regions only until their leases have expired.
 - No run of an earlier generation may start, because it may already have a successor.
 """
 

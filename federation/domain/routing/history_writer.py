@@ -6,7 +6,6 @@ A crash loses the most recent changes. That is acceptable, because the history i
 from federation.domain.effects import EffectBuffer
 from federation.domain.routing.router import Router
 from intertie.base.interfaces import NS_PER_MS
-from intertie.base.values import changed
 from intertie.model.task import Task
 
 HISTORY = "history"
@@ -27,8 +26,6 @@ class HistoryWriter:
         """Record the outcome if the change has ended a run."""
         if before is None:
             return
-        if before.duplicate_run is not None and after.duplicate_run is None and not after.is_final:
-            after = changed(after, runs=after.runs[:-1])  # Make the ended run the primary one.
         run, previous = after.run, before.run
         had_ended = previous is not None and previous.outcome is not None
         if run is None or run.outcome is None or had_ended:

@@ -166,5 +166,4 @@ def _waits_in_region(task: Task) -> bool:
         task.state is TaskState.ASSIGNED
         and run is not None
         and run.state in (RunState.ASSIGNED, RunState.QUEUED)
-        and task.duplicate_run is None
     )

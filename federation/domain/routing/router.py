@@ -11,9 +11,6 @@ import numpy as np
 
 from federation.domain.regions.fleet import Fleet, FleetMember
 from federation.domain.routing import fitting, sampling
-from federation.domain.routing.duration import (
-    estimate_time,
-)
 from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.facts import DeviceQuota, RoutingInputs, no_quota
 from federation.domain.routing.filters import FilterInput, usual_price_check
@@ -27,7 +24,7 @@ from federation.domain.routing.off_peak import (
 )
 from federation.domain.routing.price_limit import PriceLimits
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.quote import Quote, quote, quote_class
+from federation.domain.routing.quote import quote_class
 from federation.domain.routing.refusals import RegionRefusals
 from federation.domain.routing.rejections import Rejections
 from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
@@ -375,20 +372,6 @@ class Router:
         members = (self._fleet.members[self.regions[row]] for row in rows)
         return StartTimes(scheduling_class, members, facts)
 
-    def quote_at(
-        self, scheduling_class: SchedulingClass, region: str, variant: int, now: Now
-    ) -> Quote:
-        """Return the expected cost of a variant at a region."""
-        facts = self.facts(now)
-        run_ms = estimate_time(scheduling_class.of_variant(variant), region, None, facts).run_ms
-        request, member = (
-            scheduling_class.requests[max(variant, 0)],
-            self._fleet.members.get(region),
-        )
-        classes = member.classes if member else ()
-        prices = facts.prices.of(region, scheduling_class.price_epoch)
-        return quote(request, prices, run_ms, classes, scheduling_class.priority)
-
     def _stored_candidates(
         self, rows: Sequence[int], ends: Sequence[float], picked: Sequence[int]
     ) -> tuple[Candidate, ...]:
@@ -485,7 +468,7 @@ class Router:
     # --- history ---
 
     def record_run(self, task: Task, now: Now) -> None:
-        """Add the ended primary run of a task to the history."""
+        """Add a task's last run, which has ended, to the history."""
         run, spec = task.run, task.spec
         if run is None or run.outcome is None or spec is None:
             return

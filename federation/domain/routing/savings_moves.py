@@ -149,7 +149,7 @@ class SavingsMoves:
             return "this run has not saved a checkpoint yet"
         if self.router.approval_error(task):
             return "its user was removed, so its next run needs a manager's consent"
-        if task.duplicate_run is not None or run.wait or not self.fleet.session_of(run.region):
+        if run.wait or not self.fleet.session_of(run.region):
             return "its node or region is unreachable"
         if len(task.runs) >= lifecycle.MAX_RUNS:
             return f"its progress is unknown after {lifecycle.MAX_RUNS} runs"

@@ -111,7 +111,6 @@ class Assigner:
         assert region not in task.excluded, (
             "the region is excluded (docs/internals/guarantees.md, I10)"
         )
-        assert region not in task.regions, "a duplicate run needs another region"
         if not self._may_assign(task, region):
             return False
         spec, now = spec_of(task), self._effects.now
@@ -236,23 +235,19 @@ class Assigner:
     def on_grant_read(self, event: GrantRead) -> None:
         """Complete a `resend`, unless the run has ended or been replaced in the meantime."""
         task = self._tasks.live.get(event.task)
-        if task is None:
-            return
-        runs = (task.run_at(region) for region in task.regions)
-        run = next((r for r in runs if r is not None and r.token.epoch == event.epoch), None)
-        if run is None:
+        run = task.live_run if task is not None else None
+        if task is None or run is None or run.token.epoch != event.epoch:
             return
         if reason := eviction_reason(task, run, self._router):
             # The region may never have received the assignment, which holds the task's payload.
             cancel = CancelRun(task=str(task.name), epoch=event.epoch, reason=reason)
             self._effects.send(run.region, changed(cancel, evict=True))
         elif self._is_resyncing(run.region) or task.state is not TaskState.CANCELLING:
-            primary, payer = lifecycle.with_primary_run(task, run), parse_grant(event.grant).payer
-            self._send(primary, "", event.grant, payer, last_seen_run(run))
+            self._send(task, "", event.grant, parse_grant(event.grant).payer, last_seen_run(run))
 
     def _wait_for_budget_or_fail(self, task: Task, shortfall: Shortfall) -> None:
         now = self._effects.now
-        if shortfall.final and task.state is TaskState.PENDING:
+        if shortfall.final:
             after = lifecycle.fail_for_budget(task, shortfall.message, now.utc_ms)
             self._tasks.update(task, after, "BUDGET_EXHAUSTED", shortfall.message)
             return
@@ -344,22 +339,19 @@ def send_idle_timeout(effects: EffectBuffer, task: Task) -> None:
         effects.send(run.region, message)
 
 
-def send_cancel(effects: EffectBuffer, task: Task, region: str) -> None:
-    """Ask a region to stop its run of a cancelled task. This is idempotent."""
-    run = task.run_at(region)
-    assert run is not None, "the task has no run at this region"
+def send_cancel(effects: EffectBuffer, task: Task) -> None:
+    """Ask its region to stop the run of a cancelled task. This is idempotent."""
+    run = task.live_run
+    assert run is not None, "the task has no run to cancel"
     cancel = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=task.cancel_reason)
-    effects.send(region, cancel)
+    effects.send(run.region, cancel)
 
 
 def _assigned_message(task: Task) -> str:
-    other = task.duplicate_run
     target = task.region
     if task.run is not None and (variant := variant_name(spec_of(task), task.run.variant)):
         target += f" as variant {variant}"
-    if other is None:
-        return f"to {target}"
-    return f"to {target}, alongside run {other.n} at {other.region}: the first result counts"
+    return f"to {target}"
 
 
 def _local_retries(task: Task) -> int:

@@ -101,7 +101,7 @@ class BlobUsage:
         return self._counts
 
     def on_task_change(self, before: Task | None, task: Task) -> None:
-        """Update the counts after a task was added, changed its regions, or ended."""
+        """Update the counts after a task was added, changed its region, or ended."""
         after = None if task.is_final else task
         if after is None and (payload := spec_of(task).payload) is not None:
             self._ended_payloads[payload.sha256] = task.ended_ms
@@ -109,12 +109,12 @@ class BlobUsage:
                 del self._ended_payloads[next(iter(self._ended_payloads))]
         if before is None or after is None:
             self._track_classified(task, is_live=after is not None)
-        elif before.regions == after.regions and not after.is_workspace:  # Its payload varies.
+        elif before.region == after.region and not after.is_workspace:  # Its payload varies.
             return
-        for region in _regions_of(after):
-            self._count_task(task, region, 1)
-        for region in _regions_of(before):
-            self._count_task(before or task, region, -1)
+        if after is not None:
+            self._count_task(after, after.region, 1)
+        if before is not None:
+            self._count_task(before, before.region, -1)
 
     def _count_task(self, task: Task, region: str, delta: int) -> None:
         if task.group or task.members is not None:
@@ -148,10 +148,6 @@ class BlobUsage:
         del regions[region]
         if not regions:
             del self._counts[sha256]
-
-
-def _regions_of(task: Task | None) -> tuple[str, ...]:
-    return () if task is None else task.regions or ("",)
 
 
 class BlobOwners:

@@ -155,7 +155,8 @@ def _with_producer(task: Task, upstream: Task) -> Task:
         if upstream.state is not TaskState.SUCCEEDED:
             producer = changed(producer, succeeded=status.succeeded, ended_ms=upstream.ended_ms)
     else:
-        producer = Producer(task=upstream.id, regions=upstream.regions, size=output_bytes(upstream))
+        regions = (upstream.region,) if upstream.region else ()
+        producer = Producer(task=upstream.id, regions=regions, size=output_bytes(upstream))
     producer = changed(producer, writers=output_writers(upstream))
     waits_for = tuple(id_ for id_ in task.waits_for if id_ != upstream.id)
     return changed(task, waits_for=waits_for, producers=(*task.producers, producer))

@@ -4,8 +4,6 @@ A PENDING task is queued at once, after a backoff if it came back from a region,
 if the store was restored. It first waits for its upstream tasks and for its turn in its array, and
 while its checkpoint is unavailable (see `checkpoint_waits.py`) or a task that it connects to is not
 running (see `links.py`). It also waits while an input is unreachable (see `copies/inputs.py`).
-A task with `on_disconnect: duplicate` is also queued while its only run is unreachable
-(see `duplicates.py`).
 """
 
 import random
@@ -19,8 +17,7 @@ from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
-from federation.domain.tasks.deadlines import Deadlines, is_past_deadline
-from federation.domain.tasks.duplicates import duplicate_class
+from federation.domain.tasks.deadlines import Deadlines
 from federation.domain.tasks.held_tasks import format_hold
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.provenance import missing_consent_error
@@ -42,7 +39,6 @@ _INPUT_BACKOFF_MS = 2_500
 class Enqueuer:
     """Adds tasks to the queue and removes them as tasks and regions change.
 
-    `may_reschedule` takes the time (boot_ns) and asks the circuit breaker for one more run.
     `awaits_turn` returns whether a member of an array must wait for other members.
     """
 
@@ -56,7 +52,6 @@ class Enqueuer:
         deadlines: Deadlines,
         resync: ResyncTracker,
         checkpoints: CheckpointWaits,
-        may_reschedule: Callable[[int], bool],
         awaits_turn: Callable[[Task], bool],
         links: TaskLinks,
         spread: RegionSpread,
@@ -70,7 +65,6 @@ class Enqueuer:
         self._deadlines = deadlines
         self._resync = resync
         self._checkpoints = checkpoints
-        self._may_reschedule = may_reschedule
         self._awaits_turn = awaits_turn
         self._links = links
         self._spread = spread
@@ -112,7 +106,6 @@ class Enqueuer:
             task = self._tasks.live[task_id]
             self._queue.remove(task_id)
             self._enqueue_if_pending(task)
-            self.enqueue_duplicate_if_due(task)
 
     def on_summary(self, summary: Summary) -> None:
         """Requeue the tasks of the users that a region has just banned."""
@@ -140,20 +133,6 @@ class Enqueuer:
         """Requeue a task that waits for cheaper or greener hours, because a tariff has changed."""
         if self._queue.delay_reason(task.id) is WaitReason.OFF_PEAK:
             self.requeue(task.id)
-
-    def is_duplicate_due(self, task: Task) -> bool:
-        """Return whether a task needs a second run, still has time, and is not queued yet."""
-        return (
-            lifecycle.needs_duplicate(task)
-            and not is_past_deadline(task, self._effects.now.utc_ms)
-            and task.id not in self._queue
-        )
-
-    def enqueue_duplicate_if_due(self, task: Task) -> None:
-        """Queue a task for a second run if that is due and the circuit breaker allows it."""
-        now = self._effects.now
-        if self.is_duplicate_due(task) and self._may_reschedule(now.boot_ns):
-            self._enqueue(task, duplicate_class(task, self._router, now))
 
     def release(self, task: Task) -> None:
         """Queue a pending task, unless it is an array or must wait for other tasks."""
@@ -235,13 +214,11 @@ class Enqueuer:
 
 def _keeps_waiting(before: Task, after: Task) -> bool:
     """Return whether a change leaves the task's place in the queue as it is."""
-    if after.state is not before.state or after.excluded != before.excluded:
+    if before.state is not TaskState.PENDING or after.state is not TaskState.PENDING:
         return False
     if before.waits_for and not after.waits_for:
         return False
-    if after.state is TaskState.PENDING and _start_of(before) != _start_of(after):
-        return False
-    return after.state is TaskState.PENDING or lifecycle.needs_duplicate(after)
+    return before.excluded == after.excluded and _start_of(before) == _start_of(after)
 
 
 def _was_reclaimed(task: Task) -> bool:

@@ -100,8 +100,6 @@ class Explainer:
         if task.state is TaskState.PENDING:
             return self._arrays.wait_of(task) or self._queue.wait_of(task.id)
         run = task.run
-        if run is not None and (task.duplicate_run is not None or task.id in self._queue):
-            return self._duplicate_wait(task, run)
         if run is not None and run.wait is not None and task.state in _ACTIVE:
             return _with_fence_advice(task, run.wait)
         if run is not None and task.state in _ACTIVE and run.state is RunState.STOPPING:
@@ -175,30 +173,6 @@ class Explainer:
             changed_inputs=changed_inputs(
                 decision, self._fleet.members, self._router.input_revisions()
             ),
-        )
-
-    def _duplicate_wait(self, task: Task, run: Run) -> Wait:
-        """Describe a task that has two runs, or that is queued for its second."""
-        other = task.duplicate_run
-        if other is None:
-            queued = self._queue.wait_of(task.id)
-            why = f" ({queued.detail})" if queued is not None and queued.detail else ""
-            return Wait(
-                reason=WaitReason.STALE,
-                detail=f"run {run.n} at {run.region} is unreachable and may still be running",
-                since_ms=task.updated_ms,
-                next=f"a second run starts elsewhere{why} unless the first reconnects; "
-                "the first result counts",
-                next_ms=queued.next_ms if queued is not None else 0,
-            )
-        if task.state is TaskState.CANCELLING:
-            return self._cancelling_wait(task)
-        return Wait(
-            reason=WaitReason.STALE,
-            detail=f"runs {other.n} at {other.region} and {run.n} at {run.region} "
-            "may both be running",
-            since_ms=run.assigned_ms,
-            next="the first result counts, and ends the other run",
         )
 
     def _cancelling_wait(self, task: Task) -> Wait:

@@ -50,7 +50,7 @@ class RunFences:
             self.ledger.settle_fenced(record.id)
 
     def fence(self, task: Task, event: FenceRun) -> Task:
-        """End the primary run as lost, and return the task. Raises WRONG_STATE.
+        """End the current run as lost, and return the task. Raises WRONG_STATE.
 
         If runs that a user has fenced are still billable, an administrator's request settles only
         those. It says nothing about their replacement, and the task may have ended.
@@ -88,7 +88,7 @@ class RunFences:
         return after
 
     def _check(self, task: Task, *, by_user: bool) -> IntertieError | None:
-        """Return why the task's primary run may not be fenced, or None."""
+        """Return why the task's current run may not be fenced, or None."""
         run = task.run
         if task.is_final or not task.region or run is None or run.state is RunState.ENDED:
             return error(
@@ -125,7 +125,7 @@ class RunFences:
 
 
 def is_run_unreachable(task: Task) -> bool:
-    """Return whether the region or a node of the primary run is unreachable."""
+    """Return whether the region or a node of the current run is unreachable."""
     return task.state is TaskState.UNKNOWN or _is_node_unreachable(task)
 
 

@@ -1,8 +1,7 @@
 """Task transitions: pure functions that take a task and an event, and return the changed task.
 
 `TaskStore.update` stores the result. `intertie.model.states` lists the allowed transitions. A
-task's last run is its primary run, which determines its state and region. With `on_disconnect:
-duplicate`, the run before it may also be live.
+task's last run is its current run, which determines its state and region.
 """
 
 from federation.domain.tasks import held_tasks
@@ -64,10 +63,10 @@ def is_movable(task: Task) -> bool:
 
 
 def is_fetching_checkpoint(task: Task) -> bool:
-    """Return whether the task's only run waits in a region for its checkpoint to arrive."""
+    """Return whether the task's run waits in a region for its checkpoint to arrive."""
     wait = task.run.wait if task.run is not None else None
     is_fetching = wait is not None and wait.reason is WaitReason.CHECKPOINT
-    return is_fetching and task.state is TaskState.ASSIGNED and task.duplicate_run is None
+    return is_fetching and task.state is TaskState.ASSIGNED
 
 
 def is_moving_soon(task: Task) -> bool:
@@ -107,23 +106,19 @@ def transition(task: Task, state: TaskState, now_ms: int, **changes: object) -> 
 def _with_late_writers(task: Task) -> Task:
     """Record that a live run may get another run's new checkpoint, if it is assigned again."""
     ref = task.checkpoint
-    runs = list(task.runs)
-    for i, run in enumerate(runs):
-        if ref is not None and run.state is not RunState.ENDED and run.n != ref.token.epoch.n:
-            writers = sorted({*run.inherited_writers, *task.writers})
-            runs[i] = changed(run, inherited_writers=tuple(writers))
-    return changed(task, runs=tuple(runs))
+    run = task.live_run
+    if ref is None or run is None or run.n == ref.token.epoch.n:
+        return task
+    writers = tuple(sorted({*run.inherited_writers, *task.writers}))
+    return changed(task, runs=(*task.runs[:-1], changed(run, inherited_writers=writers)))
 
 
 def assign(
     task: Task, region: str, jurisdiction: str, variant: int, now_ms: int, generation: int = 1
 ) -> Task:
     """Add a run with the next epoch. The result must be committed before the run is sent."""
-    if task.state is not TaskState.PENDING:
-        assert needs_duplicate(task), "only a pending task or a duplicate can be assigned"
-    elif task.run is not None:
-        assert task.run.state is RunState.ENDED, "the previous run has not ended"
-    assert task.duplicate_run is None, "a task has at most two live runs"
+    assert task.state is TaskState.PENDING, "only a pending task can be assigned"
+    assert task.live_run is None, "the previous run has not ended"
     epoch = task.epoch.next()
     if generation > epoch.generation:  # Exceed every epoch issued before a restore.
         epoch = Epoch(generation, epoch.n)
@@ -155,7 +150,8 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
     assert run.token.epoch > task.epoch, "epochs must increase (I5)"
     if task.state is TaskState.HELD:
         task = retry(task, now_ms)
-    run = changed(run, inherited_writers=tuple(sorted({*task.writers, *task.regions})))
+    writers = {*task.writers, task.region} if task.region else task.writers
+    run = changed(run, inherited_writers=tuple(sorted(writers)))
     superseded = {
         "state": RunState.ENDED,
         "outcome": Outcome.SUPERSEDED,
@@ -175,8 +171,8 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
         region=run.region,
         waits_for=(),  # It was assigned, so they had succeeded.
         runs=(*_kept_runs(task, tuple(runs)), run),
-        # The superseded runs may have been preempted, which uses no attempt.
-        attempts=task.attempts + 1 - len(task.regions),
+        # A superseded run may have been preempted, which uses no attempt.
+        attempts=task.attempts if task.region else task.attempts + 1,
     )
 
 
@@ -199,19 +195,19 @@ def give_up_checkpoint(task: Task, now_ms: int) -> Task:
 
 
 def with_grant(task: Task, grant_sha256: str, max_share: int = 0) -> Task:
-    """Set the grant digest of the primary run, and the share of a device that it may occupy."""
-    run = changed(_primary_run(task), grant_sha256=grant_sha256, max_share=max_share)
+    """Set the grant digest of the current run, and the share of a device that it may occupy."""
+    run = changed(_current_run(task), grant_sha256=grant_sha256, max_share=max_share)
     return changed(task, runs=(*task.runs[:-1], run))
 
 
 def with_decision(task: Task, decision: str) -> Task:
-    """Set the ID of the routing decision of the primary run."""
-    return changed(task, runs=(*task.runs[:-1], changed(_primary_run(task), decision=decision)))
+    """Set the ID of the routing decision of the current run."""
+    return changed(task, runs=(*task.runs[:-1], changed(_current_run(task), decision=decision)))
 
 
 def mark_unreachable(task: Task, region_seen_ms: int, now_ms: int) -> Task:
     """Make a task UNKNOWN. `region_seen_ms` is the time of its region's last message, or 0."""
-    run = _primary_run(task)
+    run = _current_run(task)
     saved_ms = run.checkpoint.committed_ms if run.checkpoint is not None else 0
     seen_ms = max(region_seen_ms, run.assigned_ms, run.started_ms, saved_ms)
     runs = (*task.runs[:-1], changed(run, seen_ms=min(seen_ms, now_ms)))
@@ -221,13 +217,13 @@ def mark_unreachable(task: Task, region_seen_ms: int, now_ms: int) -> Task:
 def confirm_run(task: Task, state: RunState, now_ms: int) -> Task:
     """Resolve an UNKNOWN task whose run appears as live in its region's inventory."""
     assert task.state is TaskState.UNKNOWN, "the task is not UNKNOWN"
-    runs = (*task.runs[:-1], changed(_primary_run(task), seen_ms=0))
+    runs = (*task.runs[:-1], changed(_current_run(task), seen_ms=0))
     return transition(task, LIVE_STATE[state], now_ms, runs=runs)
 
 
 def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
-    """Apply an update of the primary run that does not end it."""
-    run = _merge_update(_primary_run(task), update)
+    """Apply an update of the current run that does not end it."""
+    run = _merge_update(_current_run(task), update)
     state = task.state if task.state is TaskState.CANCELLING else LIVE_STATE[update.state]
     return transition(
         task,
@@ -239,20 +235,11 @@ def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
     )
 
 
-def apply_duplicate_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
-    """Apply an update of the other live run. The task's state and region do not change."""
-    assert task.duplicate_run is not None, "the task has no second live run"
-    runs = (*task.runs[:-2], _merge_update(task.duplicate_run, update), task.runs[-1])
-    return transition(
-        task, task.state, now_ms, runs=runs, checkpoint=_newest_checkpoint(task, update, now_ms)
-    )
-
-
 def end_run(task: Task, update: RunUpdate, recovery: Recovery, now_ms: int) -> Task:
-    """End the primary run. The task becomes final, waits again, or continues with its other run."""
+    """End the current run. The task becomes final, is held, or waits for another run."""
     assert update.state is RunState.ENDED, "the update does not end the run"
     assert update.outcome is not None, "an ended run has an outcome"
-    run = _merge_update(_primary_run(task), update)
+    run = _merge_update(_current_run(task), update)
     # Each placement inside the region is an attempt; the first was counted with the assignment.
     # The region chooses the number, so it is capped to keep the sum within the API's 32 bits.
     local_retries = min(max(0, update.placements - 1), MAX_ATTEMPTS)
@@ -277,8 +264,8 @@ def end_run(task: Task, update: RunUpdate, recovery: Recovery, now_ms: int) -> T
 
 
 def lose_run(task: Task, now_ms: int, message: str, attestation: Attestation | None = None) -> Task:
-    """End the primary run as LOST, after its leases have expired or it was force-fenced."""
-    before = _primary_run(task)
+    """End the current run as LOST, after its leases have expired or it was force-fenced."""
+    before = _current_run(task)
     assert before.state is not RunState.ENDED, "a run that ended cannot be lost"
     failure = Failure(
         node=before.node, outcome=Outcome.LOST, message=message, region=before.region, run=before.n
@@ -319,10 +306,10 @@ def _with_estimated_times(run: Run, last_seen_ms: int) -> Run:
 def reject_run(
     task: Task, reason: str, message: str, failure: FailureClass | None, now_ms: int
 ) -> Task:
-    """End the primary run as REJECTED by its region. This does not count as an attempt."""
-    assert _primary_run(task).state is not RunState.ENDED, "an ended run cannot be rejected"
+    """End the current run as REJECTED by its region. This does not count as an attempt."""
+    assert _current_run(task).state is not RunState.ENDED, "an ended run cannot be rejected"
     run = changed(
-        _primary_run(task),
+        _current_run(task),
         state=RunState.ENDED,
         outcome=Outcome.REJECTED,
         failure_class=failure,
@@ -405,68 +392,6 @@ def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: i
     return transition(task, task.state, now_ms, runs=runs, checkpoint=new)
 
 
-def needs_duplicate(task: Task) -> bool:
-    """Return whether a `duplicate` task should get a second run.
-
-    That is the case if the region or node of its only run is unreachable and it has an attempt
-    left.
-    """
-    run, tolerance = task.run, spec_of(task).tolerance
-    if tolerance.on_disconnect is not OnDisconnect.DUPLICATE or run is None or not task.region:
-        return False
-    is_node_unreachable = run.wait is not None and run.wait.reason is WaitReason.STALE
-    may_be_dead = task.state is TaskState.UNKNOWN or (
-        task.state is not TaskState.CANCELLING and is_node_unreachable
-    )
-    return may_be_dead and task.duplicate_run is None and task.attempts < tolerance.max_attempts
-
-
-def with_primary_run(task: Task, run: Run) -> Task:
-    """Return the task with `run`, one of its live runs, as the primary run."""
-    return task if run is task.run else swap_runs(task)
-
-
-def swap_runs(task: Task) -> Task:
-    """Make the other live run the primary one. Either run can end the task."""
-    other = task.duplicate_run
-    assert other is not None, "the task has no second live run"
-    is_cancelling = task.state is TaskState.CANCELLING
-    return changed(
-        task,
-        state=task.state if is_cancelling else LIVE_STATE[other.state],
-        region=other.region,
-        runs=(*task.runs[:-2], task.runs[-1], other),
-    )
-
-
-def _continue_with_other_run(task: Task, now_ms: int, changes: dict[str, object]) -> Task:
-    """Continue with the other run after the primary one ended without a result."""
-    after = swap_runs(changed(task, **changes))
-    changes |= {"runs": after.runs, "region": after.region, "exit_code": None}
-    return transition(task, after.state, now_ms, **changes)
-
-
-def _finish(task: Task, state: TaskState, now_ms: int, changes: dict[str, object]) -> Task:
-    """Make the task final with its first result, and mark its other run as superseded."""
-    after = transition(task, state, now_ms, **changes)
-    assert after.is_final or after.is_workspace, "a result must be final (I3)"
-    other = after.duplicate_run
-    if other is None:
-        return after
-    superseded = changed(
-        other,
-        state=RunState.ENDED,
-        outcome=Outcome.SUPERSEDED,
-        ended_ms=now_ms,
-        cause=Party.FEDERATION,
-        message=f"run {_primary_run(after).n} ended the task first",
-        wait=None,
-        conditions=(),
-        progress=None,
-    )
-    return changed(after, runs=(*after.runs[:-2], superseded, after.runs[-1]))
-
-
 def _after_end(
     task: Task,
     outcome: Outcome,
@@ -476,36 +401,27 @@ def _after_end(
     recovery: Recovery = _RESTART,
 ) -> Task:
     if outcome is Outcome.SUCCEEDED:
-        return _finish(task, TaskState.SUCCEEDED, now_ms, changes)
+        return transition(task, TaskState.SUCCEEDED, now_ms, **changes)
     if task.state is TaskState.CANCELLING:
-        if task.duplicate_run is not None:
-            return _continue_with_other_run(task, now_ms, changes)
         return transition(task, TaskState.CANCELLED, now_ms, **changes)
     if outcome is Outcome.CANCELLED and task.is_workspace:  # Its node found it idle.
-        return _finish(task, TaskState.SUCCEEDED, now_ms, changes)
+        return transition(task, TaskState.SUCCEEDED, now_ms, **changes)
     attempts = task.attempts - (1 if outcome in UNCOUNTED_OUTCOMES else 0)
     assert attempts >= 0, "negative number of attempts"
     changes["attempts"] = attempts
-    deadline = spec_of(task).tolerance.deadline
-    is_late = bool(deadline) and now_ms >= task.created_ms + deadline
-    if outcome is Outcome.TIMED_OUT and is_late and task.duplicate_run is not None:
-        # Both runs share the deadline. The other may have finished in time without reporting yet.
-        return _continue_with_other_run(task, now_ms, changes)
     if outcome is Outcome.TIMED_OUT:
         changes["failure_class"] = FailureClass.TIME_LIMIT
-        return _finish(task, TaskState.FAILED, now_ms, changes)
+        return transition(task, TaskState.FAILED, now_ms, **changes)
     is_own_failure = outcome is Outcome.FAILED and recovery.action is Action.STOP
     if is_own_failure and not _asks_for_retry(task, changes.get("exit_code")):
         changes |= _recovery_changes(task, failure, recovery)
         if advice := _advice(failure, recovery):
             changes["message"] = f"{changes['message']}; {advice}"
-        return _finish(task, TaskState.FAILED, now_ms, changes)
+        return transition(task, TaskState.FAILED, now_ms, **changes)
     changes["backoff"] = task.backoff + 1
-    if task.duplicate_run is not None:
-        return _continue_with_other_run(task, now_ms, changes)
     changes["region"] = ""
     changes |= _recovery_changes(changed(task, **changes), failure, recovery)
-    # A duplicate run and a retry inside the region can both have used the last attempt.
+    # Even if this end is free, the placements before it can have used the last attempt.
     is_used_up = attempts >= spec_of(task).tolerance.max_attempts
     if (outcome not in UNCOUNTED_OUTCOMES or is_used_up) and not is_own_failure:
         held = held_tasks.evaluate_hold(changed(task, **changes), failure, now_ms)
@@ -571,7 +487,7 @@ def clear_exclusions(task: Task, now_ms: int) -> Task:
     return transition(task, task.state, now_ms, excluded=(), runs=runs, backoff=0)
 
 
-def _primary_run(task: Task) -> Run:
+def _current_run(task: Task) -> Run:
     run = task.run
     assert run is not None, "an assigned task has a run"
     return run

@@ -175,9 +175,7 @@ class LinkController:
         return f"{subject} failed. To continue both: intertie task retry {target_id}"
 
     def _evict(self, source: Task, reason: str) -> None:
-        for region in source.regions:
-            run = source.run_at(region)
-            assert run is not None, "a task has a run in each of its regions"
+        if (run := source.live_run) is not None:
             request = CancelRun(
                 task=str(source.name),
                 epoch=run.token.epoch,
@@ -185,4 +183,4 @@ class LinkController:
                 evict=True,
                 for_task=True,
             )
-            self._effects.send(region, request)
+            self._effects.send(run.region, request)

@@ -37,7 +37,7 @@ _SOURCES: Mapping[EvidenceSource, str] = {
 
 
 def choose_recovery(task: Task, update: RunUpdate, router: Router, now: Now) -> Recovery:
-    """Return the recovery for an update that ends the task's primary run."""
+    """Return the recovery for an update that ends the task's current run."""
     assert task.run is not None, "an assigned task has a run"
     failure = _final_failure(task.run, update)
     if failure is None:
@@ -121,13 +121,11 @@ def explain_end(run: Run, update: RunUpdate, recovery: Recovery, after: Task) ->
     elif after.state is TaskState.FAILED:
         reason = recovery.detail or "it would fail in the same way"
         decision = f"Intertie {Action.STOP}, because {reason}."
-    elif after.state is TaskState.PENDING:
+    else:
         if recovery.action is Action.STOP:
             recovery = Recovery(Action.RESTART, "its exit code is in tolerance.retry_on_exit_codes")
         retry = _retry(failure, recovery, after.attempts, spec_of(after), step)
         return f"{_cause(failure)} {retry}"
-    else:
-        return f"{_cause(failure)} The task continues with its other run."
     kept = f" Snapshot {step} is kept for `task retry` and `submit --resume-from`." if step else ""
     advice = after.held.remedy if after.held is not None else remedy(failure.failure_class)
     return f"{_cause(failure)} {decision} To run it: {recovery.advice or advice}.{kept}"

@@ -148,8 +148,8 @@ class TaskRequests:
             task, state, now_ms, cancel_reason=reason, ends_with_target=with_target
         )
         self._tasks.update(task, after, "CANCEL", reason, actor=actor)
-        for region in task.regions:
-            send_cancel(self._effects, after, region)
+        if task.region:
+            send_cancel(self._effects, after)
         return after
 
     def retry(self, event: RetryTask) -> None:

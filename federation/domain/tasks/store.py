@@ -85,10 +85,8 @@ class TaskStore:
         assert after.epoch >= before.epoch, (
             "epochs never decrease (docs/internals/guarantees.md, I5)"
         )
-        remaining = () if after.is_final else after.regions
-        for region in before.regions:
-            if region not in remaining:
-                self.at_region[region].discard(after.id)
+        if before.region and (after.is_final or after.region != before.region):
+            self.at_region[before.region].discard(after.id)
         if after.is_final:
             del self.live[after.id]
         else:
@@ -150,8 +148,8 @@ class TaskStore:
     def _index(self, task: Task) -> None:
         assert not task.is_final, "final tasks are not kept in memory"
         self.live[task.id] = task
-        for region in task.regions:
-            self.at_region.setdefault(region, set()).add(task.id)
+        if task.region:
+            self.at_region.setdefault(task.region, set()).add(task.id)
 
     def _write(self, task: Task) -> None:
         effects, order = self._effects, order_of_id(task.id)

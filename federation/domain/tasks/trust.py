@@ -59,11 +59,11 @@ class TrustController:
     def check_no_run_stops(self, project: str, trust: ProjectTrust) -> None:
         """Raise WRONG_STATE if new settings would stop runs that the current ones allow."""
         router = self.router
+        tasks = (task for task in self.tasks.live.values() if task.project == project)
+        regions = (task.region for task in tasks if task.region)
         runs = Counter(
             region
-            for task in self.tasks.live.values()
-            if task.project == project
-            for region in task.regions
+            for region in regions
             if destination_refusal(router.policy, trust, region, router.places.get(region, ""))
             and not router.refusal(project, region)
         )
@@ -133,9 +133,9 @@ class TrustController:
         self.tasks.update(task, after, problem.reason, text)
 
     def _evict(self, task: Task) -> None:
-        for run in filter(None, map(task.run_at, task.regions)):
-            if why := eviction_reason(task, run, self.router):
-                stop = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=why, evict=True)
-                if task.state is not TaskState.CANCELLING:  # It must not replace the cancel.
-                    self.effects.send(run.region, stop)
-                self._due_ns[task.id] = self.effects.now.boot_ns + _RESEND_NS
+        run = task.live_run
+        if run is not None and (why := eviction_reason(task, run, self.router)):
+            stop = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=why, evict=True)
+            if task.state is not TaskState.CANCELLING:  # It must not replace the cancel.
+                self.effects.send(run.region, stop)
+            self._due_ns[task.id] = self.effects.now.boot_ns + _RESEND_NS

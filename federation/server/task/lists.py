@@ -181,7 +181,7 @@ class TaskLister:
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = int(self._tokens.open_page("runs", bound, request.page_token) or 0)
-        remaining = sorted((run for run in task.runs if run.n > after), key=lambda run: run.n)
+        remaining = [run for run in task.runs if run.n > after]
         page = take_batch(map(run_to_pb, remaining[:size]))
         more = str(remaining[len(page) - 1].n) if len(remaining) > len(page) else ""
         return pb.ListRunsResponse(

@@ -107,7 +107,7 @@ class TaskReader:
             return task
         running = await self.get(TaskName.parse(consumer, "consumer")) if consumer else task
         is_preparing = self.core.preparations.number_at(running.id, caller.region or "")
-        is_staging = is_preparing or caller.region in running.regions
+        is_staging = is_preparing or caller.region == running.region
         if running.is_final or not is_staging or not _reads(running, task):
             raise not_found(name)
         return task

@@ -97,7 +97,7 @@ class LinkForwarder:
     async def _leave(self, source: RegionRun, link: DebugStart, requests: Requests) -> Responses:
         _check_lending(source)
         target = self._target(link)
-        # A rank with a `wait` is on an unreachable node, and may have a duplicate elsewhere.
+        # A rank with a `wait` is on an unreachable node, and may have been replaced elsewhere.
         if target is not None and target.wait is None:
             requests = self._counted(source, requests, is_remote=False)
             check = _after_drain(lambda: self._check_placed(source, target))

@@ -13,8 +13,8 @@ import msgspec
 
 from intertie.errors import IntertieError, Reason, error, older_state_error
 
-FORMAT = "intertie.backup/v4"
-_OLD_FORMATS = ("intertie.backup/v1", "intertie.backup/v2", "intertie.backup/v3")
+FORMAT = "intertie.backup/v5"
+_OLD_FORMATS = tuple(f"intertie.backup/v{number}" for number in (1, 2, 3, 4))
 MANIFEST = "manifest.json"
 CONFIG = "config.toml"
 STATE = "state"
@@ -101,7 +101,7 @@ class BackupManifest:
     def decode(cls, data: bytes) -> "BackupManifest":
         """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid.
 
-        A manifest from before Intertie 0.4 raises STATE_DIR_OLDER.
+        A manifest from before Intertie 0.5 raises STATE_DIR_OLDER.
         """
         body: dict[str, Any] = dict(json.loads(data))
         format_name = body.pop("format")

@@ -13,8 +13,8 @@ from serverlib.store.sql import schema_1
 
 Migration = Callable[[Connection], None]
 
-FIRST_VERSION = 3
-"""The schema of Intertie 0.4. Earlier ones are not migrated (ADR 36)."""
+FIRST_VERSION = 4
+"""The schema of Intertie 0.5. Earlier ones are not migrated (ADR 47)."""
 
 MOVED_TO = "moved_to"
 """A row of `meta` in an SQLite file that was moved to PostgreSQL. It names the database."""

@@ -267,7 +267,7 @@ def test_manifest_path_outside_the_directory_is_refused(backup: Path, path: str)
         BackupManifest.decode(json.dumps(body).encode())
 
 
-def test_backup_of_intertie_0_3_is_refused() -> None:
+def test_backup_of_intertie_0_4_is_refused() -> None:
     with pytest.raises(IntertieError) as caught:
-        BackupManifest.decode(b'{"format": "intertie.backup/v3"}')
+        BackupManifest.decode(b'{"format": "intertie.backup/v4"}')
     assert caught.value.reason is Reason.STATE_DIR_OLDER

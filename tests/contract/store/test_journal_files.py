@@ -136,8 +136,8 @@ async def test_rows_hold_any_bytes(tmp_path: Path) -> None:
     await again.close()
 
 
-async def test_journal_of_intertie_0_3_is_refused_and_left_unchanged(tmp_path: Path) -> None:
-    old = journal._line(b'{"v":2}')
+async def test_journal_of_intertie_0_4_is_refused_and_left_unchanged(tmp_path: Path) -> None:
+    old = journal._line(b'{"v":3}')
     (tmp_path / "journal").write_bytes(old)
 
     with pytest.raises(IntertieError) as caught:

@@ -140,14 +140,14 @@ def test_invalid_url_is_refused_without_its_password(url: str) -> None:
 
 
 @pytest.mark.parametrize("state", ["stopped", "crashed"])
-async def test_store_of_intertie_0_3_is_refused_and_left_unchanged(
+async def test_store_of_intertie_0_4_is_refused_and_left_unchanged(
     tmp_path: Path, state: str
 ) -> None:
     path = tmp_path / "stopped" / "store.db"
     await open_store(f"sqlite:///{path}").close()
     path.with_name("lock").write_text("1\n")
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute("UPDATE meta SET value = '2' WHERE name = 'schema_version'")
+        connection.execute("UPDATE meta SET value = '3' WHERE name = 'schema_version'")
         connection.execute("PRAGMA wal_checkpoint").fetchall()
         connection.execute("INSERT INTO meta VALUES ('only in the WAL', '')")
         shutil.copytree(path.parent, tmp_path / "crashed")

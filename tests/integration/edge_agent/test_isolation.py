@@ -53,7 +53,6 @@ async def test_task_cannot_access_other_tasks_or_agent_state(site: Site, mode: s
         targets += [state / "supervisor" / "supervisor.sock", root / "logs", state / "cache"]
         targets += [
             state / "runs",
-            state / "spare",
             identity,
             identity / "key.pem",
             identity / "cert.pem",

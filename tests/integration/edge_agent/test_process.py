@@ -39,12 +39,12 @@ async def test_newer_supervisor_state_is_rejected(site: Site) -> None:
 @pytest.mark.parametrize(
     ("name", "content"),
     [
-        ("journal/journal", journal._line(b'{"v":2}')),
-        ("supervisor/schema.json", b'{"schema":3,"supervisor":"x"}'),
+        ("journal/journal", journal._line(b'{"v":3}')),
+        ("supervisor/schema.json", b'{"schema":4,"supervisor":"x"}'),
     ],
     ids=["agent", "supervisor"],
 )
-async def test_state_of_0_3_is_refused_and_left_unchanged(
+async def test_state_of_0_4_is_refused_and_left_unchanged(
     site: Site, name: str, content: bytes
 ) -> None:
     agent = site.agent()

@@ -113,6 +113,7 @@ ESCAPES = (
     *("touch /usr/new", "touch /new", "cat /etc/shadow", "ls /home", "ls /var/lib"),
     *("ls /intertie/logs/*", "mv /intertie/out /intertie/moved", "rmdir /intertie/checkpoint"),
     *("unshare --user true", "mount -t tmpfs none /tmp", "nft flush ruleset", "ls /dev/net/tun"),
+    *("echo 1 > /proc/sys/net/ipv4/ip_forward", "ip link set lo down"),
     *(
         "grep -as 'hunter[2]' /proc/*/cmdline /proc/*/environ",
         "grep 'CapEff.*[1-9]' /proc/1/status",

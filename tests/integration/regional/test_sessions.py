@@ -91,7 +91,7 @@ async def test_reconnecting_agent_replaces_its_old_session(harness: RegionHarnes
         ("eu:operator/o1", HELLO, Reason.PERMISSION_DENIED),
         ("project/vision/ann", HELLO, Reason.PERMISSION_DENIED),
         ("eu:node/n1", changed(HELLO, protocol_min=7, protocol_max=9), Reason.VERSION_UNSUPPORTED),
-        ("eu:node/n1", changed(HELLO, protocol_min=1, protocol_max=1), Reason.VERSION_UNSUPPORTED),
+        ("eu:node/n1", changed(HELLO, protocol_min=2, protocol_max=2), Reason.VERSION_UNSUPPORTED),
         ("eu:node/n1", changed(HELLO, site="FR/FR-75/par1"), Reason.RESIDENCY_VIOLATION),
         ("eu:node/n1", changed(HELLO, incarnation=""), Reason.INVALID_FIELD),
         ("eu:node/n1", Heartbeat(seq=1), Reason.INVALID_FIELD),

@@ -347,7 +347,7 @@ def test_task_cannot_use_supervisor_socket(harness: SupervisorHarness) -> None:
         (b'{"id":1,"op":"list"}\n', protocol.HELLO_FIRST),
         (b'{"id":1,"op":"dance"}\n', protocol.UNKNOWN_OP),
         (b'{"id":1,"op":"hello","versions":[7,9]}\n', protocol.UNSUPPORTED_VERSION),
-        (b'{"id":1,"op":"hello","versions":[1,1]}\n', protocol.UNSUPPORTED_VERSION),
+        (b'{"id":1,"op":"hello","versions":[2,2]}\n', protocol.UNSUPPORTED_VERSION),
         (b"x" * (protocol.MAX_REQUEST_BYTES + 2), protocol.MALFORMED),
     ],
     ids=[

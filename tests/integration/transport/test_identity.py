@@ -182,7 +182,10 @@ async def test_clocks_eleven_minutes_apart_report_skew(
     assert "11.0 minutes" in text
 
 
-@pytest.mark.parametrize(("suffix", "age"), [("", "too old"), (";protocol=98-99", "too new")])
+@pytest.mark.parametrize(
+    ("suffix", "age"),
+    [("", "too old"), (";protocol=2-2", "too old"), (";protocol=98-99", "too new")],
+)
 async def test_client_of_another_protocol_is_refused(
     harness: TransportHarness, suffix: str, age: str
 ) -> None:

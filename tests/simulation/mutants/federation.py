@@ -149,18 +149,6 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "start_third_duplicate",
-        "A `duplicate` task has at most two runs",
-        ("OWN", "I2a"),
-        (
-            Cut(
-                f"{_TASKS}.lifecycle:needs_duplicate",
-                "may_be_dead and task.duplicate_run is None",
-                "may_be_dead",
-            ),
-        ),
-    ),
-    Mutant(
         "grant_lease_before_commit",
         "The lease duration is committed before the lease is granted",
         ("I13",),
@@ -191,7 +179,7 @@ MUTANTS = (
         (
             Cut(
                 f"{_REGIONS}.runs:RunTracker._on_end",
-                "self._tasks.update(task, after, reason, message, actor=region)",
+                "self._tasks.update(task, after, reason, detail, actor=region)",
                 "pass",
             ),
         ),

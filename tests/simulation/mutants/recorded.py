@@ -38,7 +38,6 @@ DETECTIONS: Mapping[str, Detection] = {
     "wait_half_a_lease": Detection("I2a", "partitioned_region_stops_move_run_first"),
     "ignore_leases_after_restart": Detection("I2a", "restarted_federation_waits_for_leases"),
     "reassign_stay_run": Detection("I2a", "stay_run_survives_region_partition"),
-    "start_third_duplicate": Detection("OWN", "duplicate_task_has_one_result"),
     "grant_lease_before_commit": Detection("I13", "wall_clocks_jump_one_hour"),
     "keep_superseded_run": Detection("I2a", "partitioned_region_stops_move_run_first"),
     "close_run_before_commit": Detection("I13", "duplicated_result_counts_once"),

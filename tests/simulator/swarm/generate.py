@@ -56,7 +56,6 @@ _MAGNITUDES = {
     "utc_step": (-3_600_000.0, 3_600_000.0),
 }
 _DISK_FAULTS = frozenset({"slow_disk", "failing_disk", "unknown_commit"})
-_DUPLICATE_RATE = 0.3
 REPLICAS = (1, 1, 1, 1, 1, 2, 2, 3)
 """Distribution of the replica count. Most seeds use one replica, which is fastest to simulate."""
 _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "remove", "retry")
@@ -93,10 +92,7 @@ def generate_base_plan(seed: int) -> Plan:
         regions=regions,
         requests=_with_gangs(
             _random_stream(seed, "gangs"),
-            _with_duplicates(
-                _random_stream(seed, "doubled"),
-                _requests(_random_stream(seed, "asks"), regions, safety_ms),
-            ),
+            _requests(_random_stream(seed, "asks"), regions, safety_ms),
         ),
         replicas=replicas,
         faults=_spread_over_replicas(replica_rng, faults, replicas, safety_ms)
@@ -253,24 +249,6 @@ def _requests(
             for _ in range(rng.choice((1, 4, 10)))
         ]
     return tuple(sorted(requests, key=lambda request: request.at_ms))
-
-
-def _with_duplicates(
-    rng: random.Random, requests: tuple[ClientRequest, ...]
-) -> tuple[ClientRequest, ...]:
-    """In some plans, set `on_disconnect: duplicate` on half of the tasks."""
-    if rng.random() >= _DUPLICATE_RATE:
-        return requests
-    return tuple(
-        _allow_duplicate(request) if rng.random() < 0.5 else request for request in requests
-    )
-
-
-def _allow_duplicate(request: ClientRequest) -> ClientRequest:
-    if request.kind != "submit" or request.spec is None:
-        return request
-    tolerance = changed(request.spec.tolerance, on_disconnect=OnDisconnect.DUPLICATE)
-    return replace(request, spec=changed(request.spec, tolerance=tolerance))
 
 
 def _with_gangs(

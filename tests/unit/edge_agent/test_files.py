@@ -33,14 +33,6 @@ def trees(tmp_path: Path) -> Iterator[TreePool]:
     trees.stop()
 
 
-def spares(tmp_path: Path) -> list[Path]:
-    return list((tmp_path / "spare").iterdir())
-
-
-def gone(tmp_path: Path) -> None:
-    eventually_sync(lambda: not list((tmp_path / "runs").iterdir()), what="the tree is gone")
-
-
 def test_run_directories_are_named_by_task_and_token(trees: TreePool, tmp_path: Path) -> None:
     directories = trees.create(key(), 0)
     root = tmp_path / "runs" / "07-01a22e89-65ab-704c-b12f-be4a9bae32c3-1-2.1"
@@ -56,63 +48,10 @@ def test_invalid_task_name_creates_no_directory(trees: TreePool, tmp_path: Path)
     assert not list((tmp_path / "runs").iterdir())
 
 
-def test_untouched_tree_is_reused_without_logs(trees: TreePool, tmp_path: Path) -> None:
-    directories = trees.create(key(), 0)
-    Path(directories.log("stdout") + ".0").write_text("printed")
-    inode = Path(directories.root).stat().st_ino
+def test_discarded_tree_is_removed(trees: TreePool, tmp_path: Path) -> None:
+    Path(trees.create(key(), 0).scratch, "x").write_text("secret")
     trees.discard(key())
-    eventually_sync(lambda: trees._spare, what="a spare tree")
-    again = trees.create(key(2), 1)
-    assert Path(again.root).stat().st_ino == inode
-    assert not list((Path(again.root) / "logs").iterdir())
-    assert not spares(tmp_path)
-
-
-@pytest.mark.parametrize("touch", ["file", "mode", "attribute", "replaced"])
-def test_modified_tree_is_not_reused(trees: TreePool, tmp_path: Path, touch: str) -> None:
-    directories = trees.create(key(), 0)
-    scratch = Path(directories.scratch)
-    match touch:
-        case "file":
-            (scratch / "x").write_text("secret")
-        case "mode":
-            scratch.chmod(0o777)
-        case "attribute":
-            try:
-                os.setxattr(scratch, "user.note", b"x")
-            except OSError:
-                pytest.skip("this file system has no extended attributes")
-        case "replaced":
-            scratch.rmdir()
-    trees.discard(key())
-    gone(tmp_path)
-    assert not spares(tmp_path)
-
-
-def test_tree_with_created_and_deleted_file_is_not_reused(trees: TreePool, tmp_path: Path) -> None:
-    directories = trees.create(key(), 0)
-    before = Path(directories.work).stat().st_ctime_ns
-
-    def come_and_go() -> bool:
-        """Retry, because the ctime has only tick resolution."""
-        (Path(directories.work) / "x").write_text("")
-        (Path(directories.work) / "x").unlink()
-        return Path(directories.work).stat().st_ctime_ns != before
-
-    eventually_sync(come_and_go, what="the kernel's tick")
-    trees.discard(key())
-    gone(tmp_path)
-    assert not spares(tmp_path)
-
-
-def test_spare_trees_are_deleted_at_startup(trees: TreePool, tmp_path: Path) -> None:
-    trees.create(key(), 0)
-    trees.discard(key())
-    eventually_sync(lambda: spares(tmp_path), what="a spare tree")
-    later = TreePool(Directories(tmp_path, None))
-    later.start()
-    assert not spares(tmp_path)
-    later.stop()
+    eventually_sync(lambda: not list((tmp_path / "runs").iterdir()), what="the tree is gone")
 
 
 def test_trees_of_unknown_runs_are_removed(trees: TreePool, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from hypothesis.stateful import (
 )
 
 from federation.domain.effects import FederationAlarm, SendAssignment
-from federation.domain.rows import GRANT, SPEC
+from federation.domain.rows import GRANT
 from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.model.arrays import new_member
@@ -25,7 +25,7 @@ from intertie.model.federation_session import (
     OfferRequest,
     RunInventory,
 )
-from intertie.model.spec import FileRef, RunSpec, TaskSpec
+from intertie.model.spec import FileRef, RunSpec
 from intertie.model.states import (
     TASK_FINAL,
     TASK_TRANSITIONS,
@@ -219,16 +219,11 @@ class AnyHistory(RuleBasedStateMachine):
         assert task.epoch >= self.epochs.get(task.id, task.epoch), "epochs grow"
         self.epochs[task.id] = task.epoch
         live = [run for run in task.runs if run.state is not RunState.ENDED]
-        assert len(live) <= 1 or (len(live) == 2 and self._may_double(task)), "a run too many"
+        assert live in ([], [task.run]), "only the last run can be live"
         assert not (live and task.state in TASK_FINAL), "a run goes on after the result"
         if task.run is not None:
             key = (task.id, task.run.token.epoch)
             assert self.region_of.setdefault(key, task.run.region) == task.run.region
-
-    def _may_double(self, task: Task) -> bool:
-        spec = task.spec or self.harness.row(SPEC, task.spec_ref, TaskSpec)
-        assert spec is not None
-        return spec.tolerance.on_disconnect is OnDisconnect.DUPLICATE
 
     def _region(self, data: st.DataObject) -> str:
         region: str = data.draw(st.sampled_from(sorted(self.harness.sessions)))

@@ -329,12 +329,6 @@ def test_largest_command_and_environment_are_accepted() -> None:
     validate(with_run(env={"A": "x" * (128 * 1024 - 3), "B": "x" * (128 * 1024 - 3)}))
 
 
-def test_duplicate_requires_two_attempts() -> None:
-    twice = Tolerance(on_disconnect=OnDisconnect.DUPLICATE, max_attempts=1)
-    assert violations(spec(tolerance=twice)).keys() == {"tolerance.max_attempts"}
-    validate(spec(tolerance=changed(twice, max_attempts=2)))
-
-
 def test_requirements_are_checked_against_known_tags() -> None:
     errors = violations(spec(requires=("long_run", "interconnect>=nvlnk", "fast")))
     assert errors.keys() == {"requires[1]", "requires[2]"}

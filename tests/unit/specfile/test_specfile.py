@@ -226,6 +226,7 @@ def test_service_needs_a_name_that_fits_in_a_url() -> None:
     ("text", "expected"),
     [
         ("run: {command: [a]}\nrun: {command: [b]}", "duplicate key 'run', first set on line 1"),
+        ("run: {command: [a]}\ntolerance: {on_disconnect: duplicate}", "was removed; use move"),
         (RUN + "---\nname: b", "found a second document"),
         ("", "the file is empty"),
         ("# nothing", "the file is empty"),

@@ -193,7 +193,7 @@ def test_corrupt_record_is_preserved_and_skipped(tmp_path: Path, content: bytes)
 def test_other_schema_version_is_rejected(tmp_path: Path, schema: dict[str, Any]) -> None:
     (tmp_path / "schema.json").write_text(json.dumps(schema))
     with pytest.raises(
-        SchemaError, match=f"has schema {schema['schema']}, this supervisor reads 4"
+        SchemaError, match=f"has schema {schema['schema']}, this supervisor reads 5"
     ):
         Journal(str(tmp_path), "id")
 

@@ -11,7 +11,6 @@ from intertie.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
-from intertie.model.states import OnDisconnect
 from intertie.model.units import HOUR_MS
 from intertie.model.validate.limits import MAX_SERVICE_REGIONS
 from intertie.model.validate.violations import Violations
@@ -46,7 +45,6 @@ def check_service(spec: TaskSpec, violations: Violations) -> None:
         "resume_from": spec.resume_from,
         "run.timeout": spec.run.timeout,
         "tolerance.deadline": spec.tolerance.deadline,
-        "tolerance.on_disconnect": spec.tolerance.on_disconnect is OnDisconnect.DUPLICATE,
     }
     for field in (field for field, is_set in only_for_tasks.items() if is_set):
         violations.contradiction(field, "does not apply to a service", remedy=f"Remove {field}.")

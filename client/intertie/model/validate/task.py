@@ -7,7 +7,6 @@ from functools import lru_cache
 from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT, TASK_ID
 from intertie.model.outputs import normalized_pattern
 from intertie.model.spec import CheckpointSpec, Estimate, RestoreScope, RunSpec, TaskSpec, Tolerance
-from intertie.model.states import OnDisconnect
 from intertie.model.texts import relative_path_error, text_error
 from intertie.model.units import format_bytes, format_millis
 from intertie.model.validate import limits
@@ -108,11 +107,6 @@ def _check_tolerance(tolerance: Tolerance, violations: Violations) -> None:
         violations.add(
             "tolerance.max_attempts",
             f"{tolerance.max_attempts} is not between 1 and {limits.MAX_ATTEMPTS}",
-        )
-    elif tolerance.max_attempts == 1 and tolerance.on_disconnect is OnDisconnect.DUPLICATE:
-        violations.contradiction(
-            "tolerance.max_attempts",
-            "must be at least 2 with on_disconnect: duplicate, which starts a second run",
         )
     codes = tolerance.retry_on_exit_codes
     if not all(1 <= code <= limits.MAX_EXIT_CODE for code in codes):

@@ -11,7 +11,6 @@ from intertie.model.spec import (
     TaskSpec,
     WorkspaceSpec,
 )
-from intertie.model.states import OnDisconnect
 from intertie.model.validate.requests import resource_requests
 from intertie.model.validate.task import check_duration
 from intertie.model.validate.violations import Violations
@@ -44,7 +43,6 @@ def check_workspace(spec: TaskSpec, violations: Violations) -> None:
         "run.cwd": spec.run.cwd,
         "run.env.HOME": "HOME" in spec.run.env,
         "tolerance.deadline": spec.tolerance.deadline,
-        "tolerance.on_disconnect": spec.tolerance.on_disconnect is OnDisconnect.DUPLICATE,
     }
     for field in (field for field, is_set in only_for_tasks.items() if is_set):
         violations.contradiction(field, "does not apply to a workspace", remedy=f"Remove {field}.")

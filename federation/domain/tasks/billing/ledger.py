@@ -29,7 +29,7 @@ from intertie.billing.pricing.skus import max_hourly_nanos
 from intertie.model.money import NANOS, Money
 from intertie.model.names import NAME_LABEL, USER_LABEL
 from intertie.model.spec import Budget
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, TaskState
+from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.token import Epoch
 from intertie.model.units import HOUR_MS
@@ -206,10 +206,9 @@ class ReservationLedger:
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Settle runs that ended without a report, and track the live tasks of each budget."""
-        if before is not None:
-            for region in before.regions:
-                if after.is_final or region not in after.regions:
-                    self._settle_unreported(after, region)
+        region = before.region if before is not None else ""
+        if region and (after.is_final or after.region != region):
+            self._settle_unreported(after, region)
         is_unwanted = after.is_final or after.state is TaskState.CANCELLING
         for run in after.runs:
             if is_unwanted or run.may_be_alive:
@@ -441,10 +440,8 @@ class ReservationLedger:
         return min(left_ms, default=MAX_GRANT_MS)
 
     def _share_ms(self, task: Task, affordable_ms: int) -> int:
-        """Leave money for the other members of an array, and for a duplicate run."""
+        """Leave money for the other members of an array."""
         runs = len(self._account(_accounts_of(task)[-1]).tasks)
-        if spec_of(task).tolerance.on_disconnect is OnDisconnect.DUPLICATE:
-            runs *= 2
         return min(self._ahead_ms, max(affordable_ms // runs, _min_grant_ms(task)))
 
     # --- reservations ----------------------------------------------------------------------------

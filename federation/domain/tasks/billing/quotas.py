@@ -161,9 +161,9 @@ def _min_millis(request: ResourceRequest) -> int:
 
 
 def _held_millis(task: Task | None) -> int:
-    if task is None or not task.regions:
+    if task is None or task.run is None or not task.region:
         return 0
-    return sum(device_millis_of(task, run) for run in map(task.run_at, task.regions) if run)
+    return device_millis_of(task, task.run)
 
 
 def device_millis_of(task: Task, run: Run) -> int:

@@ -279,8 +279,8 @@ async def test_shard_lock_blocks_acquire_but_not_reads(store: Store, postgres_ur
     await holding.close()
 
 
-async def test_database_of_intertie_0_3_is_refused(postgres: LocalPostgres, store: Store) -> None:
-    postgres.sql("UPDATE meta SET value = '2' WHERE name = 'schema_version'")
+async def test_database_of_intertie_0_4_is_refused(postgres: LocalPostgres, store: Store) -> None:
+    postgres.sql("UPDATE meta SET value = '3' WHERE name = 'schema_version'")
 
     with pytest.raises(IntertieError) as caught:
         open_store(postgres.url())

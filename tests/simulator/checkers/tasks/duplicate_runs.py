@@ -1,8 +1,7 @@
 """Invariants against duplicate execution.
 
 I2a: two runs of a task never have running processes at the same time. The ranks of a gang count as
-one run. A task with `on_disconnect: duplicate` may have two runs in different regions, but not
-three.
+one run.
 
 I2b: a `move` run has no process after its deadline.
 
@@ -15,11 +14,10 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from intertie.model.spec import TaskSpec
-from intertie.model.states import OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Token
 from tests.simulator.checkers.base import Checker
-from tests.simulator.engine.history import Committed, ProcessEvent
+from tests.simulator.engine.history import ProcessEvent
 
 SLACK_MS = 5
 ProcessKey = tuple[str, Token]
@@ -40,21 +38,10 @@ class DuplicateRunChecker(Checker):
         self._resumed_ms: dict[tuple[str, ProcessKey], int] = {}
         self._pending_checks: list[tuple[ProcessEvent, ProcessKey]] = []
         self._exempt: set[str] = set()
-        self._specs: dict[str, TaskSpec] = {}
-        self._may_duplicate: set[str] = set()
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
-        return {ProcessEvent: self._on_process, Committed: self._on_commit}
-
-    def _on_commit(self, entry: Committed) -> None:
-        for kind, key, value in entry.rows:
-            if isinstance(value, TaskSpec):
-                self._specs[key] = value
-            elif kind == "task" and isinstance(value, Task):
-                spec = value.spec or self._specs[value.spec_ref]
-                if spec.tolerance.on_disconnect is OnDisconnect.DUPLICATE:
-                    self._may_duplicate.add(str(value.name))
+        return {ProcessEvent: self._on_process}
 
     def _on_process(self, entry: ProcessEvent) -> None:
         process_key = (entry.node, entry.token)
@@ -93,8 +80,6 @@ class DuplicateRunChecker(Checker):
             for other, process in running.items()
             if other != process_key and (other[1] != entry.token or process.rank == entry.rank)
         ]
-        if entry.task in self._may_duplicate and len({token for _, token in others}) == 1:
-            others = [other for other in others if running[other].region == entry.region]
         for node, token in others:
             text = f"{entry.task} runs on {entry.node} as {entry.token} and on {node} as {token}"
             self.fail("I2a", entry.at_ms, text)

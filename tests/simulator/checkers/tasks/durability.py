@@ -85,9 +85,9 @@ class DurabilityChecker(Checker):
 
     def _check_close(self, _: MessageSent, message: RunClosed) -> str:
         task = self._task(message.task)
-        live = (task.run, task.duplicate_run) if task is not None else ()
-        epochs = [r.token.epoch for r in live if r and r.state is not RunState.ENDED]
-        return f"the end of {message.task}" if message.token.epoch in epochs else ""
+        run = task.live_run if task is not None else None
+        is_live = run is not None and run.token.epoch == message.token.epoch
+        return f"the end of {message.task}" if is_live else ""
 
     def _check_grant(self, entry: MessageSent, message: LeaseGrant) -> str:
         record = self._rows.get((self._federation, "region", entry.target))

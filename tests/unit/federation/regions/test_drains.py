@@ -174,17 +174,3 @@ def test_drain_does_not_evict_cancelling_task(harness: CoreHarness) -> None:
     harness.end(task, Outcome.CANCELLED)
     harness.advance(1)
     assert drain_of(harness).state is RegionDrainState.DONE
-
-
-def test_drain_waits_for_uninterruptible_run_with_duplicate(
-    harness: CoreHarness,
-) -> None:
-    task = harness.run_task(make_spec(on_disconnect=OnDisconnect.DUPLICATE))
-    harness.connect("us")
-    harness.disconnect("eu")
-    harness.advance(4.1)
-    harness.send_summary("us")
-    assert harness.place("us")
-    harness.connect("eu")
-    assert harness.state(task) is TaskState.ASSIGNED, "as its second run is"
-    assert not evictions(start_drain(harness))

@@ -150,7 +150,7 @@ def test_rejected_assignment_is_not_resent_during_resync(
     assert not all_of(harness.send_inventory(harness.receive(ResyncPage())), SendAssignment)
     harness.connect("us")
     harness.receive(ResyncPage(runs=(_run(sent),)), "us")
-    assert (harness.state(task), harness.task(task).regions) == (TaskState.RUNNING, ("us",))
+    assert (harness.state(task), harness.task(task).region) == (TaskState.RUNNING, "us")
 
 
 def test_resync_repeats_page_requests_and_runs_once_per_generation(harness: CoreHarness) -> None:

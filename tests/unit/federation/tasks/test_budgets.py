@@ -13,7 +13,6 @@ from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, Estimate, RunSpec
 from intertie.model.states import (
     FailureClass,
-    OnDisconnect,
     Outcome,
     RunState,
     TaskState,
@@ -194,15 +193,6 @@ def test_a_late_report_of_the_end_does_not_extend_a_timeout(harness: CoreHarness
     harness.advance(3_600)
     harness.end(task)
     assert observed(harness, task.runs[0]).billable_ms == 65_000
-
-
-def test_a_duplicate_run_is_paid_from_what_the_first_run_leaves(harness: CoreHarness) -> None:
-    harness.run_task(make_spec(budget=total(400), on_disconnect=OnDisconnect.DUPLICATE))
-    harness.connect("us")
-    harness.disconnect()
-    harness.advance(5)
-    (second,) = harness.place("us")
-    assert parse_grant(second.grant).budget_ms == 99_999
 
 
 def test_a_task_that_waits_for_its_budget_starts_when_it_is_raised(harness: CoreHarness) -> None:

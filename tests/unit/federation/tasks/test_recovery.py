@@ -248,7 +248,6 @@ def test_retries_of_the_region_are_explained_once_and_counted(harness: CoreHarne
 
 
 def test_preempted_task_is_held_if_its_attempts_are_used_up(harness: CoreHarness) -> None:
-    """Seed 7126: a duplicate run and a retry inside the region both used the last attempt."""
     task = _start(harness, make_spec(max_attempts=2))
     harness.end(task, Outcome.PREEMPTED, placements=3)
     assert harness.task(task).state is TaskState.HELD

@@ -104,7 +104,6 @@ class OnDisconnect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ON_DISCONNECT_UNSPECIFIED: _ClassVar[OnDisconnect]
     ON_DISCONNECT_STAY: _ClassVar[OnDisconnect]
     ON_DISCONNECT_MOVE: _ClassVar[OnDisconnect]
-    ON_DISCONNECT_DUPLICATE: _ClassVar[OnDisconnect]
 
 class Party(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -191,7 +190,6 @@ WAIT_REASON_STORAGE: WaitReason
 ON_DISCONNECT_UNSPECIFIED: OnDisconnect
 ON_DISCONNECT_STAY: OnDisconnect
 ON_DISCONNECT_MOVE: OnDisconnect
-ON_DISCONNECT_DUPLICATE: OnDisconnect
 PARTY_UNSPECIFIED: Party
 PARTY_OWNER: Party
 PARTY_REGION: Party
