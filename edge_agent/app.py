@@ -58,7 +58,7 @@ from edge_agent.run_files.directories import PAUSE_FILE, Directories, RunDirecto
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.snapshot_cache import SnapshotCache
-from edge_agent.run_files.tree_pool import TreePool
+from edge_agent.run_files.trees import RunTrees
 from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.addresses import default_address, local_address
 from edge_agent.sandbox.host import SYSTEM_PATH
@@ -191,7 +191,7 @@ class Application:
         self._telemetry: TelemetryServer | None = None
         self._dispatcher: EffectDispatcher | None = None
         self._process: SupervisorProcess | None = None
-        self._trees: TreePool | None = None
+        self._trees: RunTrees | None = None
         self._watchdog: asyncio.Task[None] | None = None
         self._hang_check: asyncio.Task[None] | None = None
         self._sampling: asyncio.Task[None] | None = None
@@ -496,7 +496,7 @@ class Application:
         connection = self._connect(identity)
         self.session = self._make_session(connection, commit_loop.post)
         site, blobs = await self._open_site(connection, self.session)
-        trees = self._trees = TreePool(directories, has_quotas=not self.support.disk_quotas)
+        trees = self._trees = RunTrees(directories, has_quotas=not self.support.disk_quotas)
         trees.start()
         cache = self._blob_cache
         await asyncio.to_thread(cache.load)
@@ -612,7 +612,7 @@ class Application:
         connection: RegionConnection,
         blobs: RegionBlobs,
         snapshots: SnapshotCache,
-        trees: TreePool,
+        trees: RunTrees,
         secrets: RunSecrets,
         transfers: Transfers,
         task_settings: TaskSettings,

@@ -35,7 +35,7 @@ from edge_agent.domain.events import (
 from edge_agent.drivers.base import TaskDriver
 from edge_agent.run_files.progress import TransferWatch, current_watch
 from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.tree_pool import TreePool
+from edge_agent.run_files.trees import RunTrees
 from edge_agent.run_files.workers import ProjectWorkers, current_workers
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
@@ -67,7 +67,7 @@ class EffectDispatcher:
         *,
         session: SessionToRegion,
         driver: TaskDriver,
-        trees: TreePool,
+        trees: RunTrees,
         stager: Stager,
         secrets: RunSecrets,
         checkpoints: CheckpointUploader,

@@ -22,7 +22,7 @@ from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.sources import Bytes, TaskFile
 from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun

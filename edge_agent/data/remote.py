@@ -25,7 +25,7 @@ from edge_agent.data.transfers import Transfers, transfer_variables
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.software.limits import with_size_limit
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed

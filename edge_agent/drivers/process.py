@@ -23,7 +23,7 @@ from edge_agent.drivers.peers import write_peer_files
 from edge_agent.drivers.start_spec import StartSpecBuilder
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_session import Request, SupervisorSession, run_request
-from edge_agent.run_files.tree_pool import TreePool
+from edge_agent.run_files.trees import RunTrees
 from edge_agent.sandbox.image import ImageError
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor import protocol
@@ -47,7 +47,7 @@ class ProcessDriver(TaskDriver):
     def __init__(
         self,
         supervisor: SupervisorSession,
-        trees: TreePool,
+        trees: RunTrees,
         specs: StartSpecBuilder,
         bulkhead: Bulkhead,
         post: EventSink,

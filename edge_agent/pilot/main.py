@@ -15,7 +15,7 @@ from edge_agent.pilot.agent import PilotAgent
 from edge_agent.pilot.config import PilotConfig, agent_defaults
 from edge_agent.pilot.identity import MemoryIdentity, enroll
 from edge_agent.run_files.directories import TRAVERSABLE, UMASK
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.supervisor.machine import linux
 from intertie.base import garbage_collection, logs
 from intertie.base.clock import SystemClock

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.run_files.image_users import shared_mode
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.supervisor.machine import project_quota
 
 

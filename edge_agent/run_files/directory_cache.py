@@ -47,7 +47,7 @@ from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, Directo
 from edge_agent.run_files.preparation import PREPARED_SHARE, Preparation, current_preparation
 from edge_agent.run_files.privileges import SET_ID, strip_privileges
 from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.supervisor.machine import project_quota
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES, ProjectQuota
 from edge_agent.supervisor.machine.quota import MAX_FAILED_SCANS

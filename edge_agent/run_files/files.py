@@ -14,7 +14,7 @@ from typing import Self
 from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.chunks import ReadChunk, write_chunked
 from edge_agent.run_files.progress import ProgressSink, TransferMeter
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES, ChunkLists

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, RunDirectories
 from edge_agent.run_files.steps import Prepared
-from edge_agent.run_files.tree_pool import ROOT_MODE
+from edge_agent.run_files.trees import ROOT_MODE
 from edge_agent.supervisor.container.id_ranges import block_of
 from edge_agent.supervisor.machine.walk import for_each
 from intertie.tree.reader import TreeReader

@@ -27,7 +27,7 @@ from edge_agent.domain.settings import SandboxSettings
 from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import Mount
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox import host, image, oci, site
 from edge_agent.sandbox.connections import ConnectionLog
 from edge_agent.sandbox.egress import SUBNET, EgressPolicy, IpNetwork

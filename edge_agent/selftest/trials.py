@@ -19,7 +19,7 @@ from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import LOG_NAME, SupervisorProcess
 from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.run_files.steps import Image, Mount, Prepared
-from edge_agent.run_files.tree_pool import TreePool, remove_tree
+from edge_agent.run_files.trees import RunTrees, remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from edge_agent.supervisor.logs import LogReader
@@ -169,7 +169,7 @@ class Trials:
         ending = self._endings[command.task] = asyncio.get_running_loop().create_future()
         key = RunKey(command.task, command.token)
         try:
-            directories = TreePool(self._directories, has_quotas=trial.disk > 0).create(key, 0)
+            directories = RunTrees(self._directories, has_quotas=trial.disk > 0).create(key, 0)
             self._stage(trial, directories)
             spec = self._specs.build(StartProcess(key, command, 0, None, ""), directories)
             ended = await self._execute(spec, ending)

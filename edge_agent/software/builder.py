@@ -28,7 +28,7 @@ from edge_agent.domain.settings import PythonSettings
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage, kernel_limit
 from edge_agent.run_files.steps import Image, Mount, StagingContext
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits

@@ -13,7 +13,7 @@ from edge_agent.run_files.files import space_needed
 from edge_agent.run_files.progress import TransferMeter
 from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from intertie.errors import Reason, error
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest
 from intertie.model.spec import FileRef

@@ -18,7 +18,7 @@ from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.preparation import Preparation, current_preparation
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.run_files.workers import ProjectWorkers, current_workers
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES
 from edge_agent.staging.bulkhead import Bulkhead

@@ -15,7 +15,7 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.files import FileStager
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.snapshot_tree import SnapshotReader, prefix_of, snapshot_places
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.values import Value
 from intertie.errors import IntertieError

@@ -41,7 +41,7 @@ from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import moved, prefix_of, without_outputs
 from edge_agent.run_files.sources import task_files
 from edge_agent.run_files.steps import DriverMismatchError, Prepared, StagingContext
-from edge_agent.run_files.tree_pool import TreePool
+from edge_agent.run_files.trees import RunTrees
 from edge_agent.staging.home_restore import HomeRestorer
 from edge_agent.staging.overlap import Overlap, StagingSteps
 from edge_agent.staging.snapshot_restore import Restored, SnapshotWriter
@@ -88,7 +88,7 @@ class Stager:
     def __init__(
         self,
         directories: Directories,
-        trees: TreePool,
+        trees: RunTrees,
         cache: BlobCache,
         blobs: RegionBlobs,
         snapshots: SnapshotCache,

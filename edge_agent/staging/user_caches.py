@@ -14,7 +14,7 @@ from edge_agent.run_files.cache_merge import apply_changes
 from edge_agent.run_files.directories import PRIVATE, Directories, has_entries
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Prepared, StagingContext
-from edge_agent.run_files.tree_pool import remove_tree
+from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from intertie.base.logs import logger
 from intertie.base.values import changed

@@ -20,7 +20,7 @@ from edge_agent.drivers.environment import with_activation
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Mount, Prepared, StagingContext
-from edge_agent.run_files.tree_pool import TreePool, remove_tree
+from edge_agent.run_files.trees import RunTrees, remove_tree
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.limits import HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
@@ -153,7 +153,7 @@ class BuildNode:
                 execution=execution,
                 principal=principal,
             ),
-            directories=TreePool(self._directories).create(key, 0),
+            directories=RunTrees(self._directories).create(key, 0),
             uid=self.sandbox.helper_uid,
             progress=lambda progress: self.progress.append(format_status((), progress)),
         )

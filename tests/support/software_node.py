@@ -14,7 +14,7 @@ from edge_agent.domain.events import RunKey
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage
 from edge_agent.run_files.steps import Prepared, StagingContext
-from edge_agent.run_files.tree_pool import TreePool, remove_tree
+from edge_agent.run_files.trees import RunTrees, remove_tree
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
@@ -67,7 +67,7 @@ class SoftwareNode:
                 execution=execution,
                 cache_keys={"run.image": execution.image},
             ),
-            directories=TreePool(self.directories).create(
+            directories=RunTrees(self.directories).create(
                 RunKey(task, Token(Epoch(1, 1), self._runs)), 0
             ),
             uid=None,

@@ -15,7 +15,7 @@ from edge_agent.run_files import directory_cache
 from edge_agent.run_files.directories import LOGS, Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.tree_pool import TreePool, remove_tree
+from edge_agent.run_files.trees import RunTrees, remove_tree
 from edge_agent.supervisor.machine.walk import walk
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
@@ -45,7 +45,7 @@ class Node:
         key = RunKey(task, Token(Epoch(1, 1), self._runs))
         return StagingContext(
             command=changed(CoreHarness().command(), task=task),
-            directories=TreePool(self.directories).create(key, 0),
+            directories=RunTrees(self.directories).create(key, 0),
             uid=None,
             progress=lambda _: None,
         )

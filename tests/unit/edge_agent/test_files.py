@@ -11,7 +11,7 @@ import pytest
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import TASK_DIRECTORIES, Directories
-from edge_agent.run_files.tree_pool import TreePool, remove_tree
+from edge_agent.run_files.trees import RunTrees, remove_tree
 from intertie.errors import IntertieError
 from intertie.model.token import Epoch, Token
 from tests.support.waiting import eventually_sync
@@ -24,16 +24,16 @@ def key(sub: int = 1) -> RunKey:
 
 
 @pytest.fixture
-def trees(tmp_path: Path) -> Iterator[TreePool]:
+def trees(tmp_path: Path) -> Iterator[RunTrees]:
     directories = Directories(tmp_path, None)
     directories.prepare()
-    trees = TreePool(directories)
+    trees = RunTrees(directories)
     trees.start()
     yield trees
     trees.stop()
 
 
-def test_run_directories_are_named_by_task_and_token(trees: TreePool, tmp_path: Path) -> None:
+def test_run_directories_are_named_by_task_and_token(trees: RunTrees, tmp_path: Path) -> None:
     directories = trees.create(key(), 0)
     root = tmp_path / "runs" / "07-01a22e89-65ab-704c-b12f-be4a9bae32c3-1-2.1"
     assert Path(directories.root) == root
@@ -42,19 +42,19 @@ def test_run_directories_are_named_by_task_and_token(trees: TreePool, tmp_path: 
         assert (root / name).stat().st_mode & 0o777 == 0o700
 
 
-def test_invalid_task_name_creates_no_directory(trees: TreePool, tmp_path: Path) -> None:
+def test_invalid_task_name_creates_no_directory(trees: RunTrees, tmp_path: Path) -> None:
     with pytest.raises(IntertieError):
         trees.create(RunKey("projects/p/tasks/../../etc", key().token), 0)
     assert not list((tmp_path / "runs").iterdir())
 
 
-def test_discarded_tree_is_removed(trees: TreePool, tmp_path: Path) -> None:
+def test_discarded_tree_is_removed(trees: RunTrees, tmp_path: Path) -> None:
     Path(trees.create(key(), 0).scratch, "x").write_text("secret")
     trees.discard(key())
     eventually_sync(lambda: not list((tmp_path / "runs").iterdir()), what="the tree is gone")
 
 
-def test_trees_of_unknown_runs_are_removed(trees: TreePool, tmp_path: Path) -> None:
+def test_trees_of_unknown_runs_are_removed(trees: RunTrees, tmp_path: Path) -> None:
     trees.create(key(1), 0)
     stored = trees.create(key(2), 1)
     trees.discard_unknown([key(2)])

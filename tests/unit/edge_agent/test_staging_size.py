@@ -23,7 +23,7 @@ from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.files import FileStager
 from edge_agent.run_files.steps import Prepared, StagingContext
-from edge_agent.run_files.tree_pool import TreePool
+from edge_agent.run_files.trees import RunTrees
 from intertie.api.federation.v1.blob_service_pb2 import ReadBlobResponse
 from intertie.errors import IntertieError, Reason
 from intertie.model.manifest import count_directories, merge_trees
@@ -107,7 +107,7 @@ async def stage(state: Path, transfers: Mock, data: Sequence[DataItem]) -> None:
     command = start_command(TASK, ["true"], data=tuple(data), disk=MIB)
     run = StagingContext(
         command=command,
-        directories=TreePool(directories).create(key_of(command), 0),
+        directories=RunTrees(directories).create(key_of(command), 0),
         uid=None,
         progress=lambda _: None,
     )
@@ -148,7 +148,7 @@ async def test_keys_share_a_prefix_only_if_it_was_checked(tmp_path: Path, is_che
     site = partial(SiteInput, Mock(), Mock(), Mock())
     remote = RemoteInputs(cache, Mock(run=transfer, uid=None), site, directories.trees)
     command = start_command(TASK, ["true"], disk=MIB)
-    tree = TreePool(directories).create(key_of(command), 0)
+    tree = RunTrees(directories).create(key_of(command), 0)
     paths = set()
     for key in ("ann", "bob", "ann"):
         secrets = {"AWS_SECRET_ACCESS_KEY": key}

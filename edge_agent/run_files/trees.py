@@ -36,7 +36,7 @@ regardless of the modes that the task sets on its own directories.
 _log = logger(__name__)
 
 
-class TreePool:
+class RunTrees:
     """The directory trees of a node's runs. Call `start` before `discard`.
 
     With `has_quotas`, each run gets a project, which the supervisor limits (`project_quota`).
