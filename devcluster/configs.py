@@ -346,6 +346,7 @@ def write(layout: Layout, name: str, tables: Mapping[str, Table]) -> None:
     path = layout.config(name)
     copy = path.with_name("generated.toml")
     path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+    path.parent.chmod(0o711)  # An agent needs this mode, whatever the umask is.
     base, current = (_read(copy), _read(path)) if path.exists() and copy.exists() else ({}, {})
     if (merged := _merge(base, current, settings)) != current:
         write_private(path, tomli_w.dumps(merged).encode())

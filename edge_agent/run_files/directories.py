@@ -1,6 +1,6 @@
 """The layout and permissions of the agent's state directory.
 
-    STATE/            0711   tasks can traverse it but not list it
+    STATE/            0711   tasks can traverse it; a mode such as 0755 is kept
       intertie-owner  0600   shows that the following entries are the agent's
       bin/            0755   fallback commands, last in the PATH of tasks
       journal/        0700   the agent's runs and usage samples
@@ -27,6 +27,7 @@ it owns all directories and tasks are not isolated from each other.
 import os
 import stat
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -34,7 +35,7 @@ from edge_agent.domain.events import RunKey
 from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error
 from intertie.model.names import TaskName
-from serverlib.store.ownership import claim_directory
+from serverlib.store.ownership import OWNER_FILE, claim_directory
 from serverlib.telemetry import connection_log
 
 TRAVERSABLE = 0o711
@@ -46,6 +47,8 @@ LOGS = "logs"
 OWNER = "agent"
 PAUSE_FILE = "paused"
 """In the state directory. While it exists, the node runs no guests."""
+_BEFORE_CLAIM = frozenset({"lost+found", "trusted-cas.pem", PAUSE_FILE})
+"""What an unused state directory may already have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,13 +186,35 @@ class Directories:
         return [path for path in paths if path != self.state]
 
     def claim(self) -> None:
-        """Take the state directory. Raises CONFIG_INVALID if one of `entries` is someone else's."""
+        """Take the state directory.
+
+        Raises:
+            IntertieError: CONFIG_INVALID if one of `entries` is someone else's, or if `prepare`
+                would change who can reach someone else's files.
+        """
+        names: set[str] = set()
+        with suppress(OSError):  # `claim_directory` creates the directory or reports the error.
+            names = {path.name for path in self.state.iterdir()} - _BEFORE_CLAIM
+        if names and OWNER_FILE not in names and not self._has_usable_mode():
+            raise error(
+                Reason.CONFIG_INVALID,
+                f"state_dir: {self.state} already has {min(names)}, and the agent would have to "
+                "change who can access that directory.",
+                remedy=f"Choose an empty directory, or run chmod 711 {self.state}.",
+            )
         claim_directory("state_dir", self.state, OWNER, (path.name for path in self.entries()))
+
+    def _has_usable_mode(self) -> bool:
+        """Return whether all users can traverse the state directory, and only its owner write."""
+        mode = self.state.stat().st_mode
+        return mode & TRAVERSABLE == TRAVERSABLE and not mode & (stat.S_IWGRP | stat.S_IWOTH)
 
     def prepare(self) -> None:
         """Create the directories that all runs share."""
+        self.state.mkdir(TRAVERSABLE, parents=True, exist_ok=True)
+        if not self._has_usable_mode():
+            self.state.chmod(TRAVERSABLE)
         for directory, mode in (
-            (self.state, TRAVERSABLE),
             (self.bin, 0o755),
             (self.journal, PRIVATE),
             (self.supervisor, PRIVATE),

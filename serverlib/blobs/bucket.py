@@ -40,16 +40,16 @@ class BucketRoot(BlobRoot):
         self._store = open_bucket(bucket, os.environ)
         self._name = bucket
         self._secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY", "")
-        self._pending_owner = ""
+        self.pending_owner = ""
 
     @override
     def claim(self, owner: str) -> None:
-        self._pending_owner = owner
+        self.pending_owner = owner
         with suppress(OSError):  # The service starts while S3 is down, and claims before it writes.
             self._finish_claim()
 
     def _finish_claim(self) -> None:
-        if not (owner := self._pending_owner):
+        if not (owner := self.pending_owner):
             return
         key, recorded = f"{self._prefix}/{OWNER_FILE}".lstrip("/"), ""
         with _as_os_error():
@@ -60,7 +60,7 @@ class BucketRoot(BlobRoot):
             check_claim(f"blobs: s3://{self._name}/{self._prefix}", owner, recorded, used)
             if not recorded:
                 self._store.put(key, f"{owner}\n".encode())
-        self._pending_owner = ""
+        self.pending_owner = ""
 
     @override
     def stat(self, sha256: str) -> tuple[int, int] | None:

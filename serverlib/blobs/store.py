@@ -18,7 +18,7 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
-from contextlib import aclosing, closing, contextmanager
+from contextlib import aclosing, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 MAX_LOOKUPS = 8
 """Concurrent requests to an S3 root for one list of digests."""
+CLAIM_WAIT_S = 5.0
+"""How long a start waits for S3. An unfinished claim is repeated before the first write."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -99,7 +101,11 @@ class BlobStore:
 
     async def claim(self, owner: str) -> None:
         """Take the root for a service. Raises CONFIG_INVALID if it has the files of another."""
-        await in_thread(self._root.claim, owner)
+        if self.bucket:
+            self.bucket.pending_owner = owner  # The timeout can come before the thread starts.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLAIM_WAIT_S if self.bucket else None):
+                await in_thread(self._root.claim, owner)
 
     def lock(self, sha256: str) -> asyncio.Lock:
         """Return the lock to hold while a blob and its metadata must change together."""

@@ -49,7 +49,10 @@ def check_claim(location: str, owner: str, recorded: str, used: Iterable[str]) -
         raise error(Reason.CONFIG_INVALID, message, remedy=f"Give the {owner} its own location.")
     if found := ", ".join(sorted(used)[:10]):
         message = f"{location} already has {found}, which the {owner} could delete or overwrite."
-        remedy = f"Choose an empty location. If you have moved its data, also move {OWNER_FILE}."
+        remedy = (
+            "Choose an empty location. If this is its own data, "
+            f"write `{owner}` to the file {OWNER_FILE} there."
+        )
         raise error(Reason.CONFIG_INVALID, message, remedy=remedy)
 
 

@@ -10,7 +10,8 @@ from intertie.model.validate.limits import MAX_ENV_BYTES, MAX_URI_CHARS
 _REFERENCE = re.compile(r"(\$?)\$\{([A-Za-z_]\w{0,255})(?::-([^{}$]*))?\}", re.ASCII)
 _MAX_DEPTH = 32
 _SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
-_SCRIPT_OPTION = re.compile(r"-[a-z]{0,8}c[a-z]{0,8}")
+_SCRIPT_OPTION = re.compile(r"-[A-Za-z]{0,8}c[A-Za-z]{0,8}")
+_OPTION_WITH_VALUE = re.compile(r"[-+][A-Za-z]{0,8}[oO]|--rcfile|--init-file")
 
 
 def expand_variables(
@@ -68,7 +69,7 @@ def _script_index(words: Sequence[str]) -> int:
     """Return where a command line has the script of `sh -c`, or its length if it has none."""
     is_shell = has_script = False
     for i, word in enumerate(words):
-        if is_shell and (word.startswith("-") or word == "pipefail"):
+        if is_shell and (word.startswith(("-", "+")) or _OPTION_WITH_VALUE.fullmatch(words[i - 1])):
             has_script |= bool(_SCRIPT_OPTION.fullmatch(word))
         elif has_script:
             return i

@@ -55,8 +55,18 @@ from serverlib.scheduling.blame import repeated_signature
 
 MAX_FAILURES = 16
 """How many of its latest failed placements a run keeps."""
-_SOURCE_EVIDENCE = frozenset({Evidence.STAGING_TRANSIENT, Evidence.SITE_NETWORK})
-_DISK_EVIDENCE = frozenset({Evidence.STAGING_SPACE, Evidence.NODE_DISK, Evidence.VOLUME})
+_NO_QUARANTINE = frozenset(
+    {
+        # The task chooses its sources and their size.
+        Evidence.STAGING_TRANSIENT,
+        Evidence.SITE_NETWORK,
+        Evidence.STAGING_SPACE,
+        Evidence.NODE_DISK,
+        # The node has already withdrawn what does not work.
+        Evidence.VOLUME,
+        Evidence.SELF_TEST,
+    }
+)
 _UNCLEAR_CLASSES = frozenset({FailureClass.INTERNAL, FailureClass.ENVIRONMENT})
 """The node may have caused these failures, even where the task pays for them."""
 _LOCAL_ACTIONS = frozenset({Action.OTHER_NODES, Action.EXCLUDE_HARDWARE})
@@ -124,15 +134,14 @@ class RunCompletion:
             delay_ms = max(0, lifecycle.placement_age_ms(run, now) - observed.placement.run_ms)
             self._delays = min(self._delays + 1, 100)
             self.start_delay_ms += (delay_ms - self.start_delay_ms) / self._delays
-        if run.stop is None:
+        # A backoff would also keep away the runs that do not need the volume.
+        if run.stop is None and Evidence.VOLUME not in update.evidence:
             has_failed = cause.cause is not Party.TASK or cause.failure_class in _UNCLEAR_CLASSES
             self.pool.backoffs.record(run, now, has_failed=has_failed)
         failure = None
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
-            # The task chooses its sources and their size, so they must not get a node quarantined.
-            # After a self-test, the node has already withdrawn what does not work.
-            if update.evidence.keys() & {*_SOURCE_EVIDENCE, *_DISK_EVIDENCE, Evidence.SELF_TEST}:
+            if update.evidence.keys() & _NO_QUARANTINE:
                 self.pool.locality.avoid(run)
             else:
                 self.on_placement_end(observed, cause.outcome, failure)
@@ -346,10 +355,7 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
     if cause.outcome not in (Outcome.FAILED, Outcome.LOST):
         return None
     digest = ""
-    # A signature that repeats on other nodes blames the task, but several disks can be full,
-    # and nodes can share a file server.
-    is_storage = update is not None and not _DISK_EVIDENCE.isdisjoint(update.evidence)
-    if update is not None and cause.outcome is Outcome.FAILED and not is_storage:
+    if update is not None and cause.outcome is Outcome.FAILED:
         tail = update.evidence.get(Evidence.TAIL, "")
         digest = signature(
             cause.failure_class, update.exit_code, update.signal, cause.message, tail

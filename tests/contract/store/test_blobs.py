@@ -12,6 +12,7 @@ from unittest.mock import Mock, patch
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from obstore.store import MemoryStore
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import StoreUnavailableError
@@ -79,6 +80,25 @@ async def test_a_root_with_the_files_of_others_is_refused(blobs: BlobStore) -> N
     await _upload(blobs)
     with pytest.raises(IntertieError, match=f"blobs: .* already has {_SHA[:2]}"):
         await blobs.claim("region eu")
+
+
+async def test_a_start_does_not_wait_for_s3_and_claims_before_it_writes(tmp_path: Path) -> None:
+    objects = MemoryStore()
+    objects.put("blobs/intertie-owner", b"federation")
+    is_up = threading.Event()
+
+    def list_slowly(prefix: str) -> object:
+        is_up.wait(WAIT_TIMEOUT_S)
+        return objects.list_with_delimiter(prefix)
+
+    client = Mock(wraps=objects, list_with_delimiter=list_slowly)
+    with patch("serverlib.blobs.bucket.open_bucket", return_value=client):
+        blobs = BlobStore("s3://bucket/blobs", staging=tmp_path)
+    with patch("serverlib.blobs.store.CLAIM_WAIT_S", 0.01):
+        await blobs.claim("region eu")
+    is_up.set()
+    with pytest.raises(IntertieError, match="belongs to the federation"):
+        await blobs.put(b"data")
 
 
 async def test_an_upload_is_hashed_while_it_arrives(tmp_path: Path) -> None:

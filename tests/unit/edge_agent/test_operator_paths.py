@@ -1,6 +1,7 @@
 """The agent neither deletes its operator's files nor waits for their mounts."""
 
 import asyncio
+import stat
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -46,8 +47,31 @@ async def test_a_used_state_directory_is_refused_and_kept(tmp_path: Path, name: 
     assert tree(tmp_path) == before
 
 
+@pytest.mark.parametrize("mode", [0o700, 0o2775, 0o1777, 0o755], ids=oct)
+def test_a_directory_with_other_files_keeps_its_mode(tmp_path: Path, mode: int) -> None:
+    state = create(tmp_path / "state" / "thesis.tex").parent
+    state.chmod(mode)
+    directories = Directories(state, None)
+    if mode == 0o755:
+        directories.claim()
+        directories.prepare()
+    else:
+        with pytest.raises(IntertieError, match="chmod 711"):
+            directories.claim()
+    assert stat.S_IMODE(state.stat().st_mode) == mode
+
+
+def test_a_new_disk_is_taken_whatever_its_mode(tmp_path: Path) -> None:
+    (tmp_path / "lost+found").mkdir()
+    tmp_path.chmod(0o2775)
+    directories = Directories(tmp_path, None)
+    directories.claim()
+    directories.prepare()
+    assert stat.S_IMODE(tmp_path.stat().st_mode) == 0o711
+
+
 async def test_uninstall_deletes_only_the_agents_files(tmp_path: Path) -> None:
-    create(tmp_path / "state" / "thesis.tex")
+    create(tmp_path / "state" / "thesis.tex").parent.chmod(0o755)
     create(tmp_path / "identity" / "id_rsa")
     before = tree(tmp_path)
     directories = Directories(tmp_path / "state", None)

@@ -75,7 +75,8 @@ def test_arguments_are_expanded_once_and_scripts_are_left_to_their_shell() -> No
     assert expand(escape_variables("${A} $${A} ${")) == ("${A} $${A} ${",)
     script = "n=2; echo ${n:-1}"
     assert expand("/bin/sh", "-ec", script, "${A}")[2:] == (script, "${B}")
-    assert expand(script, before=("tini", "bash", "-o", "pipefail", "-c")) == (script,)
+    for options in ("-euo pipefail -c", "-o errexit -c", "-Eec", "+x -c", "-c -O extglob"):
+        assert expand(script, before=("tini", "bash", *options.split())) == (script,)
     assert expand("bash", "train.sh", "-c", "${A}")[3] == "${B}"
     with pytest.raises(CallerError, match=r"run.command\[1\]: is too large"):
         expand("x", "${B}" * 999)

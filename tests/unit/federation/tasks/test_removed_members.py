@@ -5,6 +5,7 @@ import pytest
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun, PreparationRequest
 from intertie.model.members import MemberRole
+from intertie.model.spec import Kind, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from serverlib.runtime.effects import Fail
 from tests.support.federation import PROJECT, CoreHarness, make_spec, messages, one
@@ -77,3 +78,12 @@ def test_a_dependent_is_held_when_its_turn_comes(
     harness.end(first, Outcome.FAILED if failure else Outcome.SUCCEEDED, failure)
     assert not harness.place()
     assert harness.state(second) is (TaskState.FAILED if failure else TaskState.HELD)
+
+
+def test_a_workspace_starts_only_with_consent(harness: CoreHarness) -> None:
+    task = harness.submit(make_spec(name="lab", kind=Kind.WORKSPACE, workspace=WorkspaceSpec()))
+    harness.set_role("ann", MemberRole.REMOVED)
+    assert harness.state(task) is TaskState.HELD
+    assert one(harness.retry(task), Fail).error.reason is Reason.CONSENT_REQUIRED
+    harness.retry(task, actor=MIA)
+    assert harness.state(task) is TaskState.PENDING

@@ -29,6 +29,7 @@ from regional.domain.effects import UsagePending
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, ImportEnded
 from regional.domain.runs.run import RegionRun
 from serverlib.runtime.effects import Fail, Reply
+from serverlib.scheduling.blame import repeated_signature
 from tests.support.regional import (
     Region,
     message_types,
@@ -504,6 +505,26 @@ def test_a_full_disk_is_credited_unless_the_task_may_have_filled_it(
     (end,) = connected.records("run_end")
     assert end.get("hardware_ms", 0) == credit_ms
     assert not connected.core.health.store.records
+
+
+@pytest.mark.parametrize(
+    "evidence", [Evidence.VOLUME, Evidence.SELF_TEST, Evidence.NODE_DISK, Evidence.STAGING_SPACE]
+)
+def test_a_fault_that_nodes_share_does_not_blame_the_task(
+    connected: Region, evidence: Evidence
+) -> None:
+    (start,) = sent(connected.assign(move_spec(), retries=0)[1], StartRun)
+    out = connected.report_ended("n1", start, exit_code=None, evidence={evidence: "down"})
+    (failure,) = sent(out, RunUpdate)[-1].failures
+    assert not repeated_signature([failure, changed(failure, node="n2")])
+    assert not connected.core.health.store.records
+
+
+def test_an_unavailable_volume_keeps_no_other_run_off_the_node(connected: Region) -> None:
+    for _ in range(3):
+        (start,) = sent(connected.assign(move_spec(), retries=0)[1], StartRun)
+        connected.report_ended("n1", start, exit_code=None, evidence={Evidence.VOLUME: "down"})
+    assert not connected.core.pool.backoffs.projects("n1")
 
 
 @pytest.mark.parametrize(
