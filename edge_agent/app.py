@@ -328,6 +328,7 @@ class Application:
             trials, self.monitor.devices, directories.selftest
         )
         sandbox = self.sandbox = await asyncio.to_thread(trials.create_sandbox, directories.sandbox)
+        sandbox.preparations = self.directory_cache.preparations
         restrict(sandbox, support)
         if support.sandbox:
             directories.check_traversable()

@@ -22,7 +22,6 @@ from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import NEEDED_BYTES, DirectoryCache, cache_full_error
 from edge_agent.run_files.files import FileStager, space_needed
-from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import BucketMount, Mount, Prepared, StagingContext
 from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.supervisor.machine.walk import for_each
@@ -91,7 +90,7 @@ class InputStep:
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """See `StagingStep.prepare`."""
-        only_caches = current_preparation.get() is not None
+        only_caches = run.command.is_preparation
         if not only_caches:
             await self._check_destinations(run)
         mounts, copied_bytes = list(prepared.mounts), 0
@@ -184,7 +183,9 @@ class InputStep:
 
         async def build(target: Path) -> None:
             (target / TREE).mkdir()
-            with FileStager(self._blobs, download, field, run.progress) as files:
+            with FileStager(
+                self._blobs, download, field, run.progress, run.command.is_preparation
+            ) as files:
                 await self._write(field, files, target, await files.expand(refs), below=TREE)
                 await asyncio.to_thread(write_index, target, refs, self._blobs)
 
@@ -197,7 +198,9 @@ class InputStep:
 
         async def build(target: Path) -> None:
             entries, bundles, chunk_lists = await self._list_files(run, field, item.uri)
-            with FileStager(self._blobs, self._download, field, run.progress) as files:
+            with FileStager(
+                self._blobs, self._download, field, run.progress, run.command.is_preparation
+            ) as files:
                 for bundle in bundles:
                     await files.expand([bundle])
                 for digest in chunk_lists:

@@ -23,7 +23,6 @@ from edge_agent.data.listing import FILES, read_listing, write_listing
 from edge_agent.data.site_cache import SiteInput, SiteInputName
 from edge_agent.data.transfers import Transfers, transfer_variables
 from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.software.limits import with_size_limit
@@ -161,7 +160,7 @@ class RemoteInputs:
                 raise
         # Mirrors and generated files report another version with each request. Take one response,
         # as curl does, and do not share it with other runs.
-        if current_preparation.get():
+        if request.run.command.is_preparation:
             return request.scratch  # A preparation uses no path, and no run could use its download.
         request.version = changed(version, id="")
         return await self._get(request, f"{request.run.command.task} {request.run.command.token}")

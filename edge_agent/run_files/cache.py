@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 
-from edge_agent.run_files.preparation import PREPARED_SHARE, current_preparation
+from edge_agent.run_files.preparation import PREPARED_SHARE
 
 CACHED_MODE = 0o444
 
@@ -88,7 +88,7 @@ class BlobCache:
             self._pins -= Counter(pinned)
             self._trim()
 
-    async def get(self, sha256: str, size: int, fetch: Fetch) -> Path:
+    async def get(self, sha256: str, size: int, fetch: Fetch, is_preparation: bool = False) -> Path:
         """Return the path of a pinned blob, fetching it if needed. Concurrent calls share one
         fetch.
         """
@@ -103,10 +103,10 @@ class BlobCache:
                 self._verified[sha256] = await asyncio.to_thread(self._commit, part, sha256)
                 self._sizes[sha256] = size
                 self.bytes += size
-                if current_preparation.get():
+                if is_preparation:
                     self._prepared[sha256] = size
                 self._trim()
-            elif not current_preparation.get():
+            elif not is_preparation:
                 self._prepared.pop(sha256, None)
             self._sizes.move_to_end(sha256)
         if self._locks.get(sha256) is lock and not lock.locked():

@@ -44,7 +44,7 @@ import msgspec
 
 from edge_agent.run_files.cache_merge import link_tree
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, Directories, has_entries
-from edge_agent.run_files.preparation import PREPARED_SHARE, Preparation, current_preparation
+from edge_agent.run_files.preparation import PREPARED_SHARE, Preparation
 from edge_agent.run_files.privileges import SET_ID, strip_privileges
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import remove_tree
@@ -55,6 +55,7 @@ from edge_agent.supervisor.machine.walk import WalkError, walk
 from intertie.base.logs import logger
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.agent_session import StartRun
 from intertie.model.names import TaskName
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.units import format_size
@@ -119,6 +120,8 @@ class _Entry:
     """The sequence number at which the last successful check of its fingerprint began."""
     is_prepared: bool = False
     """Whether only preparations have used it."""
+    preparation: Preparation | None = None
+    """Its latest user, if that is a preparation. This limits the space that it may take."""
 
 
 class DirectoryCache:
@@ -146,7 +149,7 @@ class DirectoryCache:
         self._borrowed: dict[str, set[str]] = {}
         """The IDs of the tasks that have used each borrowed entry. Empty if one is deleted."""
         self.preparations: dict[str, Preparation] = {}
-        """The active preparations, by the name of the directory that has their pins."""
+        """The active preparations, by task."""
 
     def load(self) -> None:
         """Index the entries on disk, and remove those that a crash may have damaged. Blocks."""
@@ -212,7 +215,9 @@ class DirectoryCache:
 
     def available_bytes(self, content: Path) -> int:
         """Return how large the directory that is being built may become."""
-        pinned = self._pinned(() if current_preparation.get() else self.preparations)
+        entry = self._entries.get(_key_of(content))
+        preparations = {each.directory for each in self.preparations.values()}
+        pinned = self._pinned(() if entry and entry.preparation else preparations)
         return max(0, self.max_bytes - self._total_bytes(pinned - {_key_of(content)}))
 
     def _total_bytes(self, keys: Iterable[str]) -> int:
@@ -275,9 +280,9 @@ class DirectoryCache:
         lock = self._locks.setdefault(key, asyncio.Lock())
         if lock.locked():
             run.progress(StagingProgress(ProgressStep.WAITING_FOR_CACHE, field))
-        async with self._acquire(key, lock):
+        async with self._acquire(key, lock, run.command):
             key = await self._pin_intact(run, key, asked)
-            entry = self._use(key)
+            entry = self._use(key, run.command)
             if entry.record is None:
                 scan = await self._build(field, entry, build, size, resume=resume, sealed=sealed)
                 entry.record = _Record(
@@ -294,10 +299,10 @@ class DirectoryCache:
         return entry.path / "content"
 
     @asynccontextmanager
-    async def _acquire(self, key: str, lock: asyncio.Lock) -> AsyncIterator[None]:
+    async def _acquire(self, key: str, lock: asyncio.Lock, user: StartRun) -> AsyncIterator[None]:
         """Hold an entry's lock. The preparations that a real run waits for get its priority."""
         with ExitStack() as waiting:
-            if own := current_preparation.get():
+            if own := self._preparation_of(user):
                 own.keys.add(key)
             elif lock.locked():
                 for preparation in self.preparations.values():
@@ -307,11 +312,15 @@ class DirectoryCache:
                 waiting.close()
                 yield
 
-    def _use(self, key: str) -> _Entry:
+    def _preparation_of(self, command: StartRun) -> Preparation | None:
+        return self.preparations.get(command.task) if command.is_preparation else None
+
+    def _use(self, key: str, user: StartRun) -> _Entry:
         """Return an entry, which may be new, and make it the most recently used."""
         new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}", is_prepared=True)
         entry = self._entries[key] = self._entries.pop(key, new)
-        entry.is_prepared &= current_preparation.get() is not None
+        entry.is_prepared &= user.is_preparation
+        entry.preparation = self._preparation_of(user)
         return entry
 
     async def _pin_intact(self, run: StagingContext, prefix: str, asked: int) -> str:
@@ -396,7 +405,7 @@ class DirectoryCache:
             # An entry has no record if the agent crashed while it was borrowed.
             if last is not None and (last.record is None or not await self._is_intact(last)):
                 await self._evict(self._entries.keys() & {key})
-            entry = self._use(key)
+            entry = self._use(key, run.command)
             owners.update(entry.record.owners if entry.record else ())
             entry.record = None
             for marker in ("entry.json", "synced"):
@@ -464,7 +473,7 @@ class DirectoryCache:
             entry = self._entries.get(key)
             if entry is None or entry.record is None:
                 return None
-            self._touch(self._use(key), "")
+            self._touch(self._use(key, run.command), "")
             return entry.path / "content", entry.size
 
     def set_parts(self, content: Path, parts: Iterable[Path]) -> None:
@@ -494,7 +503,7 @@ class DirectoryCache:
                 return None
             key = versions[-1]
             Path(run.directories.root, LOGS, _PIN + key).touch()
-            entry = self._use(key)
+            entry = self._use(key, run.command)
             if not await self._is_intact(entry):
                 return None
             self._touch(entry, "")
@@ -642,7 +651,7 @@ class DirectoryCache:
                 victims = self._victims(field, entry, missing)
                 break
             except IntertieError:
-                if current_preparation.get() or not self.preparations:
+                if entry.preparation or not self.preparations:
                     raise
             newest = list(self.preparations.values())[-1]
             newest.cancelled.set()
@@ -660,7 +669,7 @@ class DirectoryCache:
     def _victims(self, field: str, entry: _Entry, missing: int) -> list[str]:
         if missing:
             missing += self.reserve_bytes
-        if preparation := current_preparation.get():
+        if preparation := entry.preparation:
             missing += preparation.reserved_bytes()
         used = self._total_bytes(self._entries)
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
@@ -698,14 +707,15 @@ class DirectoryCache:
         entry = self._entries.get(_key(task, ()))
         return (entry.path / "content", entry.size) if entry else (None, 0)
 
-    def resize_task_directory(self, task: str, size: int) -> Path:
+    def resize_task_directory(self, command: StartRun, size: int) -> Path:
         """Create the `task_directory`, and make space for `size` bytes. 0 removes it.
 
         Raises:
             IntertieError: CACHE_FULL.
         """
+        task = command.task
         key = _key(task, ())
-        entry = self._use(key)
+        entry = self._use(key, command)
         entry.size = size
         entry.record = _Record(size=size, blob="", owners=(str(TaskName.parse(task).id),))
         self._create(entry)

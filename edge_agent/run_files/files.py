@@ -74,8 +74,14 @@ class FileStager:
     """
 
     def __init__(
-        self, cache: BlobCache, download: Download, label: str, progress: ProgressSink
+        self,
+        cache: BlobCache,
+        download: Download,
+        label: str,
+        progress: ProgressSink,
+        is_preparation: bool = False,
     ) -> None:
+        self._is_preparation = is_preparation
         self._cache = cache
         self._download = download
         self._label = label
@@ -198,7 +204,8 @@ class FileStager:
             nonlocal done
             for sha256, size in pending:
                 active.add(sha256)
-                await self._cache.get(sha256, size, partial(self._download, sha256, size))
+                fetch = partial(self._download, sha256, size)
+                await self._cache.get(sha256, size, fetch, self._is_preparation)
                 active.remove(sha256)
                 done += size
 

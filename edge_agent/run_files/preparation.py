@@ -2,9 +2,9 @@
 
 import asyncio
 import os
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
 
 from edge_agent.supervisor.container.idle_helper import HelperControl
 from edge_agent.supervisor.machine.linux import memory_file
@@ -14,34 +14,42 @@ PREPARED_SHARE = 0.25
 
 
 class Preparation:
-    """One preparation. `reserved_bytes` returns the disk space that it must leave free."""
+    """One preparation.
 
-    def __init__(self, reserved_bytes: Callable[[], int]) -> None:
+    Args:
+        directory: The name of the directory that has its pins.
+        reserved_bytes: Returns the disk space that it must leave free.
+    """
+
+    def __init__(self, directory: str, reserved_bytes: Callable[[], int]) -> None:
+        self.directory = directory
         self.reserved_bytes = reserved_bytes
         self.keys: set[str] = set()
         """The entries of the directory cache that it has asked for."""
         self.cancelled = asyncio.Event()
         self.ended = asyncio.Event()
         self._waiting_runs = 0
-        self._helpers: set[HelperControl] = set()
-        self._ended_cpu_ms = 0
+        self._helpers: dict[HelperControl, str] = {}
+        self._ended_cpu_ms: Counter[str] = Counter()
 
-    @property
-    def cpu_used_ms(self) -> int:
-        """The CPU time of all its helpers so far."""
-        return self._ended_cpu_ms + sum(helper.cpu_ms() for helper in self._helpers)
+    def cpu_used_ms(self) -> Counter[str]:
+        """Return the CPU time of its helpers so far, by the spec field that they work for."""
+        used = self._ended_cpu_ms.copy()
+        for helper, field in self._helpers.items():
+            used[field] += helper.cpu_ms()
+        return used
 
     @contextmanager
-    def helper(self) -> Iterator[int]:
+    def helper(self, field: str) -> Iterator[int]:
         """Yield the file descriptor of a `HelperControl` for a new helper."""
         control = HelperControl(memory_file())
-        self._helpers.add(control)
+        self._helpers[control] = field
         try:
             control.set_idle(not self._waiting_runs)
             yield control.fd
         finally:
-            self._helpers.remove(control)
-            self._ended_cpu_ms += control.cpu_ms()
+            del self._helpers[control]
+            self._ended_cpu_ms[field] += control.cpu_ms()
             os.close(control.fd)
 
     @contextmanager
@@ -57,9 +65,3 @@ class Preparation:
         self._waiting_runs += count
         for helper in self._helpers:
             helper.set_idle(not self._waiting_runs)
-
-
-current_preparation: ContextVar[Preparation | None] = ContextVar(
-    "intertie_preparation", default=None
-)
-"""None while the current task works for a real run."""

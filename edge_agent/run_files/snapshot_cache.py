@@ -80,7 +80,7 @@ class SnapshotCache:
         if not fitting:
             return
         try:
-            directory = self._directories.resize_task_directory(command.task, size)
+            directory = self._directories.resize_task_directory(command, size)
             for blob in fitting:
                 await asyncio.to_thread(_write, directory, blob)
         except (IntertieError, OSError) as exc:
@@ -134,7 +134,7 @@ class SnapshotCache:
             try:
                 size = await asyncio.to_thread(_prune, directory, digests)
                 directory.stat()  # The entry of a task that was deleted must not come back.
-                self._directories.resize_task_directory(command.task, size)
+                self._directories.resize_task_directory(command, size)
             except (IntertieError, OSError) as exc:
                 _log.info("snapshot not cached", task=command.task, why=str(exc))
                 return

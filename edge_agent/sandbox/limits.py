@@ -28,6 +28,8 @@ class HelperLimits(Value, frozen=True, kw_only=True):
     """For deleted files that are still open, which a scan of the helper's directory misses."""
     run: str = ""
     """The name of the run that the helper works for, for the connection log."""
+    prepared_task: str = ""
+    """The name of that run's task, if the run is only being prepared."""
 
     @classmethod
     def of(cls, command: StartRun, field: str, min_bytes: int) -> "HelperLimits":
@@ -35,6 +37,7 @@ class HelperLimits(Value, frozen=True, kw_only=True):
         return cls(
             field=field,
             run=f"{command.task}/runs/{command.run}",
+            prepared_task=command.task if command.is_preparation else "",
             memory_bytes=max(command.memory, min_bytes),
             cpu_millis=max(command.cpu, MIN_CPU_MILLIS),
         )

@@ -25,7 +25,7 @@ import intertie
 import serverlib
 from edge_agent.domain.settings import SandboxSettings
 from edge_agent.run_files.directories import Directories, RunDirectories
-from edge_agent.run_files.preparation import current_preparation
+from edge_agent.run_files.preparation import Preparation
 from edge_agent.run_files.steps import Mount
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox import host, image, oci, site
@@ -124,6 +124,8 @@ class Sandbox:
         self.has_bucket_mounts = False
         self.has_rdma = True
         """Whether gangs get the node's RDMA devices. NCCL would choose them even if they fail."""
+        self.preparations: Mapping[str, Preparation] = {}
+        """The active preparations by task. They set the priority of their helpers."""
         self.site = SiteNetwork()
         """The node's `[network]` table. See `use_site`."""
         self.relay = site.RelayAddress()
@@ -568,9 +570,11 @@ class Sandbox:
             "cgroup": self._cgroup,
             "name": name,
         }
-        preparation = current_preparation.get()
+        preparation = self.preparations.get(limits.prepared_task)
         with ExitStack() as stack:
-            control_fd = stack.enter_context(preparation.helper()) if preparation else None
+            control_fd = None
+            if preparation is not None:
+                control_fd = stack.enter_context(preparation.helper(limits.field))
             if spec is not None:
                 self._helper_states.add(spec.state_dir)
                 stack.callback(self._helper_states.discard, spec.state_dir)

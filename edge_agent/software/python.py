@@ -16,7 +16,6 @@ from edge_agent.domain.run import needs_pip
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.preparation import current_preparation
 from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
@@ -116,7 +115,7 @@ class PythonStep:
         except TimeoutError:
             raise invalid("run.python", problem) from None
         report = BuildReport.read(layer)
-        if report.has_generated and not current_preparation.get():
+        if report.has_generated and not run.command.is_preparation:
             await run.inputs_staged()
             await self._copy_generated(run, layer)
         is_on_host = bool(self._sandbox.unavailable)

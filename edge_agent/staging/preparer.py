@@ -15,7 +15,7 @@ from edge_agent.domain.events import RunKey
 from edge_agent.fingerprint.limits import available_memory_bytes
 from edge_agent.run_files.directories import LOGS, PRIVATE, Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.preparation import Preparation, current_preparation
+from edge_agent.run_files.preparation import Preparation
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import remove_tree
@@ -52,8 +52,8 @@ class _Job:
 
     def update(self) -> PreparationUpdate:
         command = self.request.command
-        cpu_ms = self.preparation.cpu_used_ms
-        return PreparationUpdate(task=command.task, token=command.token, cpu_used_ms=cpu_ms)
+        cpu_ms = self.preparation.cpu_used_ms()["run.python"]
+        return PreparationUpdate(task=command.task, token=command.token, build_cpu_ms=cpu_ms)
 
 
 class Preparer:
@@ -86,8 +86,9 @@ class Preparer:
         key = RunKey(message.command.task, message.command.token)
         job = self._jobs.get(key)
         if job is None:
-            job = _Job(message, Preparation(self._reserved_bytes), send)
-            if len(self._jobs) >= MAX_ACTIVE:
+            directory = Path(self._directories.for_run(key).root).name
+            job = _Job(message, Preparation(directory, self._reserved_bytes), send)
+            if len(self._jobs) >= MAX_ACTIVE or any(each.task == key.task for each in self._jobs):
                 send(changed(job.update(), is_done=True, has_failed=True))
                 return
             self._jobs[key] = job
@@ -116,7 +117,6 @@ class Preparer:
         return MIN_FREE_DISK_BYTES + sum(command.disk for command in self._live_runs())
 
     async def _run(self, key: RunKey, job: _Job) -> None:
-        current_preparation.set(job.preparation)
         try:
             # The project's real runs keep their threads and transfer slots.
             current_workers.set(ProjectWorkers(project_of(key.task)))
@@ -147,7 +147,7 @@ class Preparer:
         )
         root = Path(run.directories.root)
         root.mkdir(PRIVATE)
-        self._cache.preparations[root.name] = job.preparation
+        self._cache.preparations[key.task] = job.preparation
         try:
             (root / LOGS).mkdir()
             Path(run.directories.work).mkdir()
@@ -156,7 +156,7 @@ class Preparer:
             )
         finally:
             await asyncio.to_thread(remove_tree, str(root))
-            del self._cache.preparations[root.name]
+            del self._cache.preparations[key.task]
 
     async def _fill(self, job: _Job, run: StagingContext) -> None:
         async def fetch_snapshot() -> None:
@@ -182,7 +182,7 @@ class Preparer:
         deadline_s = clock() + limit_s
         max_cpu_ms = job.request.command.cpu * limit_s
         while not self._is_node_short():
-            if clock() >= deadline_s or job.preparation.cpu_used_ms > max_cpu_ms:
+            if clock() >= deadline_s or job.preparation.cpu_used_ms().total() > max_cpu_ms:
                 raise error(Reason.DEADLINE_EXCEEDED, "The preparation has used up its time.")
             if clock() - reported_s >= _REPORT_S:
                 reported_s = clock()

@@ -179,7 +179,9 @@ class Stager:
 
     async def _write_files(self, run: StagingContext, *, read_only: bool = False) -> None:
         work = Path(run.directories.work)
-        with FileStager(self._cache, self._blobs.download, "run.files", run.progress) as files:
+        with FileStager(
+            self._cache, self._blobs.download, "run.files", run.progress, run.command.is_preparation
+        ) as files:
             entries = await files.expand(run.command.execution.files)
             await files.write(work, entries, run.uid, run.command.disk, read_only=read_only)
 

@@ -16,6 +16,7 @@ from intertie.model.spec import TaskSpec
 from intertie.wire.canonical import encode_spec
 
 MAX_CACHED_SPECS = 1_024
+_NO_GRANT = SignedGrant(b"", 0, (), b"")
 
 
 class _EncodedSpec(NamedTuple):
@@ -63,10 +64,10 @@ def build_assignments(
     effects: Sequence[SendAssignment], signer: StatementSigner, specs: SpecCache
 ) -> list[Assign]:
     """Sign all grants together and return one message per effect, in order."""
-    signed = sign_grants([effect.grant for effect in effects], signer)
+    signed = iter(sign_grants([each.grant for each in effects if not each.preparation], signer))
     messages = [
-        _build_assignment(effect, grant, specs)
-        for effect, grant in zip(effects, signed, strict=True)
+        _build_assignment(effect, _NO_GRANT if effect.preparation else next(signed), specs)
+        for effect in effects
     ]
     specs.discard(effect.task.spec for effect in effects)
     return messages

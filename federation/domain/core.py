@@ -99,7 +99,6 @@ from intertie.model.copies import CopyStatus
 from intertie.model.inputs import FEDERATION
 from intertie.model.members import ProjectMember
 from intertie.model.pool import Summary
-from intertie.model.preparations import is_preparation
 from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
 from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.services import Service
@@ -399,9 +398,7 @@ class FederationCore:
         )
 
     def _init_moves(self, delay_ms: int) -> None:
-        self.preparations = TaskPreparations(
-            self.effects, self.tasks, self.router, self.ledger, self._assigner
-        )
+        self.preparations = TaskPreparations(self.effects, self.tasks, self.router, self._assigner)
         self.router.classes.prepared_region = self.preparations.destination_of
         shortfall = self._assigner.move_shortfall
         self.savings = SavingsMoves(
@@ -535,9 +532,6 @@ class FederationCore:
                     self.drains.load(drain)
                 case HistoryRecord() as history:
                     self.router.history.load(history)
-                case RunTimeReservation(ended_ms=0) as granted if is_preparation(granted.epoch):
-                    self.ledger.load(granted)
-                    self.preparations.load(granted.task, granted.region, granted.epoch)
                 case RunTimeReservation() | Spent() as entry:
                     self.ledger.load(entry)
                 case AnnouncedPrices() | PublishedTariff() as tariff:
@@ -799,11 +793,6 @@ class FederationCore:
         match message:
             case protocol.RunUpdate():
                 self._runs.on_update(region, message)
-            case protocol.AssignAck() if is_preparation(message.epoch):  # Only refusals have one.
-                refusal = protocol.PreparationEnded(
-                    task=message.task, epoch=message.epoch, is_ready=False
-                )
-                self.preparations.on_ended(region, refusal)
             case protocol.AssignAck():
                 self._runs.on_assign_ack(region, message)
             case protocol.Offer():

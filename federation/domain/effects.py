@@ -37,7 +37,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     """Send the current run of a task to its region.
 
     The adapter encodes the spec and signs `grant`, which holds canonical bytes. See `Assignment`
-    for `payer`, `places`, `deadline_ms` and `last_seen`, and `Send` for `session`.
+    for `payer`, `places`, `deadline_ms`, `last_seen` and `preparation`, and `Send` for `session`.
     """
 
     task: Task
@@ -53,6 +53,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     queue: QueueInfo = QueueInfo()
     payer: str = ""
     has_other_copy: bool = False
+    preparation: int = 0
     session: int = 0
 
     def to_assignment(self, spec: bytes) -> Assignment:
@@ -91,6 +92,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             last_seen=self.last_seen,
             image_digests=self.image_digests,
             queue=self.queue,
+            preparation=self.preparation,
         )
 
 

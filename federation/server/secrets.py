@@ -151,9 +151,10 @@ class Secrets(pb_grpc.SecretServiceServicer):
     ) -> pb.GetRunSecretsResponse:
         name, region = TaskName.parse(request.task, "task"), caller().region or ""
         task = await self._tasks.get(name)
-        run = None if task.is_final else task.run_at(region)
+        run = None if task.is_final or request.for_preparation else task.run_at(region)
         is_run = run is not None and run.n == request.run and run.state is not RunState.ENDED
-        is_preparation = 0 < request.run == self._tasks.core.preparations.number_at(task.id, region)
+        preparations = self._tasks.core.preparations
+        is_preparation = request.for_preparation and preparations.is_active(task.id, region)
         if not (is_run or is_preparation) or task.spec is None:
             raise not_found(name)
         self._tasks.check_trusted(task.project, region)

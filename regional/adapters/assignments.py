@@ -2,7 +2,7 @@
 
 The grant must be signed by the federation. It must match this region and the assignment's task,
 epoch, payer and spec digest. This version must support every field of the spec. The core checks
-residency and available resources afterwards.
+residency and available resources afterwards. A preparation is free, so it has no grant.
 """
 
 from collections.abc import Sequence
@@ -56,7 +56,9 @@ class AssignmentVerifier:
         assignment = assign.assignment
         try:
             name = TaskName.parse(assignment.task, "assign.task")
-            grant = self._grant(assign, name, utc_ms)
+            if assignment.preparation and name.project == self._region:
+                raise _invalid("assign.task: its project would share the caches of native work")
+            grant = None if assignment.preparation else self._grant(assign, name, utc_ms)
             spec = self._spec(assignment.spec)
             _check_assignment(assignment, spec)
         except IntertieError as exc:
@@ -66,6 +68,8 @@ class AssignmentVerifier:
                 reason=exc.reason.value,
                 message=exc.message,
             )
+        if grant is None:
+            return Assigned(session_id=session, assignment=assignment, spec=spec)
         return Assigned(
             session_id=session,
             assignment=assignment,
@@ -103,8 +107,6 @@ class AssignmentVerifier:
         was_accepted = assignment.last_seen is not None and assignment.last_seen.accepted
         if utc_ms >= grant.not_after_ms and not was_accepted:
             raise _invalid(f"grant.not_after_ms: expired {utc_ms - grant.not_after_ms} ms ago")
-        if ID.fullmatch(assignment.principal) is None:
-            raise _invalid("assign.principal: is not an opaque ID")
         return grant
 
 
@@ -185,6 +187,8 @@ def _check_assignment(assignment: Assignment, spec: TaskSpec) -> None:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")
     if not 0 <= assignment.deadline_ms <= limits.MAX_DURATION_MS:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
+    if ID.fullmatch(assignment.principal) is None:
+        raise _invalid("assign.principal: is not an opaque ID")
     if assignment.queue.weight < 1:
         raise _invalid("assign.queue.weight: must be at least 1")
     last_seen = assignment.last_seen

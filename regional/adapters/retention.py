@@ -9,7 +9,6 @@ from intertie.base.logs import logger
 from intertie.errors import IntertieError
 from intertie.model.inputs import digest_of, items_of, uploaded_digests
 from intertie.model.names import order_at_ms
-from intertie.model.preparations import is_preparation
 from regional.adapters.copies.rows import COPY, blobs_of_copy, decode_copy
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.snapshots import KEPT, Snapshots, files_of
@@ -80,7 +79,7 @@ class RunRetention:
         kept = {
             (run.task, run.token.epoch.n)
             for run in runs
-            if not (run.native or is_preparation(run.token.epoch))
+            if not (run.native or run.preparation)
             and (run.checkpoint or run.passed_over or run.result.outputs or run.resources.nodes > 1)
         }
         try:

@@ -79,7 +79,9 @@ class SecretSource:
 
     async def values(self, run: RegionRun) -> dict[str, bytes]:
         """Return the values by name. Raises an infrastructure error if a retry may help."""
-        request = pb.GetRunSecretsRequest(task=run.task, run=run.token.epoch.n)
+        request = pb.GetRunSecretsRequest(
+            task=run.task, run=run.token.epoch.n, for_preparation=bool(run.preparation)
+        )
         try:
             response = await self._stub().GetRunSecrets(request, timeout=TIMEOUT_S)
         except grpc.aio.AioRpcError as failure:

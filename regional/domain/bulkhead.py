@@ -32,7 +32,8 @@ def origin_of(event: RegionEvent) -> Origin | None:
     """Return the origin of an assignment or of a node's message."""
     if isinstance(event, Assigned):
         task = event.assignment.task
-        return Origin(kind="Assign", subject=(task, event.assignment.epoch), owner=_project(task))
+        assigned = (task, event.assignment.epoch, event.assignment.preparation)
+        return Origin(kind="Assign", subject=assigned, owner=_project(task))
     if isinstance(event, NodeConnected):
         return Origin(kind="AgentHello", subject=event.hello.incarnation, peer=event.hello.node)
     if not isinstance(event, NodeMessage):

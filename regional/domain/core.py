@@ -45,6 +45,7 @@ from intertie.model.federation_session import (
     ResyncRequest,
     RunClosed,
     StartMove,
+    StopPreparation,
 )
 from intertie.model.grid import GridData
 from intertie.model.health import DeviceReport
@@ -493,7 +494,7 @@ class RegionCore:
             case _:
                 assert_never(request)
 
-    def _on_federation_message(self, message: FromFederation) -> None:
+    def _on_federation_message(self, message: FromFederation) -> None:  # noqa: C901 - one case per type
         match message:
             case LeaseGrant():
                 self.session.on_lease_grant(message)
@@ -505,6 +506,8 @@ class RegionCore:
                 self._offers.release(message.id)
             case CancelRun():
                 self._assignments.on_cancel(message)
+            case StopPreparation():
+                self._assignments.on_stop_preparation(message)
             case StartMove():
                 self._stops.on_start_move(message)
             case SetIdleTimeout():

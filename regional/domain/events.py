@@ -59,13 +59,13 @@ class PolicyReceived(Value, frozen=True, kw_only=True):
 
 
 class Assigned(Value, frozen=True, kw_only=True):
-    """The federation assigned a run. The adapter has verified the grant."""
+    """The federation assigned a run, whose grant the adapter has verified, or a preparation."""
 
     session_id: int
     assignment: Assignment
     spec: TaskSpec
-    budget_ms: int
-    grant_sha256: str
+    budget_ms: int = 0
+    grant_sha256: str = ""
     signed: SignedGrant | None = None
     compute_units: int = 0
     caps: Mapping[str, int] = field(default_factory=dict)

@@ -44,6 +44,7 @@ class SecretServicer(pb_grpc.SecretServiceServicer):
     ) -> pb.GetRunSecretsResponse:
         node = caller().name
         ranks = self._ranks(request.task, request.run)
+        ranks = (rank for rank in ranks if bool(rank.preparation) == request.for_preparation)
         run = next((r for r in ranks if r.node == node and r.is_live and not r.native), None)
         if run is None:
             raise error(Reason.NOT_FOUND, f"Node {node} holds no such run.")

@@ -37,6 +37,7 @@ from intertie.model.federation_session import (
     RunInventory,
     RunUpdate,
     StartMove,
+    StopPreparation,
 )
 from intertie.model.pool import Summary
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
@@ -89,6 +90,7 @@ FROM_FEDERATION: OneOf[FromFederation, session_pb2.FederationMessage] = OneOf(
         "copy_request": CopyRequest,
         "release_copy": ReleaseCopy,
         "start_move": StartMove,
+        "stop_preparation": StopPreparation,
         "set_idle_timeout": SetIdleTimeout,
     },
 )

@@ -2,23 +2,28 @@
 
 import hashlib
 import os
-import re
 import shutil
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
 
 from devcluster.plan import read_plan
+from intertie.api.federation.v1.secret_service_pb2 import GetRunSecretsRequest
+from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.base.values import changed
+from intertie.errors import IntertieError
 from intertie.model.lending import Quantity
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.spec import DataItem, Placement
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Task
+from intertie.sdk.connection import Connection
+from intertie.sdk.contexts import load_contexts
 from intertie.sdk.pool import PoolClient
 from tests.e2e.test_copies import ABROAD, EAST, IN_GERMANY, OFTEN, WEST, cli, wait_for_event
 from tests.support.cluster import (
@@ -194,9 +199,7 @@ async def test_deletion_reaches_a_region_that_has_only_prepared(
 
 
 @pytest.mark.heavy
-async def test_queued_task_is_prepared_and_pays_for_it(
-    cluster: RealCluster, user: User, origin: Origin
-) -> None:
+async def test_queued_task_is_prepared(cluster: RealCluster, user: User, origin: Origin) -> None:
     west = Placement(only=("west",))
     first = await user.submit("sleep 600", large=True, placement=west)
     await user.wait_running(first)
@@ -204,15 +207,35 @@ async def test_queued_task_is_prepared_and_pays_for_it(
         "cat data/x", data=origin.input("queued"), large=True, placement=west
     )
     await wait_for_event(cluster, queued, "west is prepared")
-
-    async def is_billed() -> bool:
-        return queued.id in await cli(cluster, "bill", "usage", "--by", "task", "-o", "json")
-
-    await eventually(is_billed, what="a charge for the preparation", every_s=1)
-    assert re.search(
-        r'"preparation_core_ms": [1-9]', await cli(cluster, "bill", "statement", "-o", "json")
-    )
     before = origin.requests_seen
     await cli(cluster, "task", "cancel", first.id)
     await user.wait(queued)
     assert (await user.logs(queued), origin.requests_seen) == (CANARY, before)
+
+
+@pytest.mark.heavy
+async def test_preparation_gets_only_the_secrets_for_staging(
+    cluster: RealCluster, user: User, origin: Origin
+) -> None:
+    names = ("HF_TOKEN", "DATABASE_PASSWORD")
+    for name in names:
+        assert cluster.cli("secret", "set", name, stdin=f"value-of-{name}\n").returncode == 0
+    west = Placement(only=("west",))
+    await user.wait_running(await user.submit("sleep 600", large=True, placement=west))
+    origin.is_open.clear()
+    before = origin.requests_seen
+    spec = user.spec("true", data=origin.input("secret"), large=True, placement=west)
+    task = await user.create(changed(spec, run=changed(spec.run, secrets=names)))
+    await eventually(lambda: origin.requests_seen > before, what="the preparation's download")
+
+    pool = load_contexts(cluster.layout.context_file).get("west-operator").pool()
+    node = Connection(replace(pool, identity=cluster.layout.identity("west-1")))
+    try:
+        request = GetRunSecretsRequest(task=str(task.name), run=1)
+        with pytest.raises(IntertieError, match="holds no such run"):
+            await node.unary(SecretServiceStub, "GetRunSecrets", request)
+        request.for_preparation = True
+        response = await node.unary(SecretServiceStub, "GetRunSecrets", request)
+    finally:
+        await node.close()
+    assert [secret.name for secret in response.secrets] == ["HF_TOKEN"]

@@ -15,7 +15,7 @@ import msgspec
 
 from federation.server.billing.metering.statements import TYPE as STATEMENT_TYPE
 from federation.server.billing.metering.statements import ChargeSelection
-from intertie.billing.charges.usage import PREPARATION_CPU, RUN_TIMES
+from intertie.billing.charges.usage import RUN_TIMES
 from intertie.billing.metering import grant, observation
 from intertie.billing.metering import schema as record
 from intertie.billing.pricing import prices
@@ -75,7 +75,7 @@ def _statement() -> object:
     total: Any = msgspec.defstruct(
         "Total", [("amount", Money), ("exact", str), ("minor_digits", int)]
     )
-    names = ("ranks", *RUN_TIMES, PREPARATION_CPU)
+    names = ("ranks", *RUN_TIMES)
     times: Any = msgspec.defstruct("Times", [("project", str), *((name, int) for name in names)])
     return _derived(
         ChargeSelection,

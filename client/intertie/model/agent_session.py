@@ -165,11 +165,11 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
 
 
 class PreparationUpdate(Value, frozen=True, kw_only=True):
-    """Progress of a PrepareRun. `cpu_used_ms` counts from its start."""
+    """Progress of a PrepareRun. `build_cpu_ms` counts from its start."""
 
     task: str
     token: Token
-    cpu_used_ms: int = 0
+    build_cpu_ms: int = 0
     is_done: bool = False
     has_failed: bool = False
 
@@ -289,6 +289,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     reclaim_notice_ms: int = 0
     links: tuple[Link, ...] = ()
     principal: str = ""
+    is_preparation: bool = False
     allow_submit: bool = False
 
 

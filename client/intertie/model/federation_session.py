@@ -169,12 +169,13 @@ class PreparationRequest(Value, frozen=True, kw_only=True):
 
 
 class PreparationEnded(Value, frozen=True, kw_only=True):
-    """The result of a preparation. `run_ms` is the part of its grant that it has used."""
+    """The result of a preparation. `is_build_limited` if its project had no build time left."""
 
     task: str
     epoch: Epoch
+    number: int
     is_ready: bool
-    run_ms: int = 0
+    is_build_limited: bool = False
 
 
 class InventoryEntry(Value, frozen=True, kw_only=True):
@@ -370,6 +371,8 @@ class Assignment(Value, frozen=True, kw_only=True):
     queue: QueueInfo = QueueInfo()
     max_share: int = 0
     """See `ResourceRequest.max_share`."""
+    preparation: int = 0
+    """The number of a preparation. If it is set, the run is only prepared, and has no grant."""
 
 
 class Assign(Value, frozen=True, kw_only=True):
@@ -415,6 +418,14 @@ class CancelRun(Value, frozen=True, kw_only=True):
     prepare_ms: int = 0
     """With `evict`, how long the run may go on while its destination prepares."""
     is_withdrawn: bool = False
+
+
+class StopPreparation(Value, frozen=True, kw_only=True):
+    """Stops a preparation. The run that it prepares is not affected."""
+
+    task: str
+    epoch: Epoch
+    number: int
 
 
 class StartMove(Value, frozen=True, kw_only=True):
@@ -538,6 +549,7 @@ FromFederation = (
     | Assign
     | CancelRun
     | StartMove
+    | StopPreparation
     | SetIdleTimeout
     | RunClosed
     | InventoryRequest

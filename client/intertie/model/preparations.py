@@ -1,35 +1,24 @@
 """Preparations: staging a task on a likely node before its run gets devices there (ADR 40).
 
-A preparation has its own grant and usage records. It is identified like a run, by an epoch whose
-number no run reaches. That epoch fences nothing.
+A preparation is free, so it has no grant and no usage records. It is identified by the run that it
+prepares and by its number, which counts the preparations of the task.
 """
 
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointRef
-from intertie.model.token import Epoch
 from intertie.model.variants import with_variant
 
 MAX_PREPARATION_MS = 900_000
-"""A preparation and its grant expire after this time."""
+"""A preparation expires after this time."""
 MAX_PREPARATION_CPU = 4_000
 """The thousandths of cores that it may use on each node, if its run has as many."""
 MAX_PREPARATIONS = 9
 """How many one run may cause, one after another."""
-_FIRST_NUMBER = 100_000_000
+BUILD_CPU_MS_PER_HOUR = 3_600_000
+"""The CPU time for the builds of a project's preparations, in each region and clock hour."""
 _MIN_STAGED_BYTES = 16 << 20
 _STAGING_PREFIXES = ("AWS_", "CONDA_", "HF_", "MAMBA_", "PIP_", "UV_")
 _GIT_PREFIXES = ("GIT", "GH_")
-
-
-def preparation_epoch(generation: int, run: int, count: int) -> Epoch:
-    """Return the epoch of a run's preparation. The second of run 3 has the number 100000032."""
-    assert 0 < count <= MAX_PREPARATIONS, "the count is one digit"
-    return Epoch(generation, _FIRST_NUMBER + 10 * run + count)
-
-
-def is_preparation(epoch: Epoch) -> bool:
-    """Return whether an epoch belongs to a preparation."""
-    return epoch.n > _FIRST_NUMBER
 
 
 def has_slow_staging(spec: TaskSpec, checkpoint: CheckpointRef | None) -> bool:

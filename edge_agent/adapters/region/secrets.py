@@ -29,7 +29,9 @@ async def fetch_secrets(
     Raises:
         IntertieError: A secret was deleted, may no longer go to this region, or needs consent.
     """
-    request = GetRunSecretsRequest(task=command.task, run=command.run)
+    request = GetRunSecretsRequest(
+        task=command.task, run=command.run, for_preparation=command.is_preparation
+    )
     backoff = Backoff()
     while True:
         try:

@@ -31,7 +31,6 @@ from intertie.model.federation_session import (
     RunUpdate,
 )
 from intertie.model.names import TaskName
-from intertie.model.preparations import is_preparation
 from intertie.model.report_limits import MAX_MESSAGE_BYTES, MAX_NAME_BYTES, within_limits
 from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
 from intertie.model.task import Run, Task
@@ -298,8 +297,6 @@ class RunTracker:
         listed = {(name.rpartition("/")[2], entry.token.epoch) for name, entry in inventory.items()}
         listed_tasks = {task_id for task_id, _ in listed}
         for reservation in self._ledger.open_at(region):
-            if is_preparation(reservation.epoch):
-                continue
             if reservation.fenced is not None and reservation.task in listed_tasks:
                 continue  # The inventory has only the newest run of each task.
             task = self._tasks.live.get(reservation.task)

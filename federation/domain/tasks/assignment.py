@@ -35,11 +35,9 @@ from federation.domain.tasks.trust import eviction_reason
 from federation.domain.timing import MAX_GRANT_MS
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant, resources_of
+from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
-from intertie.model.pool import ResourceRequest
-from intertie.model.preparations import MAX_PREPARATION_CPU, MAX_PREPARATION_MS, preparation_epoch
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
@@ -50,7 +48,6 @@ from intertie.model.workspaces import SetIdleTimeout
 
 LOCAL_RETRIES = 2
 """How many times a region may retry a run on another of its nodes."""
-_MIN_PREPARATION_MS = 5_000
 _BUDGET_RETRY_MS = 60_000
 _ACCEPT_WITHIN_MS = 7 * 24 * 3_600_000
 """A region rejects an assignment that arrives later than this. The task is then assigned again."""
@@ -166,46 +163,17 @@ class Assigner:
         single = self._router.classes.of_task(changed(task, spec=sized)).of_variant(variant)
         return sized if self._router.has_usual_price(single, region, now) else spec
 
-    def prepare(self, task: Task, region: str, variant: int) -> Epoch | None:
-        """Grant and send a preparation. Return its epoch, or None if the budget is too low."""
-        spec, now = spec_of(task), self._effects.now
-        prices = self._router.prices.of(region, task.price_epoch)
-        whole = resource_requests(spec)[max(variant, 0)]
-        request = ResourceRequest(
-            cpu=min(whole.cpu, MAX_PREPARATION_CPU), memory=0, disk=0, nodes=whole.nodes
-        )
-        resources = resources_of(request)
-        _, terms = granted(request, spec.priority, prices, ())
-        hourly_nanos = prices.hourly_nanos(resources, terms) if is_budgeted(task) else 0
-        hold = self._funds.new_hold(task.project, prices, resources, terms, request.nodes)
-        spare_ms = self._ledger.spare_ms(task, hourly_nanos, prices)
-        if hold is not None:
-            spare_ms = min(
-                spare_ms, self._funds.grantable_ms(hold, used_ms=0, needed_ms=0, min_ms=0)
+    def prepare(self, task: Task, region: str, variant: int, number: int) -> Epoch:
+        """Send a preparation of the queued run, or else of the next one, and return its epoch."""
+        if task.runs[-1].state is not RunState.QUEUED or task.region != region:
+            epoch = Epoch(self._generations.current.number, task.epoch.n + 1)
+            now_ms = self._effects.now.utc_ms
+            run = Run(
+                n=epoch.n, token=Token(epoch, 0), region=region, variant=variant, assigned_ms=now_ms
             )
-        budget_ms = min(MAX_PREPARATION_MS, spare_ms // 4)  # The runs need the rest.
-        if budget_ms < _MIN_PREPARATION_MS:
-            return None
-        last = task.runs[-1]
-        generation = self._generations.current.number
-        epoch = preparation_epoch(generation, last.n, len(last.prepared_in) + 1)
-        # It is sent like a run, but the task does not keep that run.
-        run = Run(
-            n=epoch.n, token=Token(epoch, 0), region=region, variant=variant, assigned_ms=now.utc_ms
-        )
-        sent = changed(task, epoch=epoch, region=region, runs=(*task.runs, run))
-        grant = replace(
-            self._new_grant(sent, resources, budget_ms),
-            terms=terms,
-            nodes=request.nodes,
-            not_after_ms=now.utc_ms + MAX_PREPARATION_MS,
-        )
-        self._ledger.open(sent, grant, grant.sha256, hourly_nanos, now, placements=0)
-        if hold is not None:
-            self._funds.put(changed(hold, grant=grant.sha256, granted_ms=grant.budget_ms))
-        store_grant(self._effects, task.id, grant.encode())
-        self._send(sent, "", grant.encode(), grant.payer)
-        return epoch
+            task = changed(task, epoch=epoch, region=region, runs=(*task.runs, run))
+        self._send(task, "", b"", "", preparation=number)
+        return task.epoch
 
     def move_shortfall(self, task: Task, region: str, variant: int, run_ms: int) -> str:
         """Return why a running task could not pay for `run_ms` in another region, or ""."""
@@ -284,11 +252,17 @@ class Assigner:
         )
 
     def _send(
-        self, task: Task, offer: str, grant: bytes, payer: str, last_seen: LastSeenRun | None = None
+        self,
+        task: Task,
+        offer: str,
+        grant: bytes,
+        payer: str,
+        last_seen: LastSeenRun | None = None,
+        preparation: int = 0,
     ) -> None:
         now = self._effects.now
         checkpoint = self._router.checkpoint_for(task, task.region, now)
-        is_withheld = task.checkpoint is not None and checkpoint is None
+        is_withheld = task.checkpoint is not None and checkpoint is None and not preparation
         if is_withheld and task.run is not None and task.run.state is RunState.ASSIGNED:
             # The policy has changed since the assignment, which the region may not have received.
             reason = f"residency no longer allows its checkpoint in {task.region}"
@@ -309,6 +283,7 @@ class Assigner:
                 places=self._router.places_of(task),
                 deadline_ms=remaining_ms(task, now.utc_ms),
                 last_seen=last_seen,
+                preparation=preparation,
                 has_other_copy=bool(self._checkpoints.other_holder(task)),
                 max_share=task.run.max_share if task.run and has_quota else 0,
                 image_digests=self._image_digests(task),

@@ -1,7 +1,6 @@
-"""Grant preparations, and find the destinations of runs that must move (ADR 40).
+"""Start preparations, and find the destinations of runs that must move (ADR 40).
 
-Only the grants and `Run.prepared_in` are stored. A preparation ends with its region's session, so a
-new leader settles those that it finds.
+Only `Run.prepared_in` is stored, because a preparation ends with its region's session.
 """
 
 import sys
@@ -12,17 +11,16 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.routing.router import Router
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import Assigner
-from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.blobs import digests_of
 from federation.domain.tasks.lifecycle import is_moving_soon
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import (
-    CancelRun,
     PreparationEnded,
     PreparationRequest,
     StartMove,
+    StopPreparation,
 )
 from intertie.model.names import TaskName
 from intertie.model.preparations import MAX_PREPARATION_MS, MAX_PREPARATIONS
@@ -33,14 +31,16 @@ from intertie.model.token import Epoch
 _REVIEW_NS = 1_000 * NS_PER_MS
 _LIFETIME_NS = MAX_PREPARATION_MS * NS_PER_MS
 _MAX_WHILE_QUEUED = 2
+_BUILD_LIMITED = "; the run builds run.python, because this hour's free build time is used up"
 
 
 @dataclass(slots=True)
-class _Granted:
-    """A preparation whose grant is open. `cause` is the epoch of the run that asked for it."""
+class _Preparation:
+    """A preparation of the run `epoch`. `cause` is the epoch of the run that asked for it."""
 
     region: str
     epoch: Epoch
+    number: int
     cause: Epoch
     expires_ns: int
     digests: set[str]
@@ -66,33 +66,25 @@ class TaskPreparations:
     effects: EffectBuffer
     tasks: TaskStore
     router: Router
-    ledger: ReservationLedger
     assigner: Assigner
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
         """When the preparations are next reviewed (boot_ns)."""
-        self._granted: dict[str, _Granted] = {}
+        self._started: dict[str, _Preparation] = {}
         self._moves: dict[str, _Move] = {}
-
-    def load(self, task_id: str, region: str, epoch: Epoch) -> None:
-        """Note the open grant of an earlier leader, which the next tick settles."""
-        self.deadline = now_ns = self.effects.now.boot_ns
-        self._granted[task_id] = _Granted(region, epoch, epoch, now_ns, set(), is_cancelled=True)
 
     # --- queries ---------------------------------------------------------------------------------
 
-    def number_at(self, task_id: str, region: str) -> int:
-        """Return the number of the preparation for which a region may read a task's data, or 0."""
-        granted = self._granted.get(task_id)
-        if granted is None or granted.is_cancelled or granted.region != region:
-            return 0
-        return granted.epoch.n
+    def is_active(self, task_id: str, region: str) -> bool:
+        """Return whether a region is preparing a task, and so may read its data."""
+        started = self._started.get(task_id)
+        return started is not None and not started.is_cancelled and started.region == region
 
     def tasks_needing(self, region: str, sha256: str) -> Iterator[Task]:
         """Yield the tasks with an uploaded blob that a region is preparing."""
-        for task_id, granted in self._granted.items():
-            if sha256 in granted.digests and self.number_at(task_id, region):
+        for task_id, started in self._started.items():
+            if sha256 in started.digests and self.is_active(task_id, region):
                 yield self.tasks.live[task_id]
 
     def destination_of(self, task: Task) -> str:
@@ -117,7 +109,7 @@ class TaskPreparations:
                 move.tried.add(region)
             self._advance(task, move)
         elif run.state is RunState.QUEUED and len(run.prepared_in) < _MAX_WHILE_QUEUED:
-            self._grant(task, region, run.variant)
+            self._start(task, region, run.variant)
 
     def prepare_in(
         self, task: Task, region: str, variant: int, on_decided: Callable[[str], None]
@@ -125,12 +117,12 @@ class TaskPreparations:
         """Prepare a move to one region. Return whether to wait for `on_decided(task.id)`."""
         move = self._move_of(task)
         move.expires_ns = self.effects.now.boot_ns + _LIFETIME_NS
-        if region not in task.runs[-1].prepared_in and self._grant(task, region, variant):
+        if region not in task.runs[-1].prepared_in and self._start(task, region, variant):
             move.tried.add(region)
             move.region = region
             move.is_decided = False
             move.on_decided = on_decided
-        return task.id in self._granted
+        return task.id in self._started
 
     def _move_of(self, task: Task) -> _Move:
         now_ns = self.effects.now.boot_ns
@@ -140,7 +132,7 @@ class TaskPreparations:
 
     def _advance(self, task: Task, move: _Move) -> None:
         """Ask the next region, or let the run stop if one is ready or none is left."""
-        if task.id in self._granted:
+        if task.id in self._started:
             return
         if move.on_decided is not None:
             move.is_decided = True
@@ -148,7 +140,7 @@ class TaskPreparations:
             return
         for region, variant in () if move.is_decided else self._candidates(task, move.tried):
             move.tried.add(region)
-            if self._grant(task, region, variant):
+            if self._start(task, region, variant):
                 move.region = region
                 return
         move.is_decided = True
@@ -178,19 +170,21 @@ class TaskPreparations:
         router = self.router
         return router.may_hold(task, region, self.effects.now) and not router.approval_error(task)
 
-    def _grant(self, task: Task, region: str, variant: int) -> bool:
+    def _start(self, task: Task, region: str, variant: int) -> bool:
         run = task.runs[-1]
         now = self.effects.now
         is_active = task.state in (TaskState.ASSIGNED, TaskState.RUNNING)
-        if not is_active or task.id in self._granted or len(run.prepared_in) >= MAX_PREPARATIONS:
+        if not is_active or task.id in self._started or len(run.prepared_in) >= MAX_PREPARATIONS:
             return False
         if not self._may_prepare(task, region):
             return False
-        if (epoch := self.assigner.prepare(task, region, variant)) is None:
-            return False
+        number = 1 + sum(len(each.prepared_in) for each in task.runs)
+        epoch = self.assigner.prepare(task, region, variant, number)
         digests = digests_of(lifecycle.spec_of(task))
         expires_ns = now.boot_ns + _LIFETIME_NS
-        self._granted[task.id] = _Granted(region, epoch, run.token.epoch, expires_ns, digests)
+        self._started[task.id] = _Preparation(
+            region, epoch, number, run.token.epoch, expires_ns, digests
+        )
         self.deadline = self.deadline or now.boot_ns + _REVIEW_NS
         runs = (*task.runs[:-1], changed(run, prepared_in=(*run.prepared_in, region)))
         after = changed(task, runs=runs, version=task.version + 1)
@@ -201,21 +195,23 @@ class TaskPreparations:
     # --- ends ------------------------------------------------------------------------------------
 
     def on_ended(self, region: str, ended: PreparationEnded) -> None:
-        """Settle a preparation that has ended or was refused."""
+        """Finish a preparation that has ended or was refused."""
         task_id = TaskName.parse(ended.task).id
-        granted = self._granted.get(task_id)
-        if granted is not None and (granted.region, granted.epoch) == (region, ended.epoch):
-            self._settle(task_id, max(0, ended.run_ms), is_ready=ended.is_ready)
+        started = self._started.get(task_id)
+        reported = (region, ended.epoch, ended.number)
+        if started is not None and (started.region, started.epoch, started.number) == reported:
+            note = _BUILD_LIMITED if ended.is_build_limited else ""
+            self._finish(task_id, is_ready=ended.is_ready, note=note)
 
     def on_session_close(self, region: str) -> None:
-        """Let the next tick settle the preparations of a region."""
-        for granted in self._granted.values():
-            if granted.region == region:
-                self.deadline = granted.expires_ns = self.effects.now.boot_ns
+        """Let the next tick finish the preparations of a region."""
+        for started in self._started.values():
+            if started.region == region:
+                self.deadline = started.expires_ns = self.effects.now.boot_ns
 
     def on_task_change(self, before: Task | None, task: Task) -> None:
         """Cancel the preparation of a task that ends, may stay, or is assigned elsewhere."""
-        if task.id not in self._moves and task.id not in self._granted:
+        if task.id not in self._moves and task.id not in self._started:
             return
         is_over = task.is_final or task.state in (TaskState.CANCELLING, TaskState.HELD)
         if before is not None and is_moving_soon(before) and not is_moving_soon(task):
@@ -223,50 +219,47 @@ class TaskPreparations:
         epoch = task.run.token.epoch if task.run else None
         if (move := self._moves.get(task.id)) and (is_over or epoch != move.epoch):
             del self._moves[task.id]
-        granted = self._granted.get(task.id)
-        if granted and (is_over or (epoch != granted.cause and task.region != granted.region)):
-            self._cancel(task, granted)
+        started = self._started.get(task.id)
+        if started and (is_over or (epoch != started.cause and task.region != started.region)):
+            self._cancel(task, started)
 
     def tick(self) -> None:
-        """Settle what has expired, and review the rest."""
+        """Finish what has expired, and review the rest."""
         now_ns = self.effects.now.boot_ns
         if self.deadline is None or now_ns < self.deadline:
             return
-        for task_id, granted in list(self._granted.items()):
-            if granted.expires_ns <= now_ns:
-                self._settle(task_id, None, is_ready=False)
+        for task_id, started in list(self._started.items()):
+            if started.expires_ns <= now_ns:
+                self._finish(task_id, is_ready=False)
         self.review()
         self._moves = {id_: move for id_, move in self._moves.items() if move.expires_ns > now_ns}
-        self.deadline = now_ns + _REVIEW_NS if self._granted or self._moves else None
+        self.deadline = now_ns + _REVIEW_NS if self._started or self._moves else None
 
     def review(self) -> None:
         """Cancel the preparations in regions that their tasks may no longer use."""
-        for task_id, granted in self._granted.items():
+        for task_id, started in self._started.items():
             task = self.tasks.live.get(task_id)
-            if task is not None and not self._may_prepare(task, granted.region):
-                self._cancel(task, granted)
+            if task is not None and not self._may_prepare(task, started.region):
+                self._cancel(task, started)
 
-    def _cancel(self, task: Task, granted: _Granted) -> None:
-        if not granted.is_cancelled:
-            granted.is_cancelled = True
-            # A region that does not answer must not keep the task's money reserved.
-            granted.expires_ns = min(granted.expires_ns, self.effects.now.boot_ns + 10 * _REVIEW_NS)
-            cancel = CancelRun(task=str(task.name), epoch=granted.epoch, reason="not needed")
-            self.effects.send(granted.region, cancel)
+    def _cancel(self, task: Task, started: _Preparation) -> None:
+        if not started.is_cancelled:
+            started.is_cancelled = True
+            started.expires_ns = self.effects.now.boot_ns
+            stop = StopPreparation(task=str(task.name), epoch=started.epoch, number=started.number)
+            self.effects.send(started.region, stop)
 
-    def _settle(self, task_id: str, run_ms: int | None, *, is_ready: bool) -> None:
-        granted = self._granted.pop(task_id)
-        if reservation := self.ledger.find(granted.region, task_id, granted.epoch):
-            self.ledger.settle(reservation, self.effects.now, run_ms=run_ms, retroactive=False)
+    def _finish(self, task_id: str, *, is_ready: bool, note: str = "") -> None:
+        started = self._started.pop(task_id)
         task = self.tasks.live.get(task_id)
-        if task is None or granted.is_cancelled:
+        if task is None or started.is_cancelled:
             is_ready = False
         else:
             result = "is prepared" if is_ready else "was not prepared"
             reason = "PREPARED" if is_ready else "NOT_PREPARED"
-            self.tasks.record_event(task, task, reason, f"{granted.region} {result}")
+            self.tasks.record_event(task, task, reason, f"{started.region} {result}{note}")
         move = self._moves.get(task_id)
-        if task is None or move is None or move.region != granted.region:
+        if task is None or move is None or move.region != started.region:
             return
         move.is_decided = is_ready
         if not is_ready:

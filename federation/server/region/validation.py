@@ -37,7 +37,6 @@ from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION, TaskName
 from intertie.model.pool import WHOLE, Summary
 from intertie.model.position import parse_position
-from intertie.model.preparations import is_preparation
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceTraffic
 from intertie.model.states import RunState
@@ -199,8 +198,6 @@ def _check_failures(update: RunUpdate) -> None:
 def _check_update(update: RunUpdate) -> None:
     TaskName.parse(update.task, "run_update.task")
     _check_token(update.token)
-    if is_preparation(update.token.epoch):
-        raise _protocol_error("run_update.token: belongs to a preparation")
     # These are stored in the task. A value that the API cannot encode would fail every listing.
     for field in _TIME_FIELDS:
         if not 0 <= getattr(update, field) <= _MAX_TIME_MS:

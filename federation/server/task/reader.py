@@ -106,7 +106,7 @@ class TaskReader:
                 raise not_found(name)
             return task
         running = await self.get(TaskName.parse(consumer, "consumer")) if consumer else task
-        is_preparing = self.core.preparations.number_at(running.id, caller.region or "")
+        is_preparing = self.core.preparations.is_active(running.id, caller.region or "")
         is_staging = is_preparing or caller.region == running.region
         if running.is_final or not is_staging or not _reads(running, task):
             raise not_found(name)

@@ -12,14 +12,15 @@ from intertie.model.federation_session import (
     Assignment,
     CancelRun,
     GrantRenewal,
+    PreparationEnded,
     RunClosed,
+    StopPreparation,
 )
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
-from intertie.model.preparations import is_preparation
 from intertie.model.requires import NETWORK_NAMESPACES, SANDBOX
 from intertie.model.states import Outcome, Party, RunState
-from intertie.model.token import Token
+from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.workspaces import SetIdleTimeout
 from regional.domain.admission.lending import Lender
@@ -74,7 +75,7 @@ class Assignments:
     def on_assigned(self, event: Assigned) -> None:
         """Queue or reject a verified assignment."""
         assignment = event.assignment
-        if is_preparation(assignment.epoch):
+        if assignment.preparation:
             self._prepare(event)
             return
         if key_of(assignment.task, assignment.epoch) in self._tombstones:
@@ -108,17 +109,32 @@ class Assignments:
 
     def _prepare(self, event: Assigned) -> None:
         run = self._new_run(event)
-        if run.key in self._tombstones:
+        key = self._preparation_key(run.task, run.token.epoch, run.preparation)
+        if key in self._tombstones:
             return
-        self._add_tombstone(run.key)  # A repetition would write the same usage records again.
+        self._add_tombstone(key)
         if self.session.awaits_resync or self._check(event, run) is not None:
             self.preparations.active.refuse(run)
         else:
             self.preparations.start(run)
 
+    def on_stop_preparation(self, stop: StopPreparation) -> None:
+        """End a preparation, or keep it from starting when its payload has arrived."""
+        self._add_tombstone(self._preparation_key(stop.task, stop.epoch, stop.number))
+        self.preparations.active.cancel(stop.task, stop.number)
+
+    def _preparation_key(self, task: str, epoch: Epoch, number: int) -> str:
+        """A restored federation may use a number again, but only in a new session."""
+        return f"{key_of(task, epoch)}/{number}/{self.session.id}"
+
     def on_invalid(self, event: AssignRefused) -> None:
         """Reject an assignment that failed verification, unless it was answered before."""
-        if not self._answer_duplicate(event.assignment):
+        if number := event.assignment.preparation:
+            task, epoch = event.assignment.task, event.assignment.epoch
+            self.session.send(
+                PreparationEnded(task=task, epoch=epoch, number=number, is_ready=False)
+            )
+        elif not self._answer_duplicate(event.assignment):
             self._ack(event.assignment, event.reason, event.message)
 
     def on_cancel(self, cancel: CancelRun) -> None:
@@ -126,7 +142,6 @@ class Assignments:
         key = key_of(cancel.task, cancel.epoch)
         run = self.runs.get(key)
         if run is None:
-            self.preparations.active.cancel(cancel.task, cancel.epoch)
             if not self.session.awaits_resync:  # The federation cancels again after the resync.
                 self._add_tombstone(key)
                 self._ack(cancel, "CANCELLED", "the region had not accepted it")
@@ -209,6 +224,7 @@ class Assignments:
             project=project,
             token=Token(assignment.epoch, 0),
             native=False,
+            preparation=assignment.preparation,
             request=RunRequest(
                 spec=event.spec,
                 resources=resources,

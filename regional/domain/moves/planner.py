@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import PreparationRequest
-from intertie.model.preparations import MAX_PREPARATION_MS, has_slow_staging, preparation_epoch
+from intertie.model.preparations import MAX_PREPARATION_MS, has_slow_staging
 from intertie.model.states import RunState
-from intertie.model.token import Token
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import rejection_reason, restrict_to_lent_models
 from regional.domain.admission.residency import ResidencyPolicy
@@ -50,7 +49,7 @@ class _Choice:
 
 @dataclass(eq=False)
 class PreparationPlanner:
-    """Requests grants for the head of the queue, and starts the preparations that have one."""
+    """Requests preparations for the head of the queue, and starts those that it is sent."""
 
     effects: EffectBuffer
     runs: RunStore
@@ -97,15 +96,13 @@ class PreparationPlanner:
             if not (nodes := self._likely_nodes(run, estimate)):
                 continue
             self._choose(run, nodes, is_move=False)
-            epoch = run.token.epoch
             if run.native:
-                token = Token(preparation_epoch(epoch.generation, epoch.n, 1), 0)
-                self.active.start(self._with_checkpoint_of(run, changed(run, token=token)), nodes)
+                self.active.start(self._with_checkpoint_of(run, changed(run, preparation=1)), nodes)
             else:
-                self.session.send(PreparationRequest(task=run.task, epoch=epoch))
+                self.session.send(PreparationRequest(task=run.task, epoch=run.token.epoch))
 
     def start(self, head: RegionRun) -> None:
-        """Start or refuse a preparation that the federation has granted."""
+        """Start or refuse a preparation that the federation has sent."""
         self._expire()
         run = self.runs.latest(head.task)
         choice = self._choices.get(head.task)

@@ -1,4 +1,4 @@
-"""Run preparations on nodes, and meter their CPU time.
+"""Run preparations on nodes, and limit the CPU time of their builds.
 
 A preparation has one `RegionRun` for each rank, so that its nodes can fetch what a run's could.
 These are not in the `RunStore` and hold no resources. A preparation ends at the first obstacle,
@@ -6,20 +6,23 @@ such as a lost session or a restart, because losing it costs only time.
 """
 
 import math
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
-from intertie.billing.metering import records
-from intertie.billing.metering.intervals import split_intervals, split_quantity
 from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun
 from intertie.model.federation_session import PreparationEnded
-from intertie.model.meters import CPU_METER
-from intertie.model.preparations import MAX_PREPARATION_CPU, MAX_PREPARATION_MS
+from intertie.model.preparations import (
+    BUILD_CPU_MS_PER_HOUR,
+    MAX_PREPARATION_CPU,
+    MAX_PREPARATION_MS,
+)
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.states import RunState
-from intertie.model.token import Epoch, Token
+from intertie.model.token import Token
+from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer, ImportCheckpoint
 from regional.domain.events import ImportEnded
 from regional.domain.nodes.pool import NodePool
@@ -27,24 +30,17 @@ from regional.domain.rows import LISTED, PREPARATION, PREPARED, SHARD
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.commands import ZonePaths, start_command
 from regional.domain.runs.run import RegionRun, RunPlacement
-from regional.domain.runs.usage import record_key
 from regional.domain.session import FederationSession
 from serverlib.runtime.effects import Erase, Write
 
 _REVIEW_MS = 1_000
-_RECORD_EVERY_MS = 10_000
 
 
 @dataclass(slots=True)
 class _Rank:
-    """`recorded` is the end of its last usage record, and `billed_ms` the CPU time until then."""
-
     run: RegionRun
     session_id: int
-    recorded: Now
-    intervals: int = 0
-    used_ms: int = 0
-    billed_ms: int = 0
+    build_cpu_ms: int = 0
     is_done: bool = False
 
 
@@ -54,14 +50,18 @@ class _Preparation:
 
     head: RegionRun
     session_id: int
-    expires_ns: int
+    started_ns: int
     is_importing: bool
+    is_build_limited: bool
     is_adopted: bool = False
     ranks: dict[str, _Rank] = field(default_factory=dict)
 
     @property
     def cpu(self) -> int:
         return min(self.head.resources.cpu, MAX_PREPARATION_CPU)
+
+    def age_ms(self, now: Now) -> int:
+        return (now.boot_ns - self.started_ns) // NS_PER_MS
 
 
 @dataclass(eq=False)
@@ -82,6 +82,9 @@ class NodePreparations:
         """When the preparations are next reviewed (boot_ns)."""
         self._by_task: dict[str, _Preparation] = {}
         self._loaded: list[RegionRun] = []
+        self._hour = 0
+        self._build_cpu_ms: Counter[str] = Counter()
+        """What each project has used in `_hour`. A restart resets it."""
 
     def __contains__(self, task: str) -> bool:
         """Return whether a task is being prepared."""
@@ -93,24 +96,25 @@ class NodePreparations:
         self.deadline = self.effects.now.boot_ns
 
     def start(self, head: RegionRun, nodes: Sequence[str]) -> None:
-        """Prepare one rank on each node. `head` is rank 0, with the preparation's epoch."""
+        """Prepare one rank on each node. `head` is rank 0, with the preparation's number."""
         assert head.task not in self._by_task, "a task has at most one preparation"
         now = self.effects.now
         preparation = self._by_task[head.task] = _Preparation(
             head=head,
             session_id=self.session.id,
-            expires_ns=now.boot_ns + (head.billing.budget_ms or MAX_PREPARATION_MS) * NS_PER_MS,
+            started_ns=now.boot_ns,
+            is_build_limited=bool(head.variant_spec.run.python) and self._count_build(head, 0),
             is_importing=needs_import([head], self.region),
         )
         for number, node in enumerate(nodes):
             run = changed(
                 head,
                 rank=number,
-                token=Token(head.token.epoch, 1),
+                token=Token(head.token.epoch, 0),
                 state=RunState.STAGING,
                 placement=RunPlacement(node=node, created_ms=now.utc_ms),
             )
-            preparation.ranks[node] = _Rank(run, self.pool.nodes[node].session_id, now)
+            preparation.ranks[node] = _Rank(run, self.pool.nodes[node].session_id)
         self._send(preparation)
         if preparation.is_importing:
             self.effects.emit(ImportCheckpoint(head))
@@ -120,12 +124,12 @@ class NodePreparations:
         """Answer that a preparation cannot start. Its payload may be here, so keep a row."""
         self._close(head)
         self.on_failed(head.task)
-        self.session.send(PreparationEnded(task=head.task, epoch=head.token.epoch, is_ready=False))
+        self._report(head, is_ready=False, is_build_limited=False)
 
-    def cancel(self, task: str, epoch: Epoch) -> None:
+    def cancel(self, task: str, number: int) -> None:
         """End a preparation, if it is active."""
         preparation = self._by_task.get(task)
-        if preparation is not None and preparation.head.token.epoch == epoch:
+        if preparation is not None and preparation.head.preparation == number:
             self._end(preparation)
 
     def on_run_change(self, run: RegionRun) -> None:
@@ -151,20 +155,33 @@ class NodePreparations:
                 self._end_import(preparation)
 
     def on_update(self, node: str, update: PreparationUpdate) -> None:
-        """Meter a node's progress, and end the preparation with its last rank or first failure."""
+        """Count build time, and end the preparation with its last rank or first failure."""
         preparation = self._by_task.get(update.task)
         rank = preparation.ranks.get(node) if preparation else None
         if preparation is None or rank is None or rank.run.token != update.token or rank.is_done:
             return
-        if not preparation.is_adopted:
-            rank.used_ms = max(rank.used_ms, update.cpu_used_ms)
+        # A faulty node must not use up more than the preparation's cores could.
+        max_ms = preparation.age_ms(self.effects.now) * math.ceil(preparation.cpu / 1000)
+        added_ms = min(update.build_cpu_ms, max_ms) - rank.build_cpu_ms
+        must_stop = False
+        if added_ms > 0 and not preparation.is_adopted:
+            rank.build_cpu_ms += added_ms
+            must_stop = self._count_build(rank.run, added_ms) and not update.is_done
+            preparation.is_build_limited |= must_stop
         rank.is_done = update.is_done
-        if update.has_failed:
+        if update.has_failed or must_stop:
             self._end(preparation)
         elif all(each.is_done for each in preparation.ranks.values()):
             self._end(preparation, is_ready=True)
-        elif self.effects.now.boot_ns - rank.recorded.boot_ns >= _RECORD_EVERY_MS * NS_PER_MS:
-            self._record(preparation, rank)
+
+    def _count_build(self, run: RegionRun, cpu_ms: int) -> bool:
+        """Add CPU time to the run's project, and return whether a guest has reached the limit."""
+        hour = self.effects.now.utc_ms // HOUR_MS
+        if hour != self._hour:
+            self._hour = hour
+            self._build_cpu_ms.clear()
+        self._build_cpu_ms[run.project] += cpu_ms
+        return not run.native and self._build_cpu_ms[run.project] >= BUILD_CPU_MS_PER_HOUR
 
     def tick(self) -> None:
         """End the preparations that have expired, lost a session, or are no longer allowed."""
@@ -174,7 +191,8 @@ class NodePreparations:
         while self._loaded:
             self._close(self._loaded.pop())
         for preparation in list(self._by_task.values()):
-            if now_ns >= preparation.expires_ns or not self._may_continue(preparation):
+            is_expired = preparation.age_ms(self.effects.now) >= MAX_PREPARATION_MS
+            if is_expired or not self._may_continue(preparation):
                 self._end(preparation)
         self.deadline = now_ns + _REVIEW_MS * NS_PER_MS if self._by_task else None
 
@@ -193,7 +211,7 @@ class NodePreparations:
 
     def _send(self, preparation: _Preparation) -> None:
         """Store the ranks, which gives their nodes access, and send the commands."""
-        limit_ms = (preparation.expires_ns - self.effects.now.boot_ns) // NS_PER_MS
+        limit_ms = MAX_PREPARATION_MS - preparation.age_ms(self.effects.now)
         for rank in preparation.ranks.values():
             run = rank.run
             if needs_import([run], self.region):  # Its digests are not verified yet.
@@ -202,6 +220,8 @@ class NodePreparations:
                 run = changed(run, progress=StagingProgress(ProgressStep.FETCHING, "checkpoint"))
             self.effects.emit(Write(SHARD, PREPARATION, run.key, run))
             command = start_command(run, 0, self.zone_paths, [run])
+            if preparation.is_build_limited:
+                command = changed(command, execution=changed(command.execution, python=None))
             message = PrepareRun(
                 command=changed(command, cpu=preparation.cpu),
                 limit_ms=max(1, limit_ms),
@@ -215,41 +235,26 @@ class NodePreparations:
         if not is_ready:
             self.on_failed(head.task)
         for node, rank in preparation.ranks.items():
-            self._record(preparation, rank)
             self._close(rank.run)
             if not rank.is_done:
                 self.pool.send(node, CancelPreparation(task=head.task, token=rank.run.token))
         if not head.native:
-            billed_ms = sum(rank.billed_ms for rank in preparation.ranks.values())
-            run_ms = math.ceil(1000 * billed_ms / (preparation.cpu * len(preparation.ranks)))
-            epoch = head.token.epoch
-            self.session.send(
-                PreparationEnded(task=head.task, epoch=epoch, is_ready=is_ready, run_ms=run_ms)
-            )
+            self._report(head, is_ready=is_ready, is_build_limited=preparation.is_build_limited)
+
+    def _report(self, head: RegionRun, *, is_ready: bool, is_build_limited: bool) -> None:
+        ended = PreparationEnded(
+            task=head.task,
+            epoch=head.token.epoch,
+            number=head.preparation,
+            is_ready=is_ready,
+            is_build_limited=is_build_limited,
+        )
+        self.session.send(ended)
 
     def _close(self, run: RegionRun) -> None:
         """Keep a row of what was fetched, so that a deletion of the task can remove it."""
         ended = changed(run, state=RunState.ENDED).with_result(ended_ms=self.effects.now.utc_ms)
         self.effects.emit(Erase(SHARD, PREPARATION, run.key))
-        self.effects.emit(Write(SHARD, PREPARED, run.key, ended, LISTED, run.ord))
-
-    def _record(self, preparation: _Preparation, rank: _Rank) -> None:
-        """Bill the CPU time that was used. The cores themselves may be billed to other runs."""
-        now = self.effects.now
-        elapsed_ms = (min(now.boot_ns, preparation.expires_ns) - rank.recorded.boot_ns) // NS_PER_MS
-        quantity = min(rank.used_ms - rank.billed_ms, elapsed_ms * preparation.cpu // 1000)
-        has_grant = not rank.run.native and preparation.session_id == self.session.id
-        if quantity <= 0 or not has_grant:
-            return
-        # The boot clock gives the length, so that a step of the wall clock causes no overlap.
-        until_ms = rank.recorded.utc_ms + elapsed_ms
-        intervals = split_intervals(rank.recorded.utc_ms, until_ms)
-        key = record_key(rank.run, self.region)
-        for (start, end), part in zip(intervals, split_quantity(quantity, intervals), strict=True):
-            rank.intervals += 1
-            span = records.Span(start, end, end - start)
-            self.effects.add_usage(
-                records.usage(key, span, meter=CPU_METER, interval=rank.intervals, quantity=part)
-            )
-        rank.recorded = changed(now, utc_ms=until_ms)
-        rank.billed_ms += quantity
+        self.effects.emit(
+            Write(SHARD, PREPARED, run.key, ended, LISTED, f"{run.ord}.{run.preparation}")
+        )

@@ -14,7 +14,6 @@ from intertie.base.values import changed
 from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.names import TaskName
-from intertie.model.preparations import is_preparation
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.token import Token
 from regional.domain.runs import lifecycle
@@ -67,8 +66,6 @@ class LogReplay:
         if record["kind"] not in ("run_end", "placement", "usage"):
             return
         token = Token.parse(record["run"])
-        if is_preparation(token.epoch):
-            return
         task = TaskName(record["project"], record["task"])
         key = key_of(str(task), token.epoch, record["rank"])
         logged = self._logged.setdefault(key, LoggedRun(Token(token.epoch, 0), 0))

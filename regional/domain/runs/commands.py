@@ -38,7 +38,7 @@ def start_command(
         ranks: All ranks of the run, in order.
     """
     assert run.node, "only a placed run is started"
-    assert run.token.sub > 0, "each placement has its own token"
+    assert run.token.sub > 0 or run.preparation, "each placement has its own token"
     assert run.is_move or not lease_ms, "only `move` runs have a lease"
     spec = run.spec
     checkpoint = spec.checkpoint or CheckpointSpec()
@@ -89,6 +89,7 @@ def start_command(
         links=spec.connect,
         principal=run.request.cache_owner,
         allow_submit=bool(run.request.submit_user),
+        is_preparation=bool(run.preparation),
         is_guest=not run.native,
         reclaim_notice_ms=run.request.notice_ms,
         has_other_copy=_may_have_other_copy(run, checkpoint),

@@ -296,6 +296,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     native: bool
     request: RunRequest
     rank: int = 0
+    preparation: int = 0
+    """The number of the preparation that this row describes, if it is not the run itself."""
     revision: int = 0
     state: RunState = RunState.QUEUED
     cause: Party | None = None
@@ -351,7 +353,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     @property
     def key(self) -> str:
         """The key of the row."""
-        return key_of(self.task, self.token.epoch, self.rank)
+        key = key_of(self.task, self.token.epoch, self.rank)
+        return f"{key}/{self.preparation}" if self.preparation else key
 
     @property
     def ord(self) -> str:

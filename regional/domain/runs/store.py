@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 from intertie.billing.metering.grant import SignedGrant
 from intertie.billing.metering.records import Body
-from intertie.model.preparations import is_preparation
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import PurgeRuns
@@ -143,7 +142,7 @@ class RunStore:
         """Delete closed runs and their grants."""
         for run in event.runs:
             assert run.key not in self.by_key, "an open run cannot be purged"
-            if is_preparation(run.token.epoch):
+            if run.preparation:
                 self.effects.emit(Erase(SHARD, PREPARED, run.key))
                 continue
             self.storage.remove(run)

@@ -21,7 +21,6 @@ from intertie.model.agent_session import (
     StartRun,
 )
 from intertie.model.evidence import Evidence
-from intertie.model.preparations import preparation_epoch
 from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec
 from intertie.model.token import Token
 from tests.support.edge_agent_harness import Agent, Site, use_store
@@ -41,8 +40,7 @@ while not os.path.exists("go"): time.sleep(0.05)
 
 
 def prepare(site: Site, run: StartRun, limit_ms: int = 300_000, **options: bool) -> StartRun:
-    epoch = preparation_epoch(1, run.run, 1)
-    command = changed(run, run=epoch.n, token=Token(epoch, 0), cpu=1_000)
+    command = changed(run, is_preparation=True, token=Token(run.token.epoch, 0), cpu=1_000)
     site.region.send("n1", PrepareRun(command=command, limit_ms=limit_ms, **options))
     return command
 
@@ -216,7 +214,7 @@ def priorities_in(directory: Path) -> set[tuple[bool, bool]]:
 
 
 @pytest.mark.heavy
-async def test_build_is_idle_and_metered_until_its_run_waits_for_it(
+async def test_build_is_idle_and_counted_until_its_run_waits_for_it(
     site: Site, agent: Agent
 ) -> None:
     if agent.live.support.sandbox or agent.live.support.cgroup == "none":
@@ -237,7 +235,7 @@ async def test_build_is_idle_and_metered_until_its_run_waits_for_it(
     assert await site.output(run) == b"first first\n"
     update = await result(site, run)
     assert not update.has_failed
-    assert update.cpu_used_ms > 2_000
+    assert update.build_cpu_ms > 2_000
 
 
 @pytest.mark.heavy

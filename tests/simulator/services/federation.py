@@ -212,10 +212,12 @@ class FederationService:
         assert run is not None, "an assigned task has a run"
         assert task.spec is not None, "an active task has a spec"
         assignment = effect.to_assignment(b"")
-        grant = parse_grant(effect.grant)
-        verified = VerifiedAssignment(
-            assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant
-        )
+        verified = VerifiedAssignment(assignment, task.spec, 0, "", b"")
+        if not effect.preparation:
+            grant = parse_grant(effect.grant)
+            verified = VerifiedAssignment(
+                assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant
+            )
         self._send(run.region, effect.session, verified)
 
     def _read_grant(self, effect: ReadGrant) -> None:

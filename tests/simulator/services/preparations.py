@@ -28,7 +28,7 @@ class SimulatedPreparations:
         update = PreparationUpdate(
             task=command.task,
             token=command.token,
-            cpu_used_ms=takes_ms // 4 if fixed else rng.choice((0, takes_ms // 4, 1 << 40)),
+            build_cpu_ms=takes_ms // 4 if fixed else rng.choice((0, takes_ms // 4, 1 << 40)),
             is_done=True,
             has_failed=not fixed and rng.random() < 0.15,
         )

@@ -19,15 +19,11 @@ from intertie.billing.pricing import rating, skus
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.prices import PriceList, Sku
 from intertie.model.meters import ENERGY_METER, TIME_METERS
-from intertie.model.preparations import is_preparation
-from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
 
 Record = Mapping[str, Any]
 RUN_TIMES = ("useful_ms", "staging_ms", "lost_ms", "reclaimed_ms")
 """The fields of a run_end that become charges of class INFO, with the field's name as SKU."""
-PREPARATION_CPU = "preparation_core_ms"
-"""The SKU of the charges of class INFO that count the CPU time of preparations."""
 INFLATED = "inflated"
 """The SKU of class INFO for the part of `over_grant` that a slow stop does not explain."""
 _SLOW_STOP_S = 30
@@ -117,8 +113,6 @@ class GrantUsage:
                 self.note(ChargeKind.INFO, "carbon_ug", seq, record, round(grams.scaleb(6)))
         else:
             kind = ChargeKind.USAGE if record["kind"] == "usage" else ChargeKind.CORRECTION
-            if is_preparation(Token.parse(f"{self.observed.grant.epoch}.0").epoch):
-                self.note(ChargeKind.INFO, PREPARATION_CPU, seq, record)
             sku = skus.sku_of(record, self.observed.grant, self._prices)
             if late := self.observed.after_cutoff(record):
                 self.note(ChargeKind.REFUSED, "after_cancel", seq, record, late)

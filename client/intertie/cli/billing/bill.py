@@ -131,15 +131,7 @@ def _print(body: dict[str, Any], output: Format) -> None:
     _lines_view(body["lines"], digits).print_list(body["lines"], output)
     if body["times"]:
         print_lines([""])
-        titles = [
-            "PROJECT",
-            "RUNS",
-            "USEFUL",
-            "BILLED STAGING",
-            "LOST",
-            "LOST TO RECLAIM",
-            "PREPARATION CPU",
-        ]
+        titles = ["PROJECT", "RUNS", "USEFUL", "BILLED STAGING", "LOST", "LOST TO RECLAIM"]
         print_table(titles, [_times(time) for time in body["times"]])
     _print_unbilled(body)
 
@@ -182,6 +174,6 @@ def _lines_view(lines: list[dict[str, Any]], digits: dict[str, int]) -> View[dic
 
 
 def _times(time: dict[str, Any]) -> list[str]:
-    keys = ("useful_ms", "staging_ms", "lost_ms", "reclaimed_ms", "preparation_core_ms")
+    keys = ("useful_ms", "staging_ms", "lost_ms", "reclaimed_ms")
     spent = [format_duration(time[key]) or "0s" for key in keys]
     return [time["project"], str(time["ranks"]), *spent]

@@ -371,12 +371,6 @@ class ReservationLedger:
             return Shortfall(f"other runs use {used} of budget.per_hour ({per_hour})", final=False)
         return None
 
-    def spare_ms(self, task: Task, hourly_nanos: int, prices: PriceList) -> int:
-        """Return how long the task's budget can pay this price beside its runs."""
-        if self.shortfall(task, hourly_nanos, prices) is not None:
-            return 0
-        return self._affordable_ms(task, hourly_nanos, prices) if hourly_nanos else MAX_GRANT_MS
-
     def move_shortfall(self, task: Task, hourly_nanos: int, run_ms: int, now: Now) -> str:
         """Return why the budget cannot pay for a run that replaces the current one, or ""."""
         budget = spec_of(task).budget or Budget()

@@ -10,7 +10,7 @@ from msgspec import to_builtins
 
 from intertie.base.codec import encode
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.charges.usage import PREPARATION_CPU, RUN_TIMES
+from intertie.billing.charges.usage import RUN_TIMES
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import to_lines
 from intertie.billing.pricing.prices import SignedPrices
@@ -101,12 +101,11 @@ async def select_charges(store: ChargeStore, of: ChargeSelection) -> AsyncIterat
 
 def _not_billed(charges: list[Charge]) -> dict[str, Any]:
     """Return the run times by project, refused records by reason, and quantities by meter."""
-    names = (*RUN_TIMES, PREPARATION_CPU)
-    times: dict[str, Counter[str]] = defaultdict(lambda: Counter(dict.fromkeys(names, 0)))
+    times: dict[str, Counter[str]] = defaultdict(lambda: Counter(dict.fromkeys(RUN_TIMES, 0)))
     found: dict[str, Counter[str]] = {k: Counter() for k in ("over_grant", "below_zero")}
     refused, used = Counter[str](), Counter[str]()
     for charge in charges:
-        if charge.kind is ChargeKind.INFO and charge.sku in names:
+        if charge.kind is ChargeKind.INFO and charge.sku in RUN_TIMES:
             times[charge.project][charge.sku] += charge.quantity
             times[charge.project]["ranks"] += charge.records * (charge.sku == "useful_ms")
         elif charge.kind is ChargeKind.INFO and charge.sku in USED_METERS:

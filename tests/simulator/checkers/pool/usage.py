@@ -11,7 +11,6 @@ import msgspec
 
 from intertie.billing.metering.record_ids import unique_key
 from intertie.model.pool import NodeCapability
-from intertie.model.preparations import is_preparation
 from intertie.model.token import Token
 from regional.domain.restore.status import RestoreMarker
 from regional.domain.runs.run import RegionRun, key_of
@@ -95,14 +94,9 @@ class UsageChecker(Checker):
 
     def _check_usage(self, at_ms: int, rid: str, body: Mapping[str, Any]) -> None:
         slice_ = (body["task"], body["node"], body["meter"])
-        holds_nothing = is_preparation(Token.parse(body["run"]).epoch)
-        if holds_nothing:
-            slice_ = (_run_key(body), body["node"], body["meter"])
         if body["start_ms"] < self._until.get(slice_, 0):
             self.fail("I8", at_ms, f"{rid} overlaps the previous interval")
         self._until[slice_] = body["end_ms"]
-        if holds_nothing:
-            return
         total = self._totals.get((body["node"], body["meter"]), 0) + int(body["quantity"])
         self._totals[body["node"], body["meter"]] = total
         capability = self._nodes.get(body["node"])

@@ -19,7 +19,6 @@ from federation.domain.tasks.billing.price_changes import AnnouncedPrices
 from intertie.billing.metering.grant import Grant, parse_grant
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.money import Money
-from intertie.model.preparations import is_preparation
 from intertie.model.project import Project
 from intertie.model.spec import Budget, TaskSpec
 from intertie.model.states import FailureClass, TaskState
@@ -54,7 +53,6 @@ class BudgetChecker(Checker):
         self._leaders: set[str] = set()
         self._unkillable: set[tuple[str, Epoch]] = set()
         """These runs can outlive their settlement (assumption C3). That time is not billed."""
-        self._has_faults = False
         self._faulty: set[object] = set()
         self._prices: dict[str, PriceList] = {}
         self._specs: dict[str, TaskSpec] = {}
@@ -83,7 +81,6 @@ class BudgetChecker(Checker):
             self._unkillable.add((entry.task.rpartition("/")[2], entry.token.epoch))
 
     def _on_fault(self, entry: FaultEvent) -> None:
-        self._has_faults = True
         if entry.kind == "utc_step" and entry.target.startswith(self._federation):
             self._has_wrong_clock = True
         hosts = {entry.target, entry.detail.get("other")}
@@ -192,9 +189,7 @@ class BudgetChecker(Checker):
             if reservation.cutoff_ms and granted_ms == reservation.max_ms:
                 continue  # Its cancel arrived too late, and the operator bears the rest.
             is_unkillable = (reservation.task, reservation.epoch) in self._unkillable
-            # The federation settles a preparation before its region notices a lost session.
-            is_cut_off = is_preparation(reservation.epoch) and self._has_faults
-            if is_unkillable or is_cut_off or (self._has_wrong_clock and len(self._leaders) > 1):
+            if is_unkillable or (self._has_wrong_clock and len(self._leaders) > 1):
                 granted_ms = self._max_granted_ms[digest]
             granted = self._grants[digest].resources[_CPU] * granted_ms // 1_000
             if recorded[digest] > granted:

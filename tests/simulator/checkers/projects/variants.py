@@ -41,7 +41,7 @@ class VariantChecker(Checker):
         assert isinstance(entry.message, VerifiedAssignment), "registered for assignments only"
         assignment = entry.message.assignment
         spec = entry.message.spec
-        if spec.run.variants:
+        if spec.run.variants and not assignment.preparation:
             variant = spec.run.variants[max(assignment.variant, 0)]
             self._assigned.setdefault((assignment.task, assignment.epoch), (spec, variant))
 

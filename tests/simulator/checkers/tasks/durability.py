@@ -12,7 +12,6 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.federation_session import AssignAck, LeaseGrant, RunClosed, RunUpdate
-from intertie.model.preparations import is_preparation
 from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
@@ -75,7 +74,7 @@ class DurabilityChecker(Checker):
         assignment = message.assignment
         task = self._task(assignment.task)
         is_committed = task is not None and task.epoch >= assignment.epoch
-        if task is not None and is_preparation(assignment.epoch):
+        if task is not None and assignment.preparation:
             is_committed = any(entry.target in run.prepared_in for run in task.runs)
         return (
             ""

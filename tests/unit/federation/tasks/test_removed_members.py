@@ -53,7 +53,7 @@ def test_a_started_run_continues_but_is_not_placed_again(harness: CoreHarness) -
     assert not messages(harness.set_role("ann", MemberRole.REMOVED), CancelRun)
     assert messages(harness.update(task, RunState.QUEUED), CancelRun)
     harness.receive(PreparationRequest(task=str(task.name), epoch=task.epoch))
-    assert not harness.core.preparations.number_at(task.id, "eu")
+    assert not harness.core.preparations.is_active(task.id, "eu")
     harness.end(task, Outcome.EVICTED)
     assert harness.state(task) is TaskState.HELD
 

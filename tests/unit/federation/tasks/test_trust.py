@@ -10,7 +10,7 @@ from federation.domain.events import ChangeRegion, SetProjectTrust, Subscribe
 from federation.domain.notifications.outbox import SUBSCRIPTION, Subscription
 from intertie.errors import IntertieError, Reason
 from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
-from intertie.model.federation_session import CancelRun, OfferRequest
+from intertie.model.federation_session import CancelRun, OfferRequest, StopPreparation
 from intertie.model.project import ProjectTrust
 from intertie.model.spec import (
     CheckpointSpec,
@@ -103,8 +103,9 @@ def test_a_preparation_needs_the_trust_and_ends_with_it() -> None:
     assert not preparations.prepare_in(task, "south", 0, lambda _: None)
     trust(harness)
     assert preparations.prepare_in(task, "south", 0, lambda _: None)
+    assert not list(harness.core.ledger.open_at("south"))
     trust(harness, "north")
-    assert recipients(harness, CancelRun) == ["south"]
+    assert recipients(harness, StopPreparation) == ["south"]
 
 
 def test_a_waiting_task_follows_the_trust_even_in_the_middle_of_an_offer_round() -> None:

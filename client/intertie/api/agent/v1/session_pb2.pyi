@@ -376,7 +376,7 @@ class AgentLease(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., region_time_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ...) -> None: ...
 
 class StartRun(_message.Message):
-    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_paths", "checkpoint_ignore", "has_checkpoint_section", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms")
+    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "is_preparation", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_paths", "checkpoint_ignore", "has_checkpoint_section", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms")
     class CacheKeysEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -390,6 +390,7 @@ class StartRun(_message.Message):
     INDEX_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
+    IS_PREPARATION_FIELD_NUMBER: _ClassVar[int]
     EXECUTION_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
@@ -440,6 +441,7 @@ class StartRun(_message.Message):
     index: int
     rank: int
     nodes: int
+    is_preparation: bool
     execution: _task_spec_pb2.RunSpec
     outputs: _containers.RepeatedScalarFieldContainer[str]
     cpu_millis: int
@@ -484,7 +486,7 @@ class StartRun(_message.Message):
     principal: str
     is_guest: bool
     reclaim_notice_ms: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_paths: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: bool = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_paths: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ...) -> None: ...
 
 class StopRun(_message.Message):
     __slots__ = ("task", "token", "outcome", "reason", "notice_ms")
@@ -577,18 +579,18 @@ class PrepareRun(_message.Message):
     def __init__(self, command: _Optional[_Union[StartRun, _Mapping]] = ..., limit_ms: _Optional[int] = ..., awaits_checkpoint: bool = ...) -> None: ...
 
 class PreparationUpdate(_message.Message):
-    __slots__ = ("task", "token", "cpu_used_ms", "is_done", "has_failed")
+    __slots__ = ("task", "token", "build_cpu_ms", "is_done", "has_failed")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
-    CPU_USED_MS_FIELD_NUMBER: _ClassVar[int]
+    BUILD_CPU_MS_FIELD_NUMBER: _ClassVar[int]
     IS_DONE_FIELD_NUMBER: _ClassVar[int]
     HAS_FAILED_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
-    cpu_used_ms: int
+    build_cpu_ms: int
     is_done: bool
     has_failed: bool
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., cpu_used_ms: _Optional[int] = ..., is_done: bool = ..., has_failed: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., build_cpu_ms: _Optional[int] = ..., is_done: bool = ..., has_failed: bool = ...) -> None: ...
 
 class CancelPreparation(_message.Message):
     __slots__ = ("task", "token")

@@ -85,12 +85,14 @@ class LocateSecretResponse(_message.Message):
     def __init__(self, regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetRunSecretsRequest(_message.Message):
-    __slots__ = ("task", "run")
+    __slots__ = ("task", "run", "for_preparation")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    FOR_PREPARATION_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ...) -> None: ...
+    for_preparation: bool
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., for_preparation: bool = ...) -> None: ...
 
 class GetRunSecretsResponse(_message.Message):
     __slots__ = ("secrets",)

@@ -56,7 +56,7 @@ class RegionMessage(_message.Message):
     def __init__(self, hello: _Optional[_Union[RegionHello, _Mapping]] = ..., lease_renew: _Optional[_Union[LeaseRenew, _Mapping]] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., offer: _Optional[_Union[Offer, _Mapping]] = ..., assign_ack: _Optional[_Union[AssignAck, _Mapping]] = ..., run_update: _Optional[_Union[RunUpdate, _Mapping]] = ..., run_inventory: _Optional[_Union[RunInventory, _Mapping]] = ..., byte_chunk: _Optional[_Union[ByteChunk, _Mapping]] = ..., rtt_report: _Optional[_Union[RttReport, _Mapping]] = ..., bandwidth_report: _Optional[_Union[BandwidthReport, _Mapping]] = ..., resync_page: _Optional[_Union[ResyncPage, _Mapping]] = ..., grant_request: _Optional[_Union[GrantRequest, _Mapping]] = ..., data_deleted: _Optional[_Union[DataDeleted, _Mapping]] = ..., service_load_report: _Optional[_Union[_service_routes_pb2.ServiceLoadReport, _Mapping]] = ..., copy_status: _Optional[_Union[CopyStatus, _Mapping]] = ..., preparation_request: _Optional[_Union[PreparationRequest, _Mapping]] = ..., preparation_ended: _Optional[_Union[PreparationEnded, _Mapping]] = ...) -> None: ...
 
 class FederationMessage(_message.Message):
-    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "inventory_request", "read_bytes", "policy_update", "beacons", "ban_list", "resync_request", "resync_done", "grant_renewal", "dial_back", "delete_data", "service_routes", "copy_request", "release_copy", "start_move", "set_idle_timeout")
+    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "inventory_request", "read_bytes", "policy_update", "beacons", "ban_list", "resync_request", "resync_done", "grant_renewal", "dial_back", "delete_data", "service_routes", "copy_request", "release_copy", "start_move", "stop_preparation", "set_idle_timeout")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     LEASE_GRANT_FIELD_NUMBER: _ClassVar[int]
     OFFER_REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -78,6 +78,7 @@ class FederationMessage(_message.Message):
     COPY_REQUEST_FIELD_NUMBER: _ClassVar[int]
     RELEASE_COPY_FIELD_NUMBER: _ClassVar[int]
     START_MOVE_FIELD_NUMBER: _ClassVar[int]
+    STOP_PREPARATION_FIELD_NUMBER: _ClassVar[int]
     SET_IDLE_TIMEOUT_FIELD_NUMBER: _ClassVar[int]
     hello: FederationHello
     lease_grant: LeaseGrant
@@ -100,8 +101,9 @@ class FederationMessage(_message.Message):
     copy_request: CopyRequest
     release_copy: ReleaseCopy
     start_move: StartMove
+    stop_preparation: StopPreparation
     set_idle_timeout: _task_pb2.SetIdleTimeout
-    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., delete_data: _Optional[_Union[DeleteData, _Mapping]] = ..., service_routes: _Optional[_Union[_service_routes_pb2.ServiceRoutes, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., release_copy: _Optional[_Union[ReleaseCopy, _Mapping]] = ..., start_move: _Optional[_Union[StartMove, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ...) -> None: ...
+    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., delete_data: _Optional[_Union[DeleteData, _Mapping]] = ..., service_routes: _Optional[_Union[_service_routes_pb2.ServiceRoutes, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., release_copy: _Optional[_Union[ReleaseCopy, _Mapping]] = ..., start_move: _Optional[_Union[StartMove, _Mapping]] = ..., stop_preparation: _Optional[_Union[StopPreparation, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ...) -> None: ...
 
 class RegionHello(_message.Message):
     __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes", "gates_drains")
@@ -417,7 +419,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "submit_user", "cache_scope", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "follows_reclaim", "uncounted_runs", "fenced_runs", "max_share")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "submit_user", "cache_scope", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "follows_reclaim", "uncounted_runs", "fenced_runs", "max_share", "preparation")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -459,6 +461,7 @@ class Assignment(_message.Message):
     UNCOUNTED_RUNS_FIELD_NUMBER: _ClassVar[int]
     FENCED_RUNS_FIELD_NUMBER: _ClassVar[int]
     MAX_SHARE_FIELD_NUMBER: _ClassVar[int]
+    PREPARATION_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     shard: int
@@ -486,7 +489,8 @@ class Assignment(_message.Message):
     uncounted_runs: int
     fenced_runs: _containers.RepeatedScalarFieldContainer[int]
     max_share: int
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ...) -> None: ...
+    preparation: int
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ..., preparation: _Optional[int] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")
@@ -799,16 +803,28 @@ class PreparationRequest(_message.Message):
     def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., for_move: bool = ..., may_stay: bool = ...) -> None: ...
 
 class PreparationEnded(_message.Message):
-    __slots__ = ("task", "epoch", "is_ready", "run_ms")
+    __slots__ = ("task", "epoch", "is_ready", "number", "is_build_limited")
     TASK_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     IS_READY_FIELD_NUMBER: _ClassVar[int]
-    RUN_MS_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    IS_BUILD_LIMITED_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     is_ready: bool
-    run_ms: int
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., is_ready: bool = ..., run_ms: _Optional[int] = ...) -> None: ...
+    number: int
+    is_build_limited: bool
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., is_ready: bool = ..., number: _Optional[int] = ..., is_build_limited: bool = ...) -> None: ...
+
+class StopPreparation(_message.Message):
+    __slots__ = ("task", "epoch", "number")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    epoch: _token_pb2.Epoch
+    number: int
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., number: _Optional[int] = ...) -> None: ...
 
 class StartMove(_message.Message):
     __slots__ = ("task", "epoch")
