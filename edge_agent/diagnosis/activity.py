@@ -21,7 +21,13 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.run_status import format_condition
 from intertie.model.agent_session import StartRun
-from intertie.model.debug import HISTORY_INTERVAL_MS, HISTORY_SAMPLES, RankStats, UseKind
+from intertie.model.debug import (
+    HISTORY_INTERVAL_MS,
+    HISTORY_SAMPLES,
+    RankStats,
+    SessionKind,
+    UseKind,
+)
 from intertie.model.run_conditions import ConditionKind, RunCondition, find_condition
 from intertie.model.units import format_millis, format_size
 
@@ -77,10 +83,10 @@ class ActivityMonitor:
             return stats
         return changed(stats, last_use=activity.last_use, idle_ms=self.now_ms() - activity.used_ms)
 
-    def detector(self, key: RunKey, command: Sequence[str]) -> idle.InputDetector:
+    def detector(self, key: RunKey, kind: SessionKind) -> idle.InputDetector:
         """Return the detector for a new session of a run."""
         seen = self._runs[key].seen if key in self._runs else set()
-        return idle.InputDetector(command, seen, self.now_ms())
+        return idle.InputDetector(kind, seen, self.now_ms())
 
     async def run(self) -> None:
         """Watch the runs until cancelled."""

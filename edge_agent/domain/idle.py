@@ -2,9 +2,8 @@
 
 import re
 from collections import deque
-from collections.abc import Sequence
 
-from intertie.model.debug import PORT_COMMAND, SSH_COMMAND, RankStats, UseKind
+from intertie.model.debug import RankStats, SessionKind, UseKind
 
 MAX_WARNING_MS = 600_000
 _MIN_CPU_MILLIS = 100
@@ -56,14 +55,14 @@ class _MessageRate:
 
 
 class InputDetector:
-    """Tells a user's input from the timers of a client, in one session with a `command`.
+    """Tells a user's input from the timers of a client, in one session.
 
     Timers repeat their messages at a steady rate, so input is a rise of the rate or a new message.
     Only the rate is visible through SSH. A browser changes connections, so sessions share `seen`.
     """
 
-    def __init__(self, command: Sequence[str], seen: SeenMessages, now_ms: int) -> None:
-        self._program = command[0] if command else ""
+    def __init__(self, kind: SessionKind, seen: SeenMessages, now_ms: int) -> None:
+        self._kind = kind
         self._seen = seen
         self._received = _MessageRate(_ASSUMED_POLLING, now_ms)
         self._copied = _MessageRate(0, now_ms)
@@ -74,16 +73,16 @@ class InputDetector:
         """Return the use that the next data from the client shows, if any."""
         if not data:
             return None
-        if self._program not in (PORT_COMMAND, SSH_COMMAND):
-            return UseKind.SESSION
+        if self._kind not in (SessionKind.PORT, SessionKind.SSH):
+            return UseKind.SESSION  # This includes links, whose data comes from a running task.
         # In an interval, code-server sends 7 to 12 messages by itself, and 3 more for each key.
         has_risen = self._received.add(now_ms) > 2 * self._received.baseline() + 3
-        is_new = self._program == PORT_COMMAND and self._is_new(data)
+        is_new = self._kind is SessionKind.PORT and self._is_new(data)
         return UseKind.CONNECTION if has_risen or is_new else None
 
     def on_output(self, data: bytes, now_ms: int) -> UseKind | None:
         """Return SESSION if data to the client is part of a lasting copy."""
-        is_large = self._program != PORT_COMMAND and len(data) >= _MIN_COPY_BYTES
+        is_large = self._kind is not SessionKind.PORT and len(data) >= _MIN_COPY_BYTES
         return UseKind.SESSION if is_large and self._copied.add(now_ms) else None
 
     def _is_new(self, data: bytes) -> bool:

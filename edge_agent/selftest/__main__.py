@@ -27,7 +27,7 @@ from edge_agent.site_network.monitor import SavedSite
 from edge_agent.site_network.probes import probe_sources
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.debug import SSH_COMMAND, UPLOAD_COMMAND
+from intertie.model.debug import SessionKind
 from intertie.model.site_network import PROXY, SOURCE_TAGS
 from intertie.rules.capability.simulated import Simulation
 
@@ -114,8 +114,8 @@ async def _report(
         "yielding": yield_problems(support.cgroup, directory.parent, node),
         "compiler": missing_compiler(settings.task_path),
         "toolbox": {
-            "task_cp": support.sandbox or toolbox.missing_packages(UPLOAD_COMMAND),
-            "task_ssh": support.sandbox or toolbox.missing_packages(SSH_COMMAND),
+            "task_cp": support.sandbox or toolbox.missing_packages(SessionKind.UPLOAD),
+            "task_ssh": support.sandbox or toolbox.missing_packages(SessionKind.SSH),
         },
         "checks": checks,
     }

@@ -14,13 +14,19 @@ from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import debug_service_pb2 as pb
 from intertie.api.federation.v1 import debug_service_pb2_grpc as pb_grpc
 from intertie.identity.spiffe import Role
-from intertie.model.debug import not_running_error
+from intertie.model.debug import (
+    ENTERING_KINDS,
+    RUN_KINDS,
+    USER_KINDS,
+    SessionKind,
+    not_running_error,
+)
 from intertie.model.names import TaskName
 from intertie.model.states import RunState
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import check_relation, denied
-from serverlib.rpc.tunnels import Requests, Responses, Tunnels, port_details, read_start
+from serverlib.rpc.tunnels import Requests, Responses, Tunnels, kind_of, port_details, read_start
 
 
 class DebugServicer(pb_grpc.DebugServiceServicer):
@@ -44,12 +50,11 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         self._run_calls = run_calls
 
     async def Debug(self, request_iterator: Requests, context: Context) -> Responses:
-        start, identity = await read_start(request_iterator), caller()
+        start, identity = await read_start(request_iterator, USER_KINDS), caller()
         name = TaskName.parse(start.task, "task")
         check_relation(identity, str(name))
-        if start.HasField("source"):
-            raise denied("Only regions open links.")
-        if start.worker:
+        kind = kind_of(start)
+        if kind is SessionKind.WORKER:
             raise denied("The federation relays no function calls. Use the region's gateway.")
         task = await self._tasks.get(name)
         run = next((run for run in task.runs if run.n == start.run), None)
@@ -58,10 +63,10 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         start.actor, start.reader = str(identity), self._egress.reader(identity)
         start.relay = self._egress.relays()[-1].path
         details = {"run": run.n, "rank": start.rank, "region": run.region}
-        if start.save:
+        if kind is SessionKind.SAVE:
             await self._ownership.check(AccessKind.CHANGE, task)
             await self._trail.record_save(start.actor, str(name), details)
-        if start.command:
+        if kind in ENTERING_KINDS:
             if identity.role is not Role.PROJECT:
                 raise denied(f"Only project {name.project} may run commands in its tasks.")
             await self._ownership.check(AccessKind.ENTER, task)
@@ -73,9 +78,9 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
                 yield response
 
     async def OpenLink(self, request_iterator: Requests, context: Context) -> Responses:
-        start = await read_start(request_iterator)
-        if start.method:
-            responses = self._run_calls.serve(start, request_iterator, context)
+        start = await read_start(request_iterator, RUN_KINDS)
+        if start.HasField("call"):
+            responses = self._run_calls.serve(start.call, request_iterator, context)
         else:
             responses = self._links.relay(start, request_iterator, caller())
         async with aclosing(responses):

@@ -63,7 +63,9 @@ class LinkBroker:
 
     async def relay(self, start: pb.DebugStart, requests: Requests, caller: Identity) -> Responses:
         """Relay one connection from the source's region to the target's."""
-        source_region, route = await self._find(start, caller)
+        link = start.link
+        request = pb.GetLinkRouteRequest(source=link.source, task=start.task, port=link.port)
+        source_region, route = await self._find(request, caller)
         if caller.region != source_region:
             raise _no_such_link(caller)
         if route.relay_refusal:
@@ -78,7 +80,7 @@ class LinkBroker:
                     yield response
 
     async def _find(
-        self, link: pb.GetLinkRouteRequest | pb.DebugStart, caller: Identity
+        self, link: pb.GetLinkRouteRequest, caller: Identity
     ) -> tuple[str, pb.LinkRoute]:
         """Return the source's region and the route, if the caller has one end of the link."""
         try:

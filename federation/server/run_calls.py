@@ -13,7 +13,7 @@ from federation.domain.tasks.descendants import is_visible, task_of_run
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.reader import TaskReader, not_found
 from federation.server.task.submit import MAX_BATCH
-from intertie.api.federation.v1.debug_service_pb2 import DESCRIPTOR, DebugResponse, DebugStart
+from intertie.api.federation.v1.debug_service_pb2 import DESCRIPTOR, CallStart, DebugResponse
 from intertie.api.metering.v1.metering_service_pb2 import GetStatementRequest
 from intertie.errors import invalid
 from intertie.identity.identity import FOREVER_MS, Identity
@@ -50,8 +50,8 @@ class RunCalls:
     trust_domain: str
     budget: CallBudget = field(default_factory=CallBudget)
 
-    def serve(self, start: DebugStart, requests: Requests, context: Context) -> Responses:
-        """Serve an OpenLink call with a `method`. The run must be live for each response."""
+    def serve(self, start: CallStart, requests: Requests, context: Context) -> Responses:
+        """Serve one API call of a run. The run must be live for each response."""
         region = caller()
         run = CallingRun(
             task=TaskName.parse(start.source.task, "source.task").id,
@@ -87,16 +87,16 @@ class RunCalls:
         response: Any
         if rule := _CHANGES.get(method.name):
             response = await self.trail.record(call, rule, lambda: invoke(call.request))
-            yield DebugResponse(stdout=response.SerializeToString())
+            yield DebugResponse(call_response=response.SerializeToString())
         else:
             await self.trail.record_run_call(call)
             local = invoke(call.request)
             try:
                 async for response in local:
                     self._identity(run)
-                    yield DebugResponse(stdout=response.SerializeToString())
+                    yield DebugResponse(call_response=response.SerializeToString())
                 if not method.server_streaming:
-                    yield DebugResponse(stdout=(await local).SerializeToString())
+                    yield DebugResponse(call_response=(await local).SerializeToString())
             finally:
                 local.cancel()
         yield DebugResponse(exit_code=0)

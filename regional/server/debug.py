@@ -8,7 +8,12 @@ from intertie.api.federation.v1 import debug_service_pb2 as pb
 from intertie.api.federation.v1 import debug_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
-from intertie.model.debug import not_running_error
+from intertie.model.debug import (
+    ENTERING_KINDS,
+    RUN_KINDS,
+    SessionKind,
+    not_running_error,
+)
 from intertie.model.gateway import Scope
 from intertie.model.lending import Lending
 from regional.domain.runs.run import RegionRun
@@ -19,7 +24,9 @@ from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import denied
 from serverlib.rpc.layers.capability import capability
-from serverlib.rpc.tunnels import Requests, Responses, Tunnels, port_details, read_start
+from serverlib.rpc.tunnels import Requests, Responses, Tunnels, kind_of, port_details, read_start
+
+_EXEC_SCOPE_KINDS = ENTERING_KINDS | {SessionKind.STATS, SessionKind.HISTORY}
 
 
 class DebugServicer(pb_grpc.DebugServiceServicer):
@@ -54,21 +61,22 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         self._run_calls = run_calls
 
     async def Debug(self, request_iterator: Requests, context: Context) -> Responses:
-        start, granted = await read_start(request_iterator), capability()
+        granted = capability()
+        kinds = {SessionKind.WORKER} if granted.scope is Scope.CALL else _EXEC_SCOPE_KINDS
+        start = await read_start(request_iterator, kinds)
         if start.task != granted.resource:
             raise denied(f"The capability is for {granted.resource}.")
-        if start.save or start.worker != (granted.scope is Scope.CALL):
-            raise denied(f"A capability of scope {granted.scope} does not permit this session.")
         start.actor, start.reader = granted.subject, granted.reader
         async with aclosing(self.serve(start, request_iterator, is_relayed=False)) as responses:
             async for response in responses:
                 yield response
 
     async def OpenLink(self, request_iterator: Requests, context: Context) -> Responses:
-        start = await read_start(request_iterator)
-        if caller().role is Role.NODE and start.method:
-            responses = self._run_calls.serve(caller().name, start, request_iterator)
-        elif caller().role is Role.NODE:
+        is_node = caller().role is Role.NODE
+        start = await read_start(request_iterator, RUN_KINDS if is_node else {SessionKind.LINK})
+        if start.HasField("call"):
+            responses = self._run_calls.serve(caller().name, start.call, request_iterator)
+        elif is_node:
             responses = self._links.from_node(caller().name, start, request_iterator)
         else:
             responses = self._links.from_gateway(capability(), start, request_iterator)
@@ -83,7 +91,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
 
     def serve_relayed(self, start: pb.DebugStart, requests: Requests) -> Responses:
         """Serve a session or a link that the federation relays."""
-        if start.HasField("source"):
+        if start.HasField("link"):
             return self._links.from_relay(start, requests)
         return self.serve(start, requests)
 
@@ -99,21 +107,23 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
             raise not_running_error(start.task, run.state if run else "not in this region")
         check = partial(self._check_policies, run, start, is_relayed=is_relayed)
         check()
-        if start.command:
-            # Arguments are payload and may contain a secret, so only the program is recorded.
-            details = {"run": start.run, "rank": start.rank, "node": run.node}
-            details |= {"program": start.command[0][:200], "tty": start.HasField("terminal")}
+        if (kind := kind_of(start)) in ENTERING_KINDS:
+            details = {"run": start.run, "rank": start.rank, "node": run.node, "kind": kind.value}
+            if kind is SessionKind.EXEC:
+                # Arguments are payload and may contain a secret, so only the program is recorded.
+                details["program"] = start.exec.command[0][:200]
+                details["tty"] = start.exec.HasField("terminal")
             await self._trail.record_exec(start.actor, run.task, details | port_details(start))
         async with aclosing(self._tunnels.open(run.node, start, requests, check)) as responses:
             async for response in responses:
                 yield response
 
     def _check_policies(self, run: RegionRun, start: pb.DebugStart, *, is_relayed: bool) -> None:
-        if start.worker:
-            if start.command or is_relayed:
-                raise denied("A worker session needs the gateway, and cannot have a command.")
+        if start.HasField("worker"):
+            if is_relayed:
+                raise denied("A worker session needs the gateway.")
             self._check_reader(run, start.reader, None)
-        elif start.command:
+        elif kind_of(start) in ENTERING_KINDS:
             if not self._lending().allow_exec:
                 raise error(
                     Reason.PERMISSION_DENIED,

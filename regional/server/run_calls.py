@@ -8,7 +8,12 @@ from typing import Any
 
 import grpc.aio
 
-from intertie.api.federation.v1.debug_service_pb2 import DebugRequest, DebugResponse, DebugStart
+from intertie.api.federation.v1.debug_service_pb2 import (
+    CallStart,
+    DebugRequest,
+    DebugResponse,
+    DebugStart,
+)
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.api.federation.v1.gateway_pb2 import GatewayAccess
 from intertie.api.federation.v1.task_service_pb2 import IssueCapabilityRequest
@@ -29,7 +34,7 @@ _ISSUE_CAPABILITY = "/intertie.api.federation.v1.TaskService/IssueCapability"
 
 @dataclass(frozen=True, slots=True)
 class RunCallForwarder:
-    """Serves the OpenLink calls of nodes that have a `method`."""
+    """Serves the API calls that nodes forward with OpenLink."""
 
     config: Config
     ranks: Ranks
@@ -38,7 +43,7 @@ class RunCallForwarder:
     gateways: Gateways
     budget: CallBudget = field(default_factory=CallBudget)
 
-    async def serve(self, node: str, start: DebugStart, requests: Requests) -> Responses:
+    async def serve(self, node: str, start: CallStart, requests: Requests) -> Responses:
         """Forward one call, for as long as the node has the run."""
         project = self._project(node, start)
         forward = self._to_gateway if start.gateway else self._to_federation
@@ -50,18 +55,18 @@ class RunCallForwarder:
                     self._project(node, start)
                     yield response
 
-    def _project(self, node: str, start: DebugStart) -> str:
+    def _project(self, node: str, start: CallStart) -> str:
         for rank in self.ranks(start.source.task, start.source.run):
             if rank.is_live and rank.node == node and rank.request.submit_user:
                 return rank.project
         message = f"Node {node} has no such run with allow_submit. An identity ends with its run."
         raise error(Reason.PERMISSION_DENIED, message, remedy="Call from the task's current run.")
 
-    def _to_federation(self, start: DebugStart, requests: Requests) -> Responses:
-        first = DebugStart(source=start.source, method=start.method)
+    def _to_federation(self, start: CallStart, requests: Requests) -> Responses:
+        first = DebugStart(call=CallStart(source=start.source, method=start.method))
         return forward_link(self.federation().OpenLink(), first, requests, error_from_rpc)
 
-    async def _to_gateway(self, start: DebugStart, requests: Requests) -> Responses:
+    async def _to_gateway(self, start: CallStart, requests: Requests) -> Responses:
         if start.method not in RUN_GATEWAY_METHODS:
             raise denied_to_run(f"call {start.method[:200].rpartition('.')[2]}")
         access = await self._access(start)
@@ -74,7 +79,7 @@ class RunCallForwarder:
         call = channel.stream_stream(start.method)(call_requests(requests), metadata=metadata)
         try:
             async for data in preserve_status(call):
-                yield DebugResponse(stdout=data)
+                yield DebugResponse(call_response=data)
         except grpc.aio.AioRpcError as failure:
             target = Target(wanted.region, Scope(wanted.scope), wanted.name)
             raise self.gateways.convert_error(target, failure) from failure
@@ -82,15 +87,15 @@ class RunCallForwarder:
             call.cancel()
         yield DebugResponse(exit_code=0)
 
-    async def _access(self, start: DebugStart) -> GatewayAccess:
+    async def _access(self, start: CallStart) -> GatewayAccess:
         """Ask the federation, because a run must not choose the address that its region dials."""
 
         async def request() -> Requests:
-            yield DebugRequest(stdin=start.gateway)
-            yield DebugRequest(stdin=b"")
+            yield DebugRequest(call_request=start.gateway)
+            yield DebugRequest(call_end={})
 
-        issue = DebugStart(source=start.source, method=_ISSUE_CAPABILITY)
-        parts = [response.stdout async for response in self._to_federation(issue, request())]
+        issue = CallStart(source=start.source, method=_ISSUE_CAPABILITY)
+        parts = [response.call_response async for response in self._to_federation(issue, request())]
         return GatewayAccess.FromString(b"".join(parts))
 
 

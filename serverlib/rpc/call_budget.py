@@ -34,22 +34,21 @@ class CallBudget:
         call = object()
 
         async def counted() -> Requests:
-            size, is_first = 0, True
+            size = 0
             async for request in requests:
                 size += request.ByteSize()
-                if not (is_first or request.stdin):  # The end, as in `call_requests`.
+                if request.HasField("call_end"):
                     self._requests.resize(project, call, min(size, STREAM_BYTES))
                     yield request
                     return
-                is_first = False
                 yield request
 
         try:
             await self._requests.reserve(project, call, STREAM_BYTES)
             async with aclosing(serve(counted())) as responses:
                 async for response in responses:
-                    size = len(response.stdout)
-                    if response.HasField("stdout"):
+                    size = len(response.call_response)
+                    if response.HasField("call_response"):
                         await self._responses.reserve(project, call, max(size, STREAM_BYTES))
                     yield response
                     self._responses.resize(project, call, size)

@@ -12,10 +12,10 @@ from intertie.api.federation.v1.debug_service_pb2 import (
     DebugResponse,
     DebugStart,
     LinkSource,
+    LinkStart,
 )
 from intertie.base.background import cancel_and_wait
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.debug import PORT_COMMAND
 from intertie.transport.rpc_errors import preserve_status
 from serverlib.rpc.tunnels import RECHECK_S, Requests, Responses
 
@@ -24,24 +24,18 @@ FINAL_REASONS = frozenset({Reason.PERMISSION_DENIED, Reason.RESIDENCY_VIOLATION,
 
 
 def link_start(received: DebugStart, run: int) -> DebugStart:
-    """Return the first message for the next hop, without anything that could start a command."""
-    return DebugStart(
-        task=received.task,
-        run=run,
-        port=received.port,
-        command=[PORT_COMMAND],
-        source=LinkSource(task=received.source.task, run=received.source.run),
-    )
+    """Return the first message for the next hop, without the fields that only a server may set."""
+    link = received.link
+    source = LinkSource(task=link.source.task, run=link.source.run)
+    return DebugStart(task=received.task, run=run, link=LinkStart(source=source, port=link.port))
 
 
 async def call_requests(requests: Requests) -> AsyncIterator[bytes]:
-    """Yield the serialized requests of a link with a `method`. Only the first can be empty."""
-    is_first = True
+    """Yield the serialized requests of a run's API call."""
     async for request in requests:
-        if not (request.stdin or is_first):
+        if not request.HasField("call_request"):
             return
-        is_first = False
-        yield request.stdin
+        yield request.call_request
 
 
 async def forward_link(

@@ -8,7 +8,7 @@ and nothing is buffered without a limit.
 import asyncio
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -25,11 +25,12 @@ from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.base.background import cancel_and_wait, wait_first
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.debug import PORT_COMMAND, DialBack
+from intertie.model.debug import DialBack, SessionKind
 from intertie.model.names import TaskName
 from intertie.transport.rpc_errors import preserve_status
 from intertie.transport.status import error_of, status_of
 from serverlib.rpc.call import Context
+from serverlib.rpc.layers.authorization import denied
 from serverlib.rpc.layers.rate_limit import MAX_DIAL_BACKS
 
 TIMEOUT_S = 15.0
@@ -38,6 +39,7 @@ RECHECK_S = 1.0
 MAX_PEER_STREAMS = MAX_DIAL_BACKS - 40
 """The rest of a peer's channel stays free for routes of links and for renewed certificates."""
 _QUEUED_REQUESTS = 2
+_ALL_KINDS = frozenset(SessionKind)
 _CALL_ENDED = (grpc.aio.BaseError, asyncio.InvalidStateError)
 
 Requests = AsyncIterator[DebugRequest]
@@ -48,19 +50,31 @@ Handler = Callable[[DebugStart, Requests], Responses]
 _log = logger(__name__)
 
 
-async def read_start(requests: Requests) -> DebugStart:
-    """Return the first message of a session. Raises INVALID_FIELD."""
+async def read_start(requests: Requests, kinds: Container[SessionKind] = _ALL_KINDS) -> DebugStart:
+    """Return the first message of a session. Raises INVALID_FIELD or PERMISSION_DENIED."""
     with suppress(TimeoutError, StopAsyncIteration):
         async with asyncio.timeout(TIMEOUT_S):
             first = await anext(requests)
         if first.HasField("start"):
+            if (kind := kind_of(first.start)) not in kinds:
+                raise denied(f"This call does not permit a session of the kind `{kind}`.")
             return first.start
     raise invalid("start", "must be the first message")
 
 
+def kind_of(start: DebugStart) -> SessionKind:
+    """Return the kind of a session. Raises INVALID_FIELD."""
+    name = start.WhichOneof("kind")
+    if name is None:
+        raise invalid("start.kind", "is missing, or unknown to this version")
+    if name == SessionKind.EXEC and not start.exec.command:
+        raise invalid("start.exec.command", "must name a program")
+    return SessionKind(name)
+
+
 def port_details(start: DebugStart) -> dict[str, int]:
     """Return the audit details that mark a session as a forwarded connection, if it is one."""
-    return {"port": start.port} if start.command[0] == PORT_COMMAND else {}
+    return {"port": start.port} if start.HasField("port") else {}
 
 
 @dataclass(slots=True)

@@ -364,13 +364,15 @@ async def test_a_worker_session_reaches_nothing_but_the_workers_own_socket(
         yield DebugRequest(start=start)
 
     async with await asyncio.start_unix_server(lambda *s: connections.append(s), host_socket):
-        for connection, worker, command, message in [
-            (gateway, True, [], "No function worker"),
-            (gateway, True, ["true"], "cannot have a command"),
-            (gateway, False, ["true"], "does not permit"),
-            (federation, True, [], "relays no function calls"),
+        for connection, start, message in [
+            (gateway, DebugStart(worker={}), "No function worker"),
+            (gateway, DebugStart(), "start.kind"),
+            (gateway, DebugStart(exec={"command": ["true"]}), "does not permit"),
+            (gateway, DebugStart(link={"port": 22}), "does not permit"),
+            (federation, DebugStart(link={"port": 22}), "does not permit"),
+            (federation, DebugStart(worker={}), "relays no function calls"),
         ]:
-            start = DebugStart(task=name, run=1, worker=worker, command=command)
+            start.MergeFrom(DebugStart(task=name, run=1))
             with pytest.raises(IntertieError, match=message):
                 await anext(connection.stream(DebugServiceStub, "Debug", only(start)))
     assert not connections

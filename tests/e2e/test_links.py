@@ -248,6 +248,10 @@ async def no_requests() -> Requests:
     yield pb.DebugRequest(stdin=b"")
 
 
+def link_start(source: pb.LinkSource, task: str, port: int) -> pb.DebugStart:
+    return pb.DebugStart(task=task, run=1, link=pb.LinkStart(source=source, port=port))
+
+
 async def attempt(stub: DebugServiceStub, start: pb.DebugStart, capability: bytes) -> object:
     """Return what the target sends over a link, or the reason of the refusal."""
     call = stub.OpenLink(metadata=((CAPABILITY_KEY, capability),))
@@ -292,16 +296,16 @@ async def test_a_hostile_node_or_region_reaches_only_the_declared_port(
             region.stub(access.gateway.address, name, DebugServiceStub, trust),
             federation,
         )
-        with_command = pb.DebugStart(run=1, command=["id"], worker=True, **link)
+        declared = link_start(**link)
+        command = pb.DebugStart(task=str(hub.name), run=1, exec={"command": ["id"]})
         for stub in stubs:
-            assert await attempt(stub, with_command, access.capability) == b"bye"
-            for fields in forged:
-                start = pb.DebugStart(run=1, **(link | fields))
+            assert await attempt(stub, declared, access.capability) == b"bye"
+            for start in (command, *(link_start(**(link | fields)) for fields in forged)):
                 assert await attempt(stub, start, access.capability) is Reason.PERMISSION_DENIED
         await member.client.cancel_task(str(own.name), "its capability must stop working")
 
         async def is_refused() -> bool:
-            answers = {await attempt(stub, with_command, access.capability) for stub in stubs}
+            answers = {await attempt(stub, declared, access.capability) for stub in stubs}
             return answers == {Reason.PERMISSION_DENIED}
 
         await eventually(is_refused, every_s=1)

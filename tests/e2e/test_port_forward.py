@@ -15,7 +15,6 @@ from intertie.api.federation.v1.debug_service_pb2 import DebugStart
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
-from intertie.model.debug import PORT_COMMAND
 from intertie.model.gateway import Scope
 from intertie.model.task import Task
 from intertie.rules.audit.entry import AuditFilter
@@ -109,7 +108,7 @@ async def test_a_ban_cuts_open_tunnels_at_the_federation_and_the_gateway(
         streams = []
         for route in (eve, eve.gateway(REGION, Scope.EXEC, name)):
             stream = TunnelStream(route, await route.open_call(DebugServiceStub, "Debug"))
-            await stream.start(DebugStart(task=name, run=1, command=[PORT_COMMAND], port=7004))
+            await stream.start(DebugStart(task=name, run=1, port=7004))
             streams.append(stream)
         banned = subject if by == "subject" else eve.identity.current.identity.serial
         config = cluster.layout.context_file

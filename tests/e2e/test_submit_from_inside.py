@@ -10,7 +10,12 @@ from typing import Any
 
 import pytest
 
-from intertie.api.federation.v1.debug_service_pb2 import DebugRequest, DebugStart, LinkSource
+from intertie.api.federation.v1.debug_service_pb2 import (
+    CallStart,
+    DebugRequest,
+    DebugStart,
+    LinkSource,
+)
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.api.federation.v1.task_service_pb2 import (
     CreateTaskRequest,
@@ -55,8 +60,8 @@ async def refusal(connection: Connection, task: Task, method: str, run: int = 1)
 
     async def requests() -> AsyncIterator[DebugRequest]:
         source = LinkSource(task=str(task.name), run=run)
-        yield DebugRequest(start=DebugStart(source=source, method=method))
-        yield DebugRequest(stdin=b"")
+        yield DebugRequest(start=DebugStart(call=CallStart(source=source, method=method)))
+        yield DebugRequest(call_request=b"")
 
     try:
         async for _ in connection.stream(DebugServiceStub, "OpenLink", requests()):

@@ -17,7 +17,6 @@ from intertie.api.federation.v1.debug_service_pb2 import DebugRequest, DebugStar
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError
-from intertie.model.debug import DOWNLOAD_COMMAND, PORT_COMMAND, SSH_COMMAND
 from intertie.model.gateway import Scope
 from intertie.model.spec import DataItem, Residency
 from intertie.sdk.connection import Connection
@@ -63,13 +62,16 @@ async def test_only_the_owner_enters_a_task_and_inputs_do_not_expose_their_produ
             for scope in (Scope.UPLOAD, Scope.SECRETS):
                 with pytest.raises(IntertieError):
                     await issue(caller, scope, f"projects/{task.project}")
-        for caller, command in (
-            (other, []),
-            (other, ["true"]),
-            (admin, ["true"]),
-            *product((other, admin), ([PORT_COMMAND], [SSH_COMMAND], [DOWNLOAD_COMMAND, "."])),
-        ):
-            start = DebugRequest(start=DebugStart(task=name, run=1, command=command, port=80))
+        entering = (
+            DebugStart(exec={"command": ["true"]}),
+            DebugStart(port=80),
+            DebugStart(ssh={}),
+            DebugStart(upload={}),
+            DebugStart(download="."),
+        )
+        for caller, target in ((other, DebugStart(stats={})), *product((other, admin), entering)):
+            target.MergeFrom(DebugStart(task=name, run=1))
+            start = DebugRequest(start=target)
             with pytest.raises(IntertieError, match=r"limited to projects/other|Only project"):
                 await anext(caller.stream(DebugServiceStub, "Debug", send_only(start)))
         for parent, message in ((task.project, "limited to"), ("other", "There is no")):

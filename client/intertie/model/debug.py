@@ -7,18 +7,37 @@ from intertie.errors import IntertieError, Reason, error
 
 WORKER_SOCKET = ".intertie-worker.sock"
 """The Unix socket of a function worker, in the scratch directory of its run."""
-PORT_COMMAND = "intertie:port"
-"""The command of a session that connects to `DebugStart.port`."""
-DOWNLOAD_COMMAND = "intertie:download"
-UPLOAD_COMMAND = "intertie:upload"
-SSH_COMMAND = "intertie:ssh"
-"""Commands that the node provides. The scripts in `edge_agent.sandbox.toolbox` describe them."""
 SSH_USER = "intertie"
 MAX_CONNECTIONS_PER_RUN = 256
 TUNNEL_CHUNK_BYTES = 1 << 20
 HISTORY_INTERVAL_MS = 15_000
 HISTORY_SAMPLES = 480
 """How many samples of its usage a node keeps for each running rank."""
+
+
+class SessionKind(StrEnum):
+    """The fields of `DebugStart.kind`."""
+
+    STATS = "stats"
+    HISTORY = "history"
+    SAVE = "save"
+    EXEC = "exec"
+    WORKER = "worker"
+    PORT = "port"
+    SSH = "ssh"
+    UPLOAD = "upload"
+    DOWNLOAD = "download"
+    LINK = "link"
+    CALL = "call"
+
+
+ENTERING_KINDS = frozenset(
+    {SessionKind.EXEC, SessionKind.PORT, SessionKind.SSH, SessionKind.UPLOAD, SessionKind.DOWNLOAD}
+)
+"""They let a user into a sandbox, so they are audited and need the region's `allow_exec`."""
+RUN_KINDS = frozenset({SessionKind.LINK, SessionKind.CALL})
+"""Runs open these, with OpenLink."""
+USER_KINDS = frozenset(SessionKind) - RUN_KINDS
 
 
 class DialBack(Value, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ CAPABILITY_KEY = "intertie-capability-bin"
 """Request metadata: the signed capability."""
 
 GATEWAY_KEY = "intertie-gateway-bin"
-"""Request metadata on the socket of a run: the value of `DebugStart.gateway`."""
+"""Request metadata on the socket of a run: the value of `CallStart.gateway`."""
 
 STREAM_OWNER_KEY = "intertie-stream-owner"
 """Request metadata: a random ID of the process that opened a debug session."""

@@ -24,15 +24,9 @@ from intertie.api.federation.v1.debug_service_pb2 import DebugResponse, DebugSta
 from intertie.base.background import cancel_and_wait
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.agent_session import StartRun
-from intertie.model.debug import (
-    MAX_CONNECTIONS_PER_RUN,
-    PORT_COMMAND,
-    UPLOAD_COMMAND,
-    UseKind,
-    not_running_error,
-)
+from intertie.model.debug import MAX_CONNECTIONS_PER_RUN, SessionKind, UseKind, not_running_error
 from intertie.wire.secrets import RANK_STATS
-from serverlib.rpc.tunnels import Requests, Responses
+from serverlib.rpc.tunnels import Requests, Responses, kind_of
 
 MAX_SESSIONS_PER_RUN = 16
 _SESSIONS = "debug sessions"
@@ -67,10 +61,10 @@ class DebugSessions:
         self._secrets = secrets
         self._sandbox = sandbox
         self._directories = directories
-        self._installed: set[str] = set()
+        self._installed: set[SessionKind] = set()
         self._activity = activity
         self._usage: dict[RunKey, Counter[str]] = {}
-        """The number of each run's open sessions, by kind."""
+        """The number of each run's open sessions, by key of `_LIMITS`."""
 
     async def serve(self, start: DebugStart, requests: Requests) -> Responses:
         """Yield the responses of one session."""
@@ -79,30 +73,28 @@ class DebugSessions:
             raise not_running_error(start.task, run.phase if run else "not on its node")
         self._usage = {key: each for key, each in self._usage.items() if self._is_live(key)}
         usage = self._usage.setdefault(run.key, Counter())
-        kind = _CONNECTIONS if start.command[:1] == [PORT_COMMAND] else _SESSIONS
-        if usage[kind] >= _LIMITS[kind]:
-            message = f"The run already has {_LIMITS[kind]} {kind}."
+        kind = kind_of(start)
+        group = _CONNECTIONS if kind in (SessionKind.PORT, SessionKind.LINK) else _SESSIONS
+        if usage[group] >= _LIMITS[group]:
+            message = f"The run already has {_LIMITS[group]} {group}."
             raise error(Reason.RATE_LIMITED, message, remedy="Close one first.")
-        usage[kind] += 1
+        usage[group] += 1
         watchdog = None
         try:
-            if not (start.worker or start.command or start.save):
+            if kind in (SessionKind.STATS, SessionKind.HISTORY):
                 yield await self._report_usage(run.key, command, start)
                 return
-            if kind == _CONNECTIONS:
+            if group == _CONNECTIONS:
                 watchdog = asyncio.create_task(self._end_with(run.key, asyncio.current_task()))
             else:
                 self._activity.on_use(run.key, UseKind.SESSION)
-            # All data of a link is use, because it comes from a running task.
-            detector = self._activity.detector(
-                run.key, () if start.HasField("source") else start.command
-            )
+            detector = self._activity.detector(run.key, kind)
             session = await self._open(
                 run.key, command, start, self._watched(run.key, detector, requests)
             )
             async with aclosing(session) as responses:
                 async for response in responses:
-                    if response.exit_code and start.command[0] in toolbox.SCRIPTS:
+                    if response.exit_code and kind in toolbox.SCRIPTS:
                         self._check_still_running(start)
                     use = detector.on_output(response.stdout, self._activity.now_ms())
                     self._activity.on_use(run.key, use)
@@ -113,7 +105,7 @@ class DebugSessions:
             message = self._bulkhead.report(str(run.key), "debug session", exc)
             raise error(Reason.INTERNAL, message) from None
         finally:
-            usage[kind] -= 1
+            usage[group] -= 1
             await cancel_and_wait(watchdog)
 
     def _check_still_running(self, start: DebugStart) -> None:
@@ -129,7 +121,7 @@ class DebugSessions:
     async def _report_usage(
         self, key: RunKey, command: StartRun, start: DebugStart
     ) -> DebugResponse:
-        if start.history:
+        if start.HasField("history"):
             return DebugResponse(
                 stats={}, history=map(RANK_STATS.to_pb, self._activity.history(key))
             )
@@ -159,10 +151,13 @@ class DebugSessions:
     async def _open(
         self, key: RunKey, command: StartRun, start: DebugStart, requests: Requests
     ) -> Responses:
-        if start.save:
+        kind = kind_of(start)
+        if kind is SessionKind.CALL:
+            raise invalid("start.call", "is not served by nodes")
+        if kind is SessionKind.SAVE:
             return self._save(key)
         directories = self._directories.for_run(key)
-        if start.worker:
+        if kind is SessionKind.WORKER:
             return relay_to_worker(directories.scratch, requests)
         if self._sandbox.unavailable:
             raise error(
@@ -170,37 +165,43 @@ class DebugSessions:
                 f"This needs a sandbox, but the node has none: {self._sandbox.unavailable}.",
                 remedy="Ask its operator to run `intertie server agent doctor`.",
             )
-        if start.command[0] == PORT_COMMAND:
-            if not 0 < start.port <= 0xFFFF:
+        if kind in (SessionKind.PORT, SessionKind.LINK):
+            port = start.port if kind is SessionKind.PORT else start.link.port
+            if not 0 < port <= 0xFFFF:
                 raise invalid("port", "must be between 1 and 65535")
-            connected = await connect_to_port(self._sandbox, directories.sandbox, start.port)
+            connected = await connect_to_port(self._sandbox, directories.sandbox, port)
             return relay_socket(connected, requests)
         prepared = await asyncio.to_thread(Prepared.read, directories)
-        if start.command[0] in toolbox.SCRIPTS:
-            tool = await self._tool_command(command, *start.command)
+        if kind in toolbox.SCRIPTS:
+            tool = await self._tool_command(command, start)
             program = with_activation(tool, prepared, quiet=True)
             argv = self._sandbox.enter_command(directories.sandbox, program)
             return self._exec(argv, requests, is_tool=True)
         secrets = list((await self._secrets.get(command)).values())
-        size = (start.terminal.rows, start.terminal.columns) if start.HasField("terminal") else None
-        program = with_activation(start.command, prepared, quiet=True)
+        terminal = start.exec.terminal
+        size = (terminal.rows, terminal.columns) if start.exec.HasField("terminal") else None
+        program = with_activation(start.exec.command, prepared, quiet=True)
         argv = self._sandbox.enter_command(directories.sandbox, program, tty=bool(size))
         return self._exec(argv, requests, size, secrets)
 
-    async def _tool_command(self, command: StartRun, name: str, *arguments: str) -> list[str]:
+    async def _tool_command(self, command: StartRun, start: DebugStart) -> list[str]:
         """Install a program of the toolbox on its first use, and return its command line."""
-        if name not in self._installed:
+        kind = kind_of(start)
+        if kind not in self._installed:
             try:
-                await asyncio.to_thread(toolbox.install, self._directories.bin, name)
+                await asyncio.to_thread(toolbox.install, self._directories.bin, kind)
             except OSError as exc:
                 raise error(
                     Reason.WRONG_STATE,
                     f"The task's node cannot serve this: {exc.strerror}.",
                     remedy="Ask the region's operator, or use `intertie task exec`.",
                 ) from None
-            self._installed.add(name)
-        argv = [f"{toolbox.DIRECTORY}/{toolbox.SCRIPTS[name]}", *arguments]
-        if name == UPLOAD_COMMAND:
+            self._installed.add(kind)
+        argv = [f"{toolbox.DIRECTORY}/{toolbox.SCRIPTS[kind]}"]
+        if kind is SessionKind.DOWNLOAD:
+            argv.append(start.download)
+        elif kind is SessionKind.UPLOAD:
+            argv += [start.upload.target, start.upload.name, str(start.upload.size_bytes)]
             argv.append(str(await self._stats.free_disk_bytes(command)))
         return argv
 

@@ -14,7 +14,12 @@ from edge_agent.domain.run import NodeRun, Phase
 from edge_agent.run_files.directories import Directories
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.container.links import listen, socket_path
-from intertie.api.federation.v1.debug_service_pb2 import DebugRequest, DebugStart, LinkSource
+from intertie.api.federation.v1.debug_service_pb2 import (
+    DebugRequest,
+    DebugStart,
+    LinkSource,
+    LinkStart,
+)
 from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
@@ -154,8 +159,7 @@ class _RunLinks:
         command = self._command
         start = DebugStart(
             task=str(TaskName(project_of(command.task), link.task)),
-            port=link.port,
-            source=LinkSource(task=command.task, run=command.run),
+            link=LinkStart(source=LinkSource(task=command.task, run=command.run), port=link.port),
         )
         while True:
             while len(self.connections) >= MAX_CONNECTIONS:

@@ -19,7 +19,12 @@ from edge_agent.domain.run import NodeRun, Phase
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.steps import Prepared, StagingContext
 from edge_agent.sandbox.client import with_client
-from intertie.api.federation.v1.debug_service_pb2 import DebugRequest, DebugStart, LinkSource
+from intertie.api.federation.v1.debug_service_pb2 import (
+    CallStart,
+    DebugRequest,
+    DebugStart,
+    LinkSource,
+)
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
@@ -127,28 +132,28 @@ class _Forwarder(grpc.GenericRpcHandler):
 
     def service(self, details: Any) -> Any:  # noqa: ANN401 - the type stubs are for threads
         gateway = dict(details.invocation_metadata).get(GATEWAY_KEY, b"")
-        start = DebugStart(source=self._source, method=details.method, gateway=gateway)
+        start = CallStart(source=self._source, method=details.method, gateway=gateway)
         return grpc.stream_stream_rpc_method_handler(partial(self._forward, start))
 
     async def _forward(
-        self, start: DebugStart, messages: AsyncIterator[bytes], context: Context
+        self, start: CallStart, messages: AsyncIterator[bytes], context: Context
     ) -> None:
         async def requests() -> Requests:
             async for data in messages:
-                yield DebugRequest(stdin=data)
-            yield DebugRequest(stdin=b"")
+                yield DebugRequest(call_request=data)
+            yield DebugRequest(call_end={})
 
         def forward(counted: Requests) -> Responses:
             call = self._region.debug_stub().OpenLink()
-            return forward_link(call, start, counted, self._region.to_error)
+            return forward_link(call, DebugStart(call=start), counted, self._region.to_error)
 
         responses = self._budget.carry(project_of(start.source.task), forward, requests())
         with suppress(grpc.aio.InternalError):  # The client has disconnected.
             try:
                 async with aclosing(responses):
                     async for response in responses:
-                        if response.HasField("stdout"):
-                            await context.write(response.stdout)
+                        if response.HasField("call_response"):
+                            await context.write(response.call_response)
             except IntertieError as exc:
                 status = status_of(exc)
                 trailers = ((DETAILS_KEY, status.SerializeToString()),)

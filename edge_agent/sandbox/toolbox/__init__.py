@@ -16,11 +16,11 @@ from pathlib import Path
 from edge_agent.sandbox import host, image
 from edge_agent.sandbox.image import SandboxUser
 from edge_agent.supervisor.container.layers import Layers
-from intertie.model.debug import DOWNLOAD_COMMAND, SSH_COMMAND, SSH_USER, UPLOAD_COMMAND
+from intertie.model.debug import SSH_USER, SessionKind
 
 DIRECTORY = "/dev/bin/toolbox.d"
 """Where a sandbox has the toolbox. Its parent is `Directories.bin`."""
-SCRIPTS = {DOWNLOAD_COMMAND: "download", UPLOAD_COMMAND: "upload", SSH_COMMAND: "sshd"}
+SCRIPTS = {SessionKind.DOWNLOAD: "download", SessionKind.UPLOAD: "upload", SessionKind.SSH: "sshd"}
 _NSS_WRAPPER = "libnss_wrapper.so"
 _PACKAGES = {
     "busybox": "busybox-static",
@@ -57,22 +57,22 @@ def profile_files(rootfs: Layers | None) -> dict[str, str]:
     }
 
 
-def missing_packages(command: str) -> str:
+def missing_packages(kind: SessionKind) -> str:
     """Return what the host lacks for a key of `SCRIPTS`, or "" if it has everything. Blocks."""
-    names = _PACKAGES if command == SSH_COMMAND else ["busybox"]
+    names = _PACKAGES if kind is SessionKind.SSH else ["busybox"]
     missing = " ".join(_PACKAGES[name] for name in names if not _find(name))
     return missing and f"programs are missing; run apt install {missing}"
 
 
-def install(bin_directory: Path, command: str) -> None:
+def install(bin_directory: Path, kind: SessionKind) -> None:
     """Copy what a key of `SCRIPTS` needs to where all sandboxes see it. Blocks. Raises OSError."""
-    if problem := missing_packages(command):
+    if problem := missing_packages(kind):
         raise OSError(errno.ENOENT, problem)
     with _installing:
-        _install(bin_directory / Path(DIRECTORY).name, command)
+        _install(bin_directory / Path(DIRECTORY).name, kind)
 
 
-def _install(root: Path, command: str) -> None:
+def _install(root: Path, kind: SessionKind) -> None:
     for directory in (root, root / "applets", root / "bin", root / "lib"):
         directory.mkdir(exist_ok=True)
         directory.chmod(0o755)
@@ -80,7 +80,7 @@ def _install(root: Path, command: str) -> None:
     contents = {"busybox": Path(busybox).read_bytes()}
     for name in (*SCRIPTS.values(), "login"):
         contents[name] = _HEADER.encode() + (files(__name__) / f"{name}.sh").read_bytes()
-    if command == SSH_COMMAND:
+    if kind is SessionKind.SSH:
         contents[f"lib/{_NSS_WRAPPER}"] = Path(_find(_NSS_WRAPPER)).read_bytes()
         for name in ("dropbear", "sftp-server", "bin/rsync", "bin/scp"):
             if program := _find(Path(name).name):  # scp is optional: only old clients need it.

@@ -51,72 +51,74 @@ class LinkForwarder:
     post: Callable[[LinkChanged], None]
     _open: Counter[str] = field(default_factory=Counter)
 
-    async def from_node(self, node: str, link: DebugStart, requests: Requests) -> Responses:
+    async def from_node(self, node: str, start: DebugStart, requests: Requests) -> Responses:
         """Serve a connection of a run on `node`. A failure to connect becomes the run's message."""
-        source = self._source(node, link)
+        source = self._source(node, start)
         is_connected = False
         try:
             with self.tunnels.reserve_stream(node, source.project):
-                async with aclosing(self._leave(source, link, requests)) as responses:
+                async with aclosing(self._leave(source, start, requests)) as responses:
                     async for response in responses:
                         if not is_connected:
                             is_connected = True
-                            self.post(LinkChanged(key=source.key, port=link.port))
+                            self.post(LinkChanged(key=source.key, port=start.link.port))
                         yield response
         except IntertieError as exc:
             if not is_connected:
-                self.post(LinkChanged(key=source.key, port=link.port, problem=exc.message))
+                self.post(LinkChanged(key=source.key, port=start.link.port, problem=exc.message))
             raise
 
-    def from_gateway(self, granted: Capability, link: DebugStart, requests: Requests) -> Responses:
+    def from_gateway(self, granted: Capability, start: DebugStart, requests: Requests) -> Responses:
         """Serve a connection from the region that holds a capability."""
+        link = start.link
         allowed = (granted.consumer, granted.consumer_run, granted.resource, granted.port)
-        if (link.source.task, link.source.run, link.task, link.port) != allowed:
+        if (link.source.task, link.source.run, start.task, link.port) != allowed:
             raise denied(f"The capability is for port {granted.port} of {granted.resource}.")
-        return self._arrive(link, requests, granted.reader, None)
+        return self._arrive(start, requests, granted.reader, None)
 
-    def from_relay(self, link: DebugStart, requests: Requests) -> Responses:
+    def from_relay(self, start: DebugStart, requests: Requests) -> Responses:
         """Serve a connection that the federation relays."""
-        return self._arrive(link, requests, link.reader, link.relay)
+        return self._arrive(start, requests, start.reader, start.relay)
 
-    def _source(self, node: str, link: DebugStart) -> RegionRun:
-        target = TaskName.parse(link.task, "task")
-        for rank in self.ranks_of(link.source.task):
-            is_there = rank.is_live and (rank.node, rank.token.epoch.n) == (node, link.source.run)
+    def _source(self, node: str, start: DebugStart) -> RegionRun:
+        target = TaskName.parse(start.task, "task")
+        source = start.link.source
+        for rank in self.ranks_of(source.task):
+            is_there = rank.is_live and (rank.node, rank.token.epoch.n) == (node, source.run)
             if is_there and rank.project == target.project:
-                if declares(rank.spec, target.id, link.port):
+                if declares(rank.spec, target.id, start.link.port):
                     return rank
                 break
         raise denied(f"Node {node} has no live run with this link.")
 
-    def _target(self, link: DebugStart) -> RegionRun | None:
-        ranks = (rank for rank in self.ranks_of(link.task) if rank.rank == 0 and not rank.native)
+    def _target(self, start: DebugStart) -> RegionRun | None:
+        ranks = (rank for rank in self.ranks_of(start.task) if rank.rank == 0 and not rank.native)
         placed = (rank for rank in ranks if rank.is_live and rank.node)
         return max(placed, key=lambda rank: rank.token, default=None)
 
-    async def _leave(self, source: RegionRun, link: DebugStart, requests: Requests) -> Responses:
+    async def _leave(self, source: RegionRun, start: DebugStart, requests: Requests) -> Responses:
         _check_lending(source)
-        target = self._target(link)
+        target = self._target(start)
         # A rank with a `wait` is on an unreachable node, and may have been replaced elsewhere.
         if target is not None and target.wait is None:
             requests = self._counted(source, requests, is_remote=False)
             check = _after_drain(lambda: self._check_placed(source, target))
-            responses = self._deliver(target, link, requests, check, is_remote=False)
+            responses = self._deliver(target, start, requests, check, is_remote=False)
         else:
-            responses = self._send_abroad(source, link, requests)
+            responses = self._send_abroad(source, start, requests)
         async with aclosing(responses):
             async for response in responses:
                 yield response
 
     async def _send_abroad(
-        self, source: RegionRun, link: DebugStart, requests: Requests
+        self, source: RegionRun, start: DebugStart, requests: Requests
     ) -> Responses:
-        route = await self.routes.get(link)
+        route = await self.routes.get(start)
         if route is None:
             raise error(Reason.UNREACHABLE, "The federation does not say where the target runs.")
         if route.region == self.region:
             raise not_running_error("The target", "not on a reachable node")
-        check_runs = self._remote_check(source, link, route.run)
+        check_runs = self._remote_check(source, start, route.run)
 
         def check(relay: str | None) -> None:
             self.check_residency(source, route.jurisdiction, relay)
@@ -127,27 +129,27 @@ class LinkForwarder:
             self._remote_slot(source.project),
             self.tunnels.reserve_stream(f"region {route.region}", source.project),
         ):
-            async with aclosing(self.routes.open(link, route, requests, check)) as responses:
+            async with aclosing(self.routes.open(start, route, requests, check)) as responses:
                 async for response in responses:
                     yield response
 
     async def _arrive(
-        self, link: DebugStart, requests: Requests, origin: str, relay: str | None
+        self, start: DebugStart, requests: Requests, origin: str, relay: str | None
     ) -> Responses:
-        target = self._target(link)
-        if target is None or target.token.epoch.n != link.run:
+        target = self._target(start)
+        if target is None or target.token.epoch.n != start.run:
             raise not_running_error("The target", f"not on a node of {self.region}")
         # A capability outlives the source's run, so it counts alone only during an outage.
-        if await self.routes.get(link) is None and relay is not None:
+        if await self.routes.get(start) is None and relay is not None:
             raise error(Reason.UNREACHABLE, "The federation has not confirmed the link.")
-        check_runs = self._remote_check(target, link, link.run)
+        check_runs = self._remote_check(target, start, start.run)
 
         def check() -> None:
             self.check_residency(target, origin, relay)
             check_runs()
 
         check()
-        responses = self._deliver(target, link, requests, check, is_remote=True)
+        responses = self._deliver(target, start, requests, check, is_remote=True)
         with self._remote_slot(target.project):
             async with aclosing(responses):
                 async for response in responses:
@@ -156,7 +158,7 @@ class LinkForwarder:
     async def _deliver(
         self,
         target: RegionRun,
-        link: DebugStart,
+        start: DebugStart,
         requests: Requests,
         check: Callable[[], None],
         *,
@@ -164,8 +166,9 @@ class LinkForwarder:
     ) -> Responses:
         """Connect to the target's node, and count what the target sends."""
         _check_lending(target)
-        start = link_start(link, target.token.epoch.n)
-        async with aclosing(self.tunnels.open(target.node, start, requests, check)) as responses:
+        forwarded = link_start(start, target.token.epoch.n)
+        responses = self.tunnels.open(target.node, forwarded, requests, check)
+        async with aclosing(responses):
             if not (first := await anext(responses)).connected:
                 raise denied("The target's node did not confirm the connection.")
             yield first
@@ -197,10 +200,10 @@ class LinkForwarder:
         if rank is None or _was_interrupted(sender, rank):
             raise not_running_error(sender.task, "stopped")
 
-    def _remote_check(self, local: RegionRun, link: DebugStart, run: int) -> Callable[[], None]:
+    def _remote_check(self, local: RegionRun, start: DebugStart, run: int) -> Callable[[], None]:
         def check() -> None:
             self._check_placed(local)
-            self.routes.check(link, run)
+            self.routes.check(start, run)
 
         return _after_drain(check)
 

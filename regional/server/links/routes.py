@@ -47,22 +47,22 @@ class LinkRoutes:
         """Cancel the open questions."""
         await cancel_and_wait(*(entry.asking for entry in self._entries.values()))
 
-    async def get(self, link: DebugStart) -> LinkRoute | None:
+    async def get(self, start: DebugStart) -> LinkRoute | None:
         """Return the route, or None if the federation has never answered. Raises its refusal."""
-        entry = self._entry(link)
+        entry = self._entry(start)
         if entry.asking is not None:
             await asyncio.wait([entry.asking], timeout=_MAX_WAIT_S)
         return _route_of(entry)
 
-    def check(self, link: DebugStart, run: int) -> None:
+    def check(self, start: DebugStart, run: int) -> None:
         """Raise IntertieError if a connection to this run of the target is known to be obsolete."""
-        route = _route_of(self._entry(link))
+        route = _route_of(self._entry(start))
         if route is not None and route.run > run:
             raise error(Reason.WRONG_STATE, f"The target has moved to {route.region}.")
 
     async def open(
         self,
-        link: DebugStart,
+        start: DebugStart,
         route: LinkRoute,
         requests: Requests,
         check: Callable[[str | None], None],
@@ -71,7 +71,7 @@ class LinkRoutes:
 
         `check` gets the jurisdiction of the relay, or None, at the start and then repeatedly.
         """
-        start = link_start(link, route.run)
+        forwarded = link_start(start, route.run)
         is_direct = self._is_direct(route)
         relay = None if is_direct else route.relay
         check(relay)
@@ -80,14 +80,14 @@ class LinkRoutes:
             call = stub.OpenLink(metadata=metadata)
         else:
             call = self._federation().OpenLink()
-        responses = forward_link(call, start, requests, error_from_rpc, lambda: check(relay))
+        responses = forward_link(call, forwarded, requests, error_from_rpc, lambda: check(relay))
         try:
             async with aclosing(responses):
                 async for response in responses:
                     yield response
         except IntertieError as exc:
             # The node tries again, unless it has already sent data.
-            self._entry(link).is_suspect = "port" not in exc.metadata
+            self._entry(start).is_suspect = "port" not in exc.metadata
             if exc.reason in (Reason.UNREACHABLE, Reason.REGION_UNREACHABLE):
                 prefer_s = PREFER_RELAY_MS / 1000 if is_direct else 0
                 self._prefer_relay_until_s[route.region] = self._now_s() + prefer_s
@@ -99,19 +99,21 @@ class LinkRoutes:
         has_failed = self._now_s() < self._prefer_relay_until_s.get(route.region, 0)
         return bool(route.relay_refusal) or not (has_failed or route.access.unreachable)
 
-    def _entry(self, link: DebugStart) -> _Entry:
+    def _entry(self, start: DebugStart) -> _Entry:
         """Return the entry of a link, and refresh it in the background if that is due."""
-        key = (link.source.task, link.source.run, link.task, link.port)
+        key = (start.link.source.task, start.link.source.run, start.task, start.link.port)
         entry = self._entries[key] = self._entries.pop(key, _Entry())
         if len(self._entries) > _MAX_CACHED:
             del self._entries[next(iter(self._entries))]
         max_age_s = _RETRY_S if entry.is_suspect else REFRESH_S
         if entry.asking is None and self._now_s() >= entry.asked_s + max_age_s:
-            entry.asking = asyncio.create_task(self._ask(link, entry))
+            entry.asking = asyncio.create_task(self._ask(start, entry))
         return entry
 
-    async def _ask(self, link: DebugStart, entry: _Entry) -> None:
-        request = GetLinkRouteRequest(source=link.source, task=link.task, port=link.port)
+    async def _ask(self, start: DebugStart, entry: _Entry) -> None:
+        request = GetLinkRouteRequest(
+            source=start.link.source, task=start.task, port=start.link.port
+        )
         try:
             entry.answer = await self._federation().GetLinkRoute(request)
         except grpc.aio.AioRpcError as failure:

@@ -24,7 +24,7 @@ TASK_ID = "00-01a22e8e-0230-759c-9d3b-b56ea8ead435"
 
 async def serve(start: pb.DebugStart, requests: Requests) -> Responses:
     yield pb.DebugResponse(connected=True)
-    while start.command == ["yes"]:
+    while start.exec.command == ["yes"]:
         yield pb.DebugResponse(stdout=bytes(1 << 18))
     await anext(requests)
 
@@ -61,7 +61,9 @@ class Relay:
     async def open(self, project: str, user: str, count: int, command: str = "cat") -> list[Any]:
         """Open sessions until there are `count`, or until one is refused."""
         stub: Any = pb_grpc.DebugServiceStub(self.channel(f"project/{project}/{user}"))
-        start = pb.DebugStart(task=f"projects/{project}/tasks/{TASK_ID}", command=[command])
+        start = pb.DebugStart(
+            task=f"projects/{project}/tasks/{TASK_ID}", exec={"command": [command]}
+        )
         calls = []
         for _ in range(count):
             call = stub.Debug()

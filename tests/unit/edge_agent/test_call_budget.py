@@ -13,8 +13,8 @@ from serverlib.rpc.tunnels import Requests, Responses
 
 
 async def send(size: int) -> Requests:
-    yield DebugRequest(stdin=bytes(size))
-    yield DebugRequest(stdin=b"")
+    yield DebugRequest(call_request=bytes(size))
+    yield DebugRequest(call_end={})
 
 
 async def serve(response: DebugResponse, requests: Requests) -> Responses:
@@ -25,7 +25,7 @@ async def serve(response: DebugResponse, requests: Requests) -> Responses:
 
 @pytest.mark.parametrize(
     ("size", "response"),
-    [(STREAM_BYTES, DebugResponse(connected=True)), (0, DebugResponse(stdout=b"unread"))],
+    [(STREAM_BYTES, DebugResponse(connected=True)), (0, DebugResponse(call_response=b"unread"))],
     ids=["requests", "responses"],
 )
 async def test_a_project_gets_half_of_the_budget(

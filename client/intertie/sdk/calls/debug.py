@@ -45,7 +45,7 @@ async def read_stats(connection: Connection, task: Task) -> list[RankStats]:
     run = active_run(task)
 
     async def read(rank: int, node: str) -> RankStats:
-        start = pb.DebugStart(task=str(task.name), run=run.n, rank=rank)
+        start = pb.DebugStart(task=str(task.name), run=run.n, rank=rank, stats={})
         try:
             async for response in debug_session(connection, start, b""):
                 stats = response.stats  # Keep only the last one: a region can send any number.
@@ -63,7 +63,7 @@ async def read_history(connection: Connection, task: Task) -> list[list[RankStat
     run = active_run(task)
 
     async def read(rank: int) -> dict[int, RankStats]:
-        start = pb.DebugStart(task=str(task.name), run=run.n, rank=rank, history=True)
+        start = pb.DebugStart(task=str(task.name), run=run.n, rank=rank, history={})
         async for response in debug_session(connection, start, b""):
             samples = response.history[-HISTORY_SAMPLES:]
         return {sample.measured_ms: RANK_STATS.from_pb(sample) for sample in samples}
@@ -85,10 +85,10 @@ async def execute(
     if isinstance(command, str) or not command or not command[0] or "\0" in "".join(command):
         raise invalid("command", "must be a list of a program and its arguments, without NUL")
     run, name = active_run(task), str(task.name)
-    start = pb.DebugStart(task=name, run=run.n, rank=rank, command=command)
+    start = pb.DebugStart(task=name, run=run.n, rank=rank, exec=pb.ExecStart(command=command))
     if terminal is not None:
-        start.terminal.CopyFrom(_size(terminal))
-        start.term = terminal.term
+        start.exec.terminal.CopyFrom(_size(terminal))
+        start.exec.term = terminal.term
     if task.spec and constraints_of(task.spec).is_restricted:
         request = GetRegionRequest(name=f"regions/{run.region}")
         if (await connection.unary(RegionServiceStub, "GetRegion", request)).gateway:
@@ -110,7 +110,7 @@ async def worker_session(
     """
     run, name = active_run(task), str(task.name)
     gateway = connection.gateway(run.region, Scope.CALL, name)
-    start = pb.DebugStart(task=name, run=run.n, worker=True)
+    start = pb.DebugStart(task=name, run=run.n, worker={})
     async with aclosing(debug_session(gateway, start, data)) as responses:
         async for response in responses:
             yield response.stdout

@@ -103,7 +103,7 @@ class CheckpointSave:
             await asyncio.sleep(_REPEAT_S)
 
     async def _request(self, rank: int) -> SaveStatus:
-        start = DebugStart(task=self._name, run=self._run.n, rank=rank, save=True)
+        start = DebugStart(task=self._name, run=self._run.n, rank=rank, save={})
         status = SaveStatus()
         async for response in debug_session(self._connection, start, b""):
             if response.save.delay_ms > 0:

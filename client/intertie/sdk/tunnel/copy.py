@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-from intertie.api.federation.v1.debug_service_pb2 import DebugStart
+from intertie.api.federation.v1.debug_service_pb2 import DebugStart, UploadStart
 from intertie.base.background import wait_all
 from intertie.errors import Reason, error, invalid
-from intertie.model.debug import DOWNLOAD_COMMAND, TUNNEL_CHUNK_BYTES, UPLOAD_COMMAND
+from intertie.model.debug import TUNNEL_CHUNK_BYTES
 from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.tunnel.archive import CopyResult, pack, unpack, walk
 from intertie.sdk.tunnel.stream import TaskDialer, TunnelStream
@@ -32,8 +32,8 @@ async def copy_in(
 
     with _local_errors("source"):
         path, result.total = await asyncio.to_thread(_measure, source)
-        command = [UPLOAD_COMMAND, target, _name_of(source), str(result.total)]
-        with closing(await dialer.open(DebugStart(command=command))) as stream:
+        upload = UploadStart(target=target, name=_name_of(source), size_bytes=result.total)
+        with closing(await dialer.open(DebugStart(upload=upload))) as stream:
             await wait_all(send(stream, pack(path, result)), stream.wait())
     return result
 
@@ -54,7 +54,7 @@ async def copy_out(
 
     with _local_errors("target"):
         path = _local_target(target, _name_of(source))
-        with closing(await dialer.open(DebugStart(command=[DOWNLOAD_COMMAND, source]))) as stream:
+        with closing(await dialer.open(DebugStart(download=source))) as stream:
             try:
                 await asyncio.to_thread(unpack, receive, path, result, force)
             except ValueError as exc:

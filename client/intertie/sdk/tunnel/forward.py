@@ -13,7 +13,7 @@ from typing import Self
 from intertie.api.federation.v1.debug_service_pb2 import DebugStart
 from intertie.base.background import cancel_and_wait, wait_first
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.debug import MAX_CONNECTIONS_PER_RUN, PORT_COMMAND, not_running_error
+from intertie.model.debug import MAX_CONNECTIONS_PER_RUN, not_running_error
 from intertie.sdk.connection import is_retryable
 from intertie.sdk.tunnel.stream import TaskDialer
 
@@ -31,7 +31,7 @@ def port_target(port: int) -> DebugStart:
     """Return the target for a TCP port on a run's loopback. Raises INVALID_FIELD."""
     if not 0 < port <= 0xFFFF:
         raise invalid("port", f"{port} is not between 1 and 65535")
-    return DebugStart(command=[PORT_COMMAND], port=port)
+    return DebugStart(port=port)
 
 
 def listen_on(address: str, port: int) -> list[socket.socket]:

@@ -18,7 +18,7 @@ from intertie.api.federation.v1.debug_service_pb2 import DebugStart
 from intertie.base.clock import SystemIds
 from intertie.errors import IntertieError, invalid
 from intertie.identity.files import make_private_directory, write_private
-from intertie.model.debug import SSH_COMMAND, SSH_USER
+from intertie.model.debug import SSH_USER
 from intertie.sdk.tunnel.stream import TaskDialer, TunnelStream
 
 _ALIAS = re.compile(r"[a-z0-9][a-z0-9._-]{0,200}")
@@ -28,7 +28,7 @@ _KEY_TYPE = "ssh-ed25519"
 async def open_ssh(dialer: TaskDialer, host_key: Ed25519PrivateKey) -> TunnelStream:
     """Start an SSH server for one connection. See `Client.connect_ssh`."""
     pair = host_key.private_bytes_raw() + host_key.public_key().public_bytes_raw()
-    stream = await dialer.open(DebugStart(command=[SSH_COMMAND]))
+    stream = await dialer.open(DebugStart(ssh={}))
     with suppress(BrokenPipeError):
         await stream.write(f"{_encode(pair)}\n".encode())
     return stream

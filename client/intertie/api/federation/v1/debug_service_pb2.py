@@ -22,43 +22,52 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from google.protobuf import empty_pb2 as google_dot_protobuf_dot_empty__pb2
 from google.rpc import status_pb2 as google_dot_rpc_dot_status__pb2
 from intertie.api.federation.v1 import gateway_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/federation/v1/debug_service.proto\x12\x1aintertie.api.federation.v1\x1a\x17google/rpc/status.proto\x1a(intertie/api/federation/v1/gateway.proto\"\x9b\x01\n\x0c\x44\x65\x62ugRequest\x12\x37\n\x05start\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.DebugStartH\x00\x12\x0f\n\x05stdin\x18\x02 \x01(\x0cH\x00\x12\x36\n\x04size\x18\x03 \x01(\x0b\x32&.intertie.api.federation.v1.WindowSizeH\x00\x42\t\n\x07message\"\xd2\x02\n\nDebugStart\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0c\n\x04rank\x18\x03 \x01(\x05\x12\x0f\n\x07\x63ommand\x18\x04 \x03(\t\x12\x38\n\x08terminal\x18\x05 \x01(\x0b\x32&.intertie.api.federation.v1.WindowSize\x12\x0c\n\x04term\x18\x06 \x01(\t\x12\r\n\x05\x61\x63tor\x18\x07 \x01(\t\x12\r\n\x05relay\x18\x08 \x01(\t\x12\x0e\n\x06reader\x18\t \x01(\t\x12\x0e\n\x06worker\x18\n \x01(\x08\x12\x0c\n\x04port\x18\x0b \x01(\r\x12\x0f\n\x07history\x18\x0f \x01(\x08\x12\x0c\n\x04save\x18\x10 \x01(\x08\x12\x36\n\x06source\x18\x14 \x01(\x0b\x32&.intertie.api.federation.v1.LinkSource\x12\x0e\n\x06method\x18\x15 \x01(\t\x12\x0f\n\x07gateway\x18\x16 \x01(\x0c\"\'\n\nLinkSource\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\"i\n\x13GetLinkRouteRequest\x12\x36\n\x06source\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.LinkSource\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\"\x9f\x01\n\tLinkRoute\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\x39\n\x06\x61\x63\x63\x65ss\x18\x04 \x01(\x0b\x32).intertie.api.federation.v1.GatewayAccess\x12\r\n\x05relay\x18\x05 \x01(\t\x12\x15\n\rrelay_refusal\x18\x06 \x01(\t\"+\n\nWindowSize\x12\x0c\n\x04rows\x18\x01 \x01(\r\x12\x0f\n\x07\x63olumns\x18\x02 \x01(\r\"\x90\x02\n\rDebugResponse\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x12\x36\n\x05stats\x18\x04 \x01(\x0b\x32%.intertie.api.federation.v1.RankStatsH\x00\x12\x13\n\tconnected\x18\x05 \x01(\x08H\x00\x12\x36\n\x04save\x18\x06 \x01(\x0b\x32&.intertie.api.federation.v1.SaveStatusH\x00\x12\x36\n\x07history\x18\x0f \x03(\x0b\x32%.intertie.api.federation.v1.RankStatsB\t\n\x07message\"V\n\nSaveStatus\x12\x10\n\x08\x64\x65lay_ms\x18\x01 \x01(\x03\x12\x0c\n\x04step\x18\x02 \x01(\x03\x12\x14\n\x0cis_committed\x18\x03 \x01(\x08\x12\x12\n\nis_failing\x18\x04 \x01(\x08\"\xdc\x03\n\tRankStats\x12\x0c\n\x04rank\x18\x01 \x01(\x05\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x17\n\ncpu_millis\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x18\n\x10\x63pu_limit_millis\x18\x04 \x01(\x03\x12\x19\n\x0cmemory_bytes\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12memory_limit_bytes\x18\x06 \x01(\x03\x12\x17\n\ndisk_bytes\x18\x07 \x01(\x03H\x02\x88\x01\x01\x12\x11\n\x04pids\x18\x08 \x01(\x03H\x03\x88\x01\x01\x12\x1a\n\routput_age_ms\x18\t \x01(\x03H\x04\x88\x01\x01\x12\x38\n\x07\x64\x65vices\x18\n \x03(\x0b\x32\'.intertie.api.federation.v1.DeviceStats\x12\r\n\x05\x65rror\x18\x0b \x01(\t\x12\x13\n\x0bmeasured_ms\x18\x0c \x01(\x03\x12\x11\n\toom_kills\x18\r \x01(\x03\x12\x35\n\x08last_use\x18\x0e \x01(\x0e\x32#.intertie.api.federation.v1.UseKind\x12\x0f\n\x07idle_ms\x18\x0f \x01(\x03\x42\r\n\x0b_cpu_millisB\x0f\n\r_memory_bytesB\r\n\x0b_disk_bytesB\x07\n\x05_pidsB\x10\n\x0e_output_age_ms\"\x8e\x02\n\x0b\x44\x65viceStats\x12\r\n\x05index\x18\x01 \x01(\x05\x12\r\n\x05model\x18\x02 \x01(\t\x12 \n\x13utilization_percent\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x0cmemory_bytes\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12memory_total_bytes\x18\x05 \x01(\x03\x12\x1a\n\rtemperature_c\x18\x06 \x01(\x05H\x02\x88\x01\x01\x12\x15\n\x08power_mw\x18\x07 \x01(\x03H\x03\x88\x01\x01\x12\r\n\x05\x65rror\x18\x08 \x01(\tB\x16\n\x14_utilization_percentB\x0f\n\r_memory_bytesB\x10\n\x0e_temperature_cB\x0b\n\t_power_mw\"*\n\x08\x44ialBack\x12\x0e\n\x06tunnel\x18\x01 \x01(\x03\x12\x0e\n\x06\x63\x61ncel\x18\x02 \x01(\x08\"\x92\x01\n\x0f\x44ialBackRequest\x12\x10\n\x06tunnel\x18\x01 \x01(\x03H\x00\x12=\n\x08response\x18\x02 \x01(\x0b\x32).intertie.api.federation.v1.DebugResponseH\x00\x12#\n\x05\x65rror\x18\x03 \x01(\x0b\x32\x12.google.rpc.StatusH\x00\x42\t\n\x07message*\xcd\x01\n\x07UseKind\x12\x18\n\x14USE_KIND_UNSPECIFIED\x10\x00\x12\x12\n\x0eUSE_KIND_START\x10\x01\x12\x14\n\x10USE_KIND_SESSION\x10\x02\x12\x15\n\x11USE_KIND_TERMINAL\x10\x03\x12\x17\n\x13USE_KIND_CONNECTION\x10\x04\x12\x10\n\x0cUSE_KIND_CPU\x10\x05\x12\x13\n\x0fUSE_KIND_DEVICE\x10\x06\x12\x12\n\x0eUSE_KIND_FILES\x10\x07\x12\x13\n\x0fUSE_KIND_OUTPUT\x10\x08\x32\xa4\x03\n\x0c\x44\x65\x62ugService\x12`\n\x05\x44\x65\x62ug\x12(.intertie.api.federation.v1.DebugRequest\x1a).intertie.api.federation.v1.DebugResponse(\x01\x30\x01\x12\x65\n\x08\x44ialBack\x12+.intertie.api.federation.v1.DialBackRequest\x1a(.intertie.api.federation.v1.DebugRequest(\x01\x30\x01\x12\x63\n\x08OpenLink\x12(.intertie.api.federation.v1.DebugRequest\x1a).intertie.api.federation.v1.DebugResponse(\x01\x30\x01\x12\x66\n\x0cGetLinkRoute\x12/.intertie.api.federation.v1.GetLinkRouteRequest\x1a%.intertie.api.federation.v1.LinkRouteb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/federation/v1/debug_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x17google/rpc/status.proto\x1a(intertie/api/federation/v1/gateway.proto\"\xdf\x01\n\x0c\x44\x65\x62ugRequest\x12\x37\n\x05start\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.DebugStartH\x00\x12\x0f\n\x05stdin\x18\x02 \x01(\x0cH\x00\x12\x36\n\x04size\x18\x03 \x01(\x0b\x32&.intertie.api.federation.v1.WindowSizeH\x00\x12\x16\n\x0c\x63\x61ll_request\x18\x04 \x01(\x0cH\x00\x12*\n\x08\x63\x61ll_end\x18\x05 \x01(\x0b\x32\x16.google.protobuf.EmptyH\x00\x42\t\n\x07message\"\xe0\x04\n\nDebugStart\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0c\n\x04rank\x18\x03 \x01(\x05\x12\r\n\x05\x61\x63tor\x18\x07 \x01(\t\x12\r\n\x05relay\x18\x08 \x01(\t\x12\x0e\n\x06reader\x18\t \x01(\t\x12\'\n\x05stats\x18\x1e \x01(\x0b\x32\x16.google.protobuf.EmptyH\x00\x12)\n\x07history\x18\x1f \x01(\x0b\x32\x16.google.protobuf.EmptyH\x00\x12&\n\x04save\x18  \x01(\x0b\x32\x16.google.protobuf.EmptyH\x00\x12\x35\n\x04\x65xec\x18! \x01(\x0b\x32%.intertie.api.federation.v1.ExecStartH\x00\x12(\n\x06worker\x18\" \x01(\x0b\x32\x16.google.protobuf.EmptyH\x00\x12\x0e\n\x04port\x18# \x01(\rH\x00\x12%\n\x03ssh\x18$ \x01(\x0b\x32\x16.google.protobuf.EmptyH\x00\x12\x39\n\x06upload\x18% \x01(\x0b\x32\'.intertie.api.federation.v1.UploadStartH\x00\x12\x12\n\x08\x64ownload\x18& \x01(\tH\x00\x12\x35\n\x04link\x18\' \x01(\x0b\x32%.intertie.api.federation.v1.LinkStartH\x00\x12\x35\n\x04\x63\x61ll\x18( \x01(\x0b\x32%.intertie.api.federation.v1.CallStartH\x00\x42\x06\n\x04kindJ\x04\x08\x04\x10\x07J\x04\x08\n\x10\x0bJ\x04\x08\x0b\x10\x0cJ\x04\x08\x0f\x10\x10J\x04\x08\x10\x10\x11J\x04\x08\x14\x10\x17\"d\n\tExecStart\x12\x0f\n\x07\x63ommand\x18\x01 \x03(\t\x12\x38\n\x08terminal\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.WindowSize\x12\x0c\n\x04term\x18\x03 \x01(\t\"?\n\x0bUploadStart\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x04\"Q\n\tLinkStart\x12\x36\n\x06source\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.LinkSource\x12\x0c\n\x04port\x18\x02 \x01(\r\"d\n\tCallStart\x12\x36\n\x06source\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.LinkSource\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x0f\n\x07gateway\x18\x03 \x01(\x0c\"\'\n\nLinkSource\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\"i\n\x13GetLinkRouteRequest\x12\x36\n\x06source\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.LinkSource\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\"\x9f\x01\n\tLinkRoute\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\x39\n\x06\x61\x63\x63\x65ss\x18\x04 \x01(\x0b\x32).intertie.api.federation.v1.GatewayAccess\x12\r\n\x05relay\x18\x05 \x01(\t\x12\x15\n\rrelay_refusal\x18\x06 \x01(\t\"+\n\nWindowSize\x12\x0c\n\x04rows\x18\x01 \x01(\r\x12\x0f\n\x07\x63olumns\x18\x02 \x01(\r\"\xa9\x02\n\rDebugResponse\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x12\x36\n\x05stats\x18\x04 \x01(\x0b\x32%.intertie.api.federation.v1.RankStatsH\x00\x12\x13\n\tconnected\x18\x05 \x01(\x08H\x00\x12\x36\n\x04save\x18\x06 \x01(\x0b\x32&.intertie.api.federation.v1.SaveStatusH\x00\x12\x17\n\rcall_response\x18\x07 \x01(\x0cH\x00\x12\x36\n\x07history\x18\x0f \x03(\x0b\x32%.intertie.api.federation.v1.RankStatsB\t\n\x07message\"V\n\nSaveStatus\x12\x10\n\x08\x64\x65lay_ms\x18\x01 \x01(\x03\x12\x0c\n\x04step\x18\x02 \x01(\x03\x12\x14\n\x0cis_committed\x18\x03 \x01(\x08\x12\x12\n\nis_failing\x18\x04 \x01(\x08\"\xdc\x03\n\tRankStats\x12\x0c\n\x04rank\x18\x01 \x01(\x05\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x17\n\ncpu_millis\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x18\n\x10\x63pu_limit_millis\x18\x04 \x01(\x03\x12\x19\n\x0cmemory_bytes\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12memory_limit_bytes\x18\x06 \x01(\x03\x12\x17\n\ndisk_bytes\x18\x07 \x01(\x03H\x02\x88\x01\x01\x12\x11\n\x04pids\x18\x08 \x01(\x03H\x03\x88\x01\x01\x12\x1a\n\routput_age_ms\x18\t \x01(\x03H\x04\x88\x01\x01\x12\x38\n\x07\x64\x65vices\x18\n \x03(\x0b\x32\'.intertie.api.federation.v1.DeviceStats\x12\r\n\x05\x65rror\x18\x0b \x01(\t\x12\x13\n\x0bmeasured_ms\x18\x0c \x01(\x03\x12\x11\n\toom_kills\x18\r \x01(\x03\x12\x35\n\x08last_use\x18\x0e \x01(\x0e\x32#.intertie.api.federation.v1.UseKind\x12\x0f\n\x07idle_ms\x18\x0f \x01(\x03\x42\r\n\x0b_cpu_millisB\x0f\n\r_memory_bytesB\r\n\x0b_disk_bytesB\x07\n\x05_pidsB\x10\n\x0e_output_age_ms\"\x8e\x02\n\x0b\x44\x65viceStats\x12\r\n\x05index\x18\x01 \x01(\x05\x12\r\n\x05model\x18\x02 \x01(\t\x12 \n\x13utilization_percent\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x0cmemory_bytes\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12memory_total_bytes\x18\x05 \x01(\x03\x12\x1a\n\rtemperature_c\x18\x06 \x01(\x05H\x02\x88\x01\x01\x12\x15\n\x08power_mw\x18\x07 \x01(\x03H\x03\x88\x01\x01\x12\r\n\x05\x65rror\x18\x08 \x01(\tB\x16\n\x14_utilization_percentB\x0f\n\r_memory_bytesB\x10\n\x0e_temperature_cB\x0b\n\t_power_mw\"*\n\x08\x44ialBack\x12\x0e\n\x06tunnel\x18\x01 \x01(\x03\x12\x0e\n\x06\x63\x61ncel\x18\x02 \x01(\x08\"\x92\x01\n\x0f\x44ialBackRequest\x12\x10\n\x06tunnel\x18\x01 \x01(\x03H\x00\x12=\n\x08response\x18\x02 \x01(\x0b\x32).intertie.api.federation.v1.DebugResponseH\x00\x12#\n\x05\x65rror\x18\x03 \x01(\x0b\x32\x12.google.rpc.StatusH\x00\x42\t\n\x07message*\xcd\x01\n\x07UseKind\x12\x18\n\x14USE_KIND_UNSPECIFIED\x10\x00\x12\x12\n\x0eUSE_KIND_START\x10\x01\x12\x14\n\x10USE_KIND_SESSION\x10\x02\x12\x15\n\x11USE_KIND_TERMINAL\x10\x03\x12\x17\n\x13USE_KIND_CONNECTION\x10\x04\x12\x10\n\x0cUSE_KIND_CPU\x10\x05\x12\x13\n\x0fUSE_KIND_DEVICE\x10\x06\x12\x12\n\x0eUSE_KIND_FILES\x10\x07\x12\x13\n\x0fUSE_KIND_OUTPUT\x10\x08\x32\xa4\x03\n\x0c\x44\x65\x62ugService\x12`\n\x05\x44\x65\x62ug\x12(.intertie.api.federation.v1.DebugRequest\x1a).intertie.api.federation.v1.DebugResponse(\x01\x30\x01\x12\x65\n\x08\x44ialBack\x12+.intertie.api.federation.v1.DialBackRequest\x1a(.intertie.api.federation.v1.DebugRequest(\x01\x30\x01\x12\x63\n\x08OpenLink\x12(.intertie.api.federation.v1.DebugRequest\x1a).intertie.api.federation.v1.DebugResponse(\x01\x30\x01\x12\x66\n\x0cGetLinkRoute\x12/.intertie.api.federation.v1.GetLinkRouteRequest\x1a%.intertie.api.federation.v1.LinkRouteb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.debug_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_USEKIND']._serialized_start=2308
-  _globals['_USEKIND']._serialized_end=2513
-  _globals['_DEBUGREQUEST']._serialized_start=146
-  _globals['_DEBUGREQUEST']._serialized_end=301
-  _globals['_DEBUGSTART']._serialized_start=304
-  _globals['_DEBUGSTART']._serialized_end=642
-  _globals['_LINKSOURCE']._serialized_start=644
-  _globals['_LINKSOURCE']._serialized_end=683
-  _globals['_GETLINKROUTEREQUEST']._serialized_start=685
-  _globals['_GETLINKROUTEREQUEST']._serialized_end=790
-  _globals['_LINKROUTE']._serialized_start=793
-  _globals['_LINKROUTE']._serialized_end=952
-  _globals['_WINDOWSIZE']._serialized_start=954
-  _globals['_WINDOWSIZE']._serialized_end=997
-  _globals['_DEBUGRESPONSE']._serialized_start=1000
-  _globals['_DEBUGRESPONSE']._serialized_end=1272
-  _globals['_SAVESTATUS']._serialized_start=1274
-  _globals['_SAVESTATUS']._serialized_end=1360
-  _globals['_RANKSTATS']._serialized_start=1363
-  _globals['_RANKSTATS']._serialized_end=1839
-  _globals['_DEVICESTATS']._serialized_start=1842
-  _globals['_DEVICESTATS']._serialized_end=2112
-  _globals['_DIALBACK']._serialized_start=2114
-  _globals['_DIALBACK']._serialized_end=2156
-  _globals['_DIALBACKREQUEST']._serialized_start=2159
-  _globals['_DIALBACKREQUEST']._serialized_end=2305
-  _globals['_DEBUGSERVICE']._serialized_start=2516
-  _globals['_DEBUGSERVICE']._serialized_end=2936
+  _globals['_USEKIND']._serialized_start=3052
+  _globals['_USEKIND']._serialized_end=3257
+  _globals['_DEBUGREQUEST']._serialized_start=175
+  _globals['_DEBUGREQUEST']._serialized_end=398
+  _globals['_DEBUGSTART']._serialized_start=401
+  _globals['_DEBUGSTART']._serialized_end=1009
+  _globals['_EXECSTART']._serialized_start=1011
+  _globals['_EXECSTART']._serialized_end=1111
+  _globals['_UPLOADSTART']._serialized_start=1113
+  _globals['_UPLOADSTART']._serialized_end=1176
+  _globals['_LINKSTART']._serialized_start=1178
+  _globals['_LINKSTART']._serialized_end=1259
+  _globals['_CALLSTART']._serialized_start=1261
+  _globals['_CALLSTART']._serialized_end=1361
+  _globals['_LINKSOURCE']._serialized_start=1363
+  _globals['_LINKSOURCE']._serialized_end=1402
+  _globals['_GETLINKROUTEREQUEST']._serialized_start=1404
+  _globals['_GETLINKROUTEREQUEST']._serialized_end=1509
+  _globals['_LINKROUTE']._serialized_start=1512
+  _globals['_LINKROUTE']._serialized_end=1671
+  _globals['_WINDOWSIZE']._serialized_start=1673
+  _globals['_WINDOWSIZE']._serialized_end=1716
+  _globals['_DEBUGRESPONSE']._serialized_start=1719
+  _globals['_DEBUGRESPONSE']._serialized_end=2016
+  _globals['_SAVESTATUS']._serialized_start=2018
+  _globals['_SAVESTATUS']._serialized_end=2104
+  _globals['_RANKSTATS']._serialized_start=2107
+  _globals['_RANKSTATS']._serialized_end=2583
+  _globals['_DEVICESTATS']._serialized_start=2586
+  _globals['_DEVICESTATS']._serialized_end=2856
+  _globals['_DIALBACK']._serialized_start=2858
+  _globals['_DIALBACK']._serialized_end=2900
+  _globals['_DIALBACKREQUEST']._serialized_start=2903
+  _globals['_DIALBACKREQUEST']._serialized_end=3049
+  _globals['_DEBUGSERVICE']._serialized_start=3260
+  _globals['_DEBUGSERVICE']._serialized_end=3680
 # @@protoc_insertion_point(module_scope)

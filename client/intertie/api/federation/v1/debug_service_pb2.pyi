@@ -1,3 +1,4 @@
+from google.protobuf import empty_pb2 as _empty_pb2
 from google.rpc import status_pb2 as _status_pb2
 from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
 from google.protobuf.internal import containers as _containers
@@ -31,50 +32,94 @@ USE_KIND_FILES: UseKind
 USE_KIND_OUTPUT: UseKind
 
 class DebugRequest(_message.Message):
-    __slots__ = ("start", "stdin", "size")
+    __slots__ = ("start", "stdin", "size", "call_request", "call_end")
     START_FIELD_NUMBER: _ClassVar[int]
     STDIN_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
+    CALL_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    CALL_END_FIELD_NUMBER: _ClassVar[int]
     start: DebugStart
     stdin: bytes
     size: WindowSize
-    def __init__(self, start: _Optional[_Union[DebugStart, _Mapping]] = ..., stdin: _Optional[bytes] = ..., size: _Optional[_Union[WindowSize, _Mapping]] = ...) -> None: ...
+    call_request: bytes
+    call_end: _empty_pb2.Empty
+    def __init__(self, start: _Optional[_Union[DebugStart, _Mapping]] = ..., stdin: _Optional[bytes] = ..., size: _Optional[_Union[WindowSize, _Mapping]] = ..., call_request: _Optional[bytes] = ..., call_end: _Optional[_Union[_empty_pb2.Empty, _Mapping]] = ...) -> None: ...
 
 class DebugStart(_message.Message):
-    __slots__ = ("task", "run", "rank", "command", "terminal", "term", "actor", "relay", "reader", "worker", "port", "history", "save", "source", "method", "gateway")
+    __slots__ = ("task", "run", "rank", "actor", "relay", "reader", "stats", "history", "save", "exec", "worker", "port", "ssh", "upload", "download", "link", "call")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
-    COMMAND_FIELD_NUMBER: _ClassVar[int]
-    TERMINAL_FIELD_NUMBER: _ClassVar[int]
-    TERM_FIELD_NUMBER: _ClassVar[int]
     ACTOR_FIELD_NUMBER: _ClassVar[int]
     RELAY_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
-    WORKER_FIELD_NUMBER: _ClassVar[int]
-    PORT_FIELD_NUMBER: _ClassVar[int]
+    STATS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     SAVE_FIELD_NUMBER: _ClassVar[int]
-    SOURCE_FIELD_NUMBER: _ClassVar[int]
-    METHOD_FIELD_NUMBER: _ClassVar[int]
-    GATEWAY_FIELD_NUMBER: _ClassVar[int]
+    EXEC_FIELD_NUMBER: _ClassVar[int]
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    PORT_FIELD_NUMBER: _ClassVar[int]
+    SSH_FIELD_NUMBER: _ClassVar[int]
+    UPLOAD_FIELD_NUMBER: _ClassVar[int]
+    DOWNLOAD_FIELD_NUMBER: _ClassVar[int]
+    LINK_FIELD_NUMBER: _ClassVar[int]
+    CALL_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     rank: int
-    command: _containers.RepeatedScalarFieldContainer[str]
-    terminal: WindowSize
-    term: str
     actor: str
     relay: str
     reader: str
-    worker: bool
+    stats: _empty_pb2.Empty
+    history: _empty_pb2.Empty
+    save: _empty_pb2.Empty
+    exec: ExecStart
+    worker: _empty_pb2.Empty
     port: int
-    history: bool
-    save: bool
+    ssh: _empty_pb2.Empty
+    upload: UploadStart
+    download: str
+    link: LinkStart
+    call: CallStart
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., actor: _Optional[str] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., stats: _Optional[_Union[_empty_pb2.Empty, _Mapping]] = ..., history: _Optional[_Union[_empty_pb2.Empty, _Mapping]] = ..., save: _Optional[_Union[_empty_pb2.Empty, _Mapping]] = ..., exec: _Optional[_Union[ExecStart, _Mapping]] = ..., worker: _Optional[_Union[_empty_pb2.Empty, _Mapping]] = ..., port: _Optional[int] = ..., ssh: _Optional[_Union[_empty_pb2.Empty, _Mapping]] = ..., upload: _Optional[_Union[UploadStart, _Mapping]] = ..., download: _Optional[str] = ..., link: _Optional[_Union[LinkStart, _Mapping]] = ..., call: _Optional[_Union[CallStart, _Mapping]] = ...) -> None: ...
+
+class ExecStart(_message.Message):
+    __slots__ = ("command", "terminal", "term")
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    TERMINAL_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    command: _containers.RepeatedScalarFieldContainer[str]
+    terminal: WindowSize
+    term: str
+    def __init__(self, command: _Optional[_Iterable[str]] = ..., terminal: _Optional[_Union[WindowSize, _Mapping]] = ..., term: _Optional[str] = ...) -> None: ...
+
+class UploadStart(_message.Message):
+    __slots__ = ("target", "name", "size_bytes")
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    target: str
+    name: str
+    size_bytes: int
+    def __init__(self, target: _Optional[str] = ..., name: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+
+class LinkStart(_message.Message):
+    __slots__ = ("source", "port")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    PORT_FIELD_NUMBER: _ClassVar[int]
+    source: LinkSource
+    port: int
+    def __init__(self, source: _Optional[_Union[LinkSource, _Mapping]] = ..., port: _Optional[int] = ...) -> None: ...
+
+class CallStart(_message.Message):
+    __slots__ = ("source", "method", "gateway")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    GATEWAY_FIELD_NUMBER: _ClassVar[int]
     source: LinkSource
     method: str
     gateway: bytes
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., terminal: _Optional[_Union[WindowSize, _Mapping]] = ..., term: _Optional[str] = ..., actor: _Optional[str] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., worker: bool = ..., port: _Optional[int] = ..., history: bool = ..., save: bool = ..., source: _Optional[_Union[LinkSource, _Mapping]] = ..., method: _Optional[str] = ..., gateway: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, source: _Optional[_Union[LinkSource, _Mapping]] = ..., method: _Optional[str] = ..., gateway: _Optional[bytes] = ...) -> None: ...
 
 class LinkSource(_message.Message):
     __slots__ = ("task", "run")
@@ -119,13 +164,14 @@ class WindowSize(_message.Message):
     def __init__(self, rows: _Optional[int] = ..., columns: _Optional[int] = ...) -> None: ...
 
 class DebugResponse(_message.Message):
-    __slots__ = ("stdout", "stderr", "exit_code", "stats", "connected", "save", "history")
+    __slots__ = ("stdout", "stderr", "exit_code", "stats", "connected", "save", "call_response", "history")
     STDOUT_FIELD_NUMBER: _ClassVar[int]
     STDERR_FIELD_NUMBER: _ClassVar[int]
     EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
     STATS_FIELD_NUMBER: _ClassVar[int]
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
     SAVE_FIELD_NUMBER: _ClassVar[int]
+    CALL_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     stdout: bytes
     stderr: bytes
@@ -133,8 +179,9 @@ class DebugResponse(_message.Message):
     stats: RankStats
     connected: bool
     save: SaveStatus
+    call_response: bytes
     history: _containers.RepeatedCompositeFieldContainer[RankStats]
-    def __init__(self, stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., stats: _Optional[_Union[RankStats, _Mapping]] = ..., connected: bool = ..., save: _Optional[_Union[SaveStatus, _Mapping]] = ..., history: _Optional[_Iterable[_Union[RankStats, _Mapping]]] = ...) -> None: ...
+    def __init__(self, stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., stats: _Optional[_Union[RankStats, _Mapping]] = ..., connected: bool = ..., save: _Optional[_Union[SaveStatus, _Mapping]] = ..., call_response: _Optional[bytes] = ..., history: _Optional[_Iterable[_Union[RankStats, _Mapping]]] = ...) -> None: ...
 
 class SaveStatus(_message.Message):
     __slots__ = ("delay_ms", "step", "is_committed", "is_failing")

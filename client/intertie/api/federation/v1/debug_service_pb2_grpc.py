@@ -78,7 +78,7 @@ class DebugServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def OpenLink(self, request_iterator, context):
-        """Carries one TCP connection of a link (docs/tasks/links.md), like a session with a `port`.
+        """Carries one TCP connection of a link (docs/tasks/links.md), or one API call of a run.
         Callers: the source's node at its region, and that region at a gateway or the federation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
