@@ -276,7 +276,7 @@ class OfferRounds:
 
     def _close(self, queue: ClassQueue, round_: OfferRound) -> None:
         assert queue.round is round_, "only the current round can be closed"
-        now_ns, rejections = self._effects.now.boot_ns, self._router.rejections
+        now_ns, penalties = self._effects.now.boot_ns, self._router.penalties
         del self._by_round_id[round_.id]
         for region in round_.regions:
             self._outstanding[region] -= 1
@@ -293,9 +293,9 @@ class OfferRounds:
             if count < offer.units:
                 self._effects.send(region, OfferRelease(id=offer.id))
             if count:
-                rejections.clear(queue.scheduling_class, region)
+                penalties.clear(queue.scheduling_class, region)
             elif not offer.units_now or offer.saturated:
-                rejections.record(queue.scheduling_class, region, now_ns)
+                penalties.record(queue.scheduling_class, region, now_ns)
         if assigned or moved:
             queue.empty_rounds = 0
             queue.wait = None

@@ -22,11 +22,11 @@ from federation.domain.routing.off_peak import (
     best_regions,
     may_wait,
 )
+from federation.domain.routing.penalties import RegionPenalties
 from federation.domain.routing.price_limit import PriceLimits
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.quote import quote_class
 from federation.domain.routing.refusals import RegionRefusals
-from federation.domain.routing.rejections import Rejections
 from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
 from federation.domain.routing.variants import (
     acceptable,
@@ -93,7 +93,7 @@ class Router:
         self.weights = DEFAULT_WEIGHTS
         self.device_quota: DeviceQuota = no_quota
         self.approval_error: Callable[[Task], IntertieError | None] = lambda _task: None
-        self.rejections = Rejections()
+        self.penalties = RegionPenalties()
         self.refusals = RegionRefusals()
         self.errors = RoutingErrors()
         self.places: dict[str, str] = {}
@@ -293,7 +293,7 @@ class Router:
         seed = self._rng.getrandbits(sampling.SEED_BITS)
         if not len(rows):
             return RegionSample(seed, (), ())
-        factors = dict(self.rejections.factors(scheduling_class, now.boot_ns))
+        factors = dict(self.penalties.factors(scheduling_class, now.boot_ns))
         factors |= dict.fromkeys(busy, 0.0)
         rows = self._without_avoided(scheduling_class, rows, now)
         avoided = len(candidates.rows) - len(rows)
@@ -478,7 +478,7 @@ class Router:
         speed = declared_speed(spec, run.variant)
         self.history.record_run(run, kind=spec.kind, name=name, now_ms=now.utc_ms, speed=speed)
         if counts_against(run):  # Try the task's next run in another region first.
-            self.rejections.record(self.classes.of_task(task), run.region, now.boot_ns)
+            self.penalties.record(self.classes.of_task(task), run.region, now.boot_ns)
         self._fleet.mark_changed(run.region)
 
     def stats(self) -> Mapping[str, int]:

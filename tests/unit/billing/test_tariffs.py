@@ -17,6 +17,7 @@ from federation.domain.routing.quote import quote
 from intertie.billing.metering import canonical
 from intertie.billing.metering.grant import Grant, RateTerms, parse_grant
 from intertie.billing.pricing import rating
+from intertie.billing.pricing.ceiling import NO_CEILING
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.schedule import Schedule
 from intertie.billing.pricing.skus import carbon_grams, credits_of, max_hourly_nanos, sku_of
@@ -201,9 +202,11 @@ def test_cloud_price_lists_can_be_written_as_tariffs() -> None:
 def test_a_tariff_cannot_stall_or_overflow_a_quote() -> None:
     numbers = tuple(range(49))
     names = tuple(map(str, numbers))
-    Schedule(names=names[:48], starts=numbers[:48], periods=numbers[:48])
+    largest = Schedule(names=names[:48], starts=numbers[:48], periods=numbers[:48])
+    NO_CEILING.check(PriceList("v", "EUR", 2, {}, schedule=largest))
+    larger = Schedule(names=names, starts=numbers, periods=numbers)
     with pytest.raises(IntertieError, match="at most 48 periods"):
-        Schedule(names=names, starts=numbers, periods=numbers)
+        NO_CEILING.check(PriceList("v", "EUR", 2, {}, schedule=larger))
     with pytest.raises(IntertieError, match="at most 336 times"):
         Schedule(names=("a", "b"), starts=tuple(range(400)), periods=(0, 1) * 200)
     with pytest.raises(IntertieError, match="at most 200 times"):

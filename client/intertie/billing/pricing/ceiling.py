@@ -14,6 +14,9 @@ from intertie.model.money import Money
 CAPPED_PREFIX = "capped-"
 """Starts the version of a tariff whose prices were lowered to a ceiling."""
 
+MAX_PERIODS = 48
+"""A quote prices each period. Only new tariffs have this limit, so that old invoices verify."""
+
 
 @dataclass(frozen=True, slots=True)
 class PriceCeiling:
@@ -30,6 +33,8 @@ class PriceCeiling:
 
     def check(self, tariff: PriceList) -> None:
         """Raise INVALID_FIELD, naming the rate, if a tariff exceeds the ceiling."""
+        if len(tariff.schedule.names) > MAX_PERIODS:
+            raise invalid("periods", f"a tariff has at most {MAX_PERIODS} periods")
         if not self.nanos:
             return
         remedy = "Lower it, or ask the federation's administrator to raise price_ceiling."

@@ -16,8 +16,6 @@ from intertie.model.units import DAY_MS, MINUTE_MS
 WEEK_MINUTES = 7 * 24 * 60
 MAX_STARTS, MAX_CHANGES = 7 * 48, 200
 """Credits step through each start and each change of offset, on the event loop."""
-MAX_PERIODS = 48
-"""A quote computes a price for each period."""
 _EPOCH_MINUTE = 3 * 24 * 60
 """1970-01-01 was a Thursday, and the week starts on Monday."""
 
@@ -51,8 +49,6 @@ class Schedule(Value, frozen=True, kw_only=True):
             and len(set(self.names)) == len(self.names)
         ):
             raise invalid("schedule", "each minute of the week must be in exactly one period")
-        if len(self.names) > MAX_PERIODS:
-            raise invalid("periods", f"a tariff has at most {MAX_PERIODS} periods")
         if len(self.starts) > MAX_STARTS:
             raise invalid("periods", f"the period may change at most {MAX_STARTS} times per week")
         if len(self.changes_ms) > MAX_CHANGES:

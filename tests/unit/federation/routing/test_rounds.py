@@ -271,7 +271,7 @@ def test_rejection_penalty_decays(harness: CoreHarness) -> None:
     harness.offer(request, region, units=0, units_now=0, refusal="full")
     task = next(iter(harness.core.tasks.live.values()))
     scheduling_class = harness.core.router.classes.of_task(task)
-    memory = harness.core.router.rejections
+    memory = harness.core.router.penalties
     assert memory.factors(scheduling_class, harness.clock.now().boot_ns)[region] < 0.2
     assert not memory.factors(scheduling_class, harness.clock.now().boot_ns + 100 * 10**9)
 
@@ -391,7 +391,7 @@ def test_infrastructure_failure_penalizes_region(
     harness.end(task, Outcome.FAILED, failure)
     ended = harness.task(task)
     scheduling_class = router.classes.of_task(ended)
-    factors = router.rejections.factors(scheduling_class, harness.clock.now().boot_ns)
+    factors = router.penalties.factors(scheduling_class, harness.clock.now().boot_ns)
     assert (factors.get("eu", 1.0) < 0.2) is is_penalized
 
 

@@ -14,7 +14,7 @@ MIN_PENALTY = 0.01
 MAX_CLASSES = 10_000
 
 
-class Rejections:
+class RegionPenalties:
     """The penalty and the time of its last update, by class and region."""
 
     def __init__(self) -> None:
