@@ -4,7 +4,7 @@ A request has `id` and `op`, and gets one reply with the same `id`. A notificati
 `id`. The first request on a connection must be `hello`. Both sides import this module.
 
     agent      -> {"id": 1, "op": "hello", "versions": [3, 3]}
-    supervisor -> {"id": 1, "ok": true, "result": {"version": 2, "pid": 4711, ...}}
+    supervisor -> {"id": 1, "ok": true, "result": {"version": 3, "pid": 4711, ...}}
     agent      -> {"id": 2, "op": "stop", "run": "...", "token": [1, 4, 1], ...}
     supervisor -> {"id": 2, "ok": false, "error": {"reason": "STALE_TOKEN", "field": "token", ...}}
     supervisor -> {"note": "ended", "run": {...}}

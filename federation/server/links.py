@@ -18,7 +18,7 @@ from intertie.model.debug import not_running_error
 from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
 from intertie.model.links import declares
 from intertie.model.names import TaskName
-from intertie.model.states import RunState, TaskState
+from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.rules.residency import Hop, constraints_of, day_of
 from intertie.rules.residency.links import LinkEnd, link_violation
@@ -90,8 +90,8 @@ class LinkBroker:
             if exc.reason is Reason.NOT_FOUND:
                 raise _no_such_link(caller) from None
             raise
-        live = {run.n: run.region for run in source.runs if run.state is not RunState.ENDED}
-        region = live.get(link.source.run, "")
+        run = source.live_run
+        region = run.region if run is not None and run.n == link.source.run else ""
         if not region or caller.region not in (region, target.region):
             raise _no_such_link(caller)
         if source.project != target.project or not declares(spec_of(source), target.id, link.port):

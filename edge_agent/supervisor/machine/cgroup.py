@@ -45,10 +45,6 @@ class CgroupFs:
             return False
         return True
 
-    def rename(self, old: str, new: str) -> None:
-        """Rename a cgroup within its parent. Raises OSError."""
-        os.rename(old, new)
-
     def read(self, path: str) -> str:
         """Read a control file. Raises OSError."""
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -191,11 +187,8 @@ class Backend(Protocol):
         """Create a cgroup with limits. Raises OSError."""
         ...
 
-    def release(self, group: RunCgroup) -> RunCgroup | None:
-        """Remove the cgroup of an ended run, or keep it for reuse.
-
-        Returns a cgroup that could not be removed yet, if any. The caller retries it later.
-        """
+    def release(self, group: RunCgroup) -> bool:
+        """Remove the cgroup of an ended run. Return False if the caller must retry later."""
         ...
 
     def suspend(self) -> None:

@@ -3,9 +3,6 @@
 A run has a cgroup of the same name in each usable hierarchy. A kill first sets `pids.max` to 0, so
 that no process can fork while the PIDs are signalled. Without the pids controller it uses the
 freezer.
-
-The cgroups of an ended run are renamed and reused for a run with the same limits, which is cheaper
-than recreating them. They must have no process, child cgroup or OOM kill, and almost no memory.
 """
 
 import contextlib
@@ -28,29 +25,18 @@ from edge_agent.supervisor.spec import Limits
 CONTROLLERS: Final = ("pids", "freezer", "memory", "cpu", "cpuacct")
 _ANCHORS: Final = ("pids", "freezer", "memory")
 """Controllers whose hierarchy is used to list a run's processes, in order of preference."""
-MAX_IDLE: Final = 64
-"""Maximum number of idle cgroups kept for reuse."""
-RESIDUE_BYTES: Final = 1 << 20
-"""Maximum kernel memory and page cache that may still be charged to a reusable cgroup."""
 _PERIOD_US: Final = 100_000
 _FREEZE_READS: Final = 50
-
-
-_Bounds = tuple[int | None, int | None, int | None]
-"""The limits that are set on a cgroup: memory, PIDs and CPU."""
 
 
 class GroupV1:
     """The cgroups of one run, by controller."""
 
-    def __init__(self, fs: CgroupFs, paths: dict[str, str], bounds: _Bounds | None = None) -> None:
+    def __init__(self, fs: CgroupFs, paths: dict[str, str]) -> None:
         self._fs = fs
         self._was_within_pids = False
         self._paths = paths
         self._anchor = next(paths[name] for name in _ANCHORS if name in paths)
-        self.bounds = bounds
-        """The cgroup's limits, or None if they were changed or set by an earlier supervisor."""
-        self._cpu_before_ns = 0
 
     def join_paths(self) -> tuple[str, ...]:
         """Return one file per hierarchy. Controllers may share a hierarchy."""
@@ -74,7 +60,6 @@ class GroupV1:
                 continue
         self.thaw()  # A frozen process does not die, and a dead supervisor may have frozen it.
         if "cpu" in self._paths:
-            self.bounds = None
             with contextlib.suppress(OSError):  # See `GroupV2.kill`.
                 self._fs.write(f"{self._paths['cpu']}/cpu.shares", "102400")
         return pids
@@ -85,7 +70,6 @@ class GroupV1:
             if path is not None:
                 self._was_within_pids |= not self._refused_forks()  # Later refusals are ours.
                 self._fs.write(f"{path}/pids.max", "0")
-                self.bounds = None
                 return
         except OSError:
             pass
@@ -119,9 +103,8 @@ class GroupV1:
         """Return the counters. A counter is None if its controller is missing."""
         fs = self._fs
         memory, pids = self._paths.get("memory", ""), self._paths.get("pids", "")
-        cpu_ns = self._cpu_ns()
         return Usage(
-            cpu_ns=None if cpu_ns is None else cpu_ns - self._cpu_before_ns,
+            cpu_ns=self._cpu_ns(),
             memory_bytes=fs.count(f"{memory}/memory.usage_in_bytes"),
             memory_peak_bytes=fs.count(f"{memory}/memory.max_usage_in_bytes"),
             pids=fs.count(f"{pids}/pids.current"),
@@ -133,21 +116,6 @@ class GroupV1:
         """Return the memory that the kernel cannot free without swap, or 0 if it is unknown."""
         return self._fs.anonymous_bytes(self._paths.get("memory", ""))
 
-    @property
-    def reusable(self) -> bool:
-        """Whether the cgroup is clean and its limits are unchanged."""
-        fs, paths = self._fs, set(self._paths.values())
-        if self.bounds is None or any(fs.groups(path) for path in paths):
-            return False
-        try:
-            if any(fs.read(f"{path}/cgroup.procs") for path in paths):
-                return False
-        except OSError:
-            return False
-        memory = self._paths.get("memory", "")
-        charged = fs.count(f"{memory}/memory.usage_in_bytes") or 0
-        return charged <= RESIDUE_BYTES and not self._oom_kills() and not self._refused_forks()
-
     def _refused_forks(self) -> int | None:
         return self._fs.table(f"{self._paths.get('pids', '')}/pids.events").get("max")
 
@@ -157,19 +125,6 @@ class GroupV1:
 
     def _cpu_ns(self) -> int | None:
         return self._fs.count(f"{self._paths.get('cpuacct', '')}/cpuacct.usage")
-
-    def reassign(self, mark: str) -> None:
-        """Reassign the cgroups to another run. After an OSError they can only be removed."""
-        self._cpu_before_ns = self._cpu_ns() or 0
-        renamed: dict[str, str] = {}
-        for controller, old in self._paths.items():
-            if old not in renamed:
-                renamed[old] = f"{os.path.dirname(old)}/{mark}"
-                self._fs.rename(old, renamed[old])
-            self._paths[controller] = renamed[old]
-        self._anchor = next(self._paths[name] for name in _ANCHORS if name in self._paths)
-        if "memory" in self._paths:
-            self._fs.write(f"{self._paths['memory']}/memory.max_usage_in_bytes", "0")
 
     def remove(self) -> bool:
         """Remove the cgroup from all hierarchies."""
@@ -183,7 +138,6 @@ class BackendV1:
     def __init__(self, fs: CgroupFs, bases: dict[str, str]) -> None:
         self._fs = fs
         self._bases = bases
-        self._idle: list[GroupV1] = []
         self.controllers = frozenset(bases)
         self.name = f"cgroup1:{','.join(sorted(bases))}"
 
@@ -223,17 +177,7 @@ class BackendV1:
         return tuple(dict.fromkeys(self._bases.values()))
 
     def create(self, mark: str, limits: Limits) -> GroupV1:
-        """Reuse an idle cgroup with the same limits, or create a new one."""
-        bounds = _bounds(limits)
-        idle = next((each for each in self._idle if each.bounds == bounds), None)
-        if idle is not None:
-            self._idle.remove(idle)
-            try:
-                idle.reassign(mark)
-            except OSError:
-                idle.remove()
-            else:
-                return idle
+        """Create the cgroups of a run, and set their limits. Raises OSError."""
         paths = {controller: f"{base}/{mark}" for controller, base in self._bases.items()}
         for path in paths.values():
             self._fs.mkdir(path)
@@ -241,16 +185,11 @@ class BackendV1:
             if controller in paths:
                 self._fs.write(f"{paths[controller]}/{file}", text)
         self._limit_swap(paths, limits)
-        return GroupV1(self._fs, paths, bounds)
+        return GroupV1(self._fs, paths)
 
-    def release(self, group: RunCgroup) -> RunCgroup | None:
-        """Keep a clean cgroup for reuse, evicting the oldest idle one if needed. Remove others."""
-        if isinstance(group, GroupV1) and group.reusable:
-            self._idle.append(group)
-            if len(self._idle) <= MAX_IDLE:
-                return None
-            group = self._idle.pop(0)
-        return None if group.remove() else group
+    def release(self, group: RunCgroup) -> bool:
+        """Remove the cgroups. Return False if one is still in use."""
+        return group.remove()
 
     def suspend(self) -> None:
         """Do nothing, because a process can always enter a cgroup of version 1."""
@@ -280,9 +219,7 @@ class BackendV1:
         return {name: GroupV1(self._fs, paths) for name, paths in anchored.items()}
 
     def close(self) -> None:
-        """Remove the idle cgroups, and the supervisor's directories if they are empty."""
-        for group in self._idle:
-            group.remove()
+        """Remove the supervisor's directories if they are empty."""
         for base in self._bases.values():
             self._fs.rmdir(base)
 
@@ -292,10 +229,6 @@ def _weighted(mounts: list[CgroupMount]) -> list[str]:
     return [
         name for each in mounts if each.own.endswith(YIELDING_GROUP) for name in each.controllers
     ]
-
-
-def _bounds(limits: Limits) -> _Bounds:
-    return (limits.memory_bytes, limits.pids, limits.cpu_millis)
 
 
 def _settings(limits: Limits) -> list[tuple[str, str, str]]:

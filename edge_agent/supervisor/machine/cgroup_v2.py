@@ -159,10 +159,10 @@ class BackendV2:
         self._limits[group] = path, limits
         return group
 
-    def release(self, group: RunCgroup) -> RunCgroup | None:
-        """Remove the cgroup, or return it if it is still in use."""
+    def release(self, group: RunCgroup) -> bool:
+        """Remove the cgroup. Return False if it is still in use."""
         self._limits.pop(group, None)
-        return None if group.remove() else group
+        return group.remove()
 
     def suspend(self) -> None:
         """Disable the controllers if they would keep systemd from starting the agent again.

@@ -580,8 +580,7 @@ class Children:
         if child_run is not None:
             self._discard(child_run)
         if self._backend is not None:
-            left = [self._backend.release(group) for group in self._unremoved]
-            self._unremoved = [group for group in left if group is not None]
+            self._unremoved = [each for each in self._unremoved if not self._backend.release(each)]
 
     def _discard(self, child_run: RunProcess) -> None:
         for fd in list(child_run.streams):

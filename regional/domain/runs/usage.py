@@ -45,7 +45,7 @@ NEVER_PLACED = "none"
 """The node name in the records of a run that ended in the queue."""
 
 
-def record_key(run: RegionRun, region: str) -> MeteredRunKey:
+def _record_key(run: RegionRun, region: str) -> MeteredRunKey:
     """Return the fields that all records of the current placement share."""
     return MeteredRunKey(
         region=region,
@@ -124,7 +124,7 @@ def meter_sample(
     assert not sample_error(sample), "the server validates samples"
     last = run.placement.intervals if sample.token.sub else run.billing.overhead_intervals
     assert sample.interval == last + 1, "intervals are metered once and in order"
-    key = record_key(changed(run, token=sample.token), region)
+    key = _record_key(changed(run, token=sample.token), region)
     # A sample without a duration can still have bytes, and verifiers refuse an empty span.
     span = Span(min(sample.start_ms, sample.end_ms - 1), sample.end_ms, sample.boot_ms)
     allocated, billed = _within_limits(run, sample, now_ms)
@@ -239,7 +239,7 @@ def placement_body(
     assert decision.allowed, "the residency policy must allow the placement"
     assert run.node, "the run is not placed"
     return records.placement(
-        record_key(run, region),
+        _record_key(run, region),
         start_ms=run.placement.created_ms,
         jurisdiction=jurisdiction,
         policy_sha256=policy_sha256,
@@ -255,7 +255,7 @@ def run_end_body(run: RegionRun, region: str) -> Body:
     assert 0 <= run.billing.lost_ms <= run.run_ms, "lost time is a part of run time"
     start_ms = run.billing.first_started_ms or run.placement.started_ms or run.result.ended_ms
     return records.run_end(
-        record_key(run, region),
+        _record_key(run, region),
         Span(start_ms, max(run.result.ended_ms, start_ms), run.run_ms),
         outcome=run.result.outcome,
         time=run.metered_time,

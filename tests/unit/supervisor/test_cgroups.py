@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.supervisor.machine.cgroup import CgroupFs, CgroupMount, RunCgroup, read_mounts
-from edge_agent.supervisor.machine.cgroup_v1 import MAX_IDLE, RESIDUE_BYTES, BackendV1
+from edge_agent.supervisor.machine.cgroup_v1 import BackendV1
 from edge_agent.supervisor.machine.cgroup_v2 import BackendV2
 from edge_agent.supervisor.machine.containment import machine_mounts
 from edge_agent.supervisor.spec import Limits
@@ -90,7 +90,6 @@ def real_v1() -> Iterator[BackendV1]:
     if backend is None or not {"memory", "pids", "cpuacct"} <= backend.controllers:
         pytest.skip("no writable version 1 hierarchies here")
     yield backend
-    backend.close()
     for left in backend.existing().values():
         left.remove()
     backend.close()
@@ -107,45 +106,35 @@ def _burn(group: RunCgroup) -> None:
     assert (group.usage().cpu_ns or 0) > 10_000_000
 
 
-def test_v1_reuses_idle_cgroup_with_reset_counters(
-    real_v1: BackendV1,
-) -> None:
+def test_v1_counts_usage_until_it_is_released(real_v1: BackendV1) -> None:
     limits = Limits(memory_bytes=64 << 20, cpu_millis=1000, pids=9)
-    first = real_v1.create("a", limits)
-    _burn(first)
-    peak = first.usage().memory_peak_bytes
+    group = real_v1.create("a", limits)
+    _burn(group)
+    peak = group.usage().memory_peak_bytes
     assert peak is not None
     assert peak > 1 << 24
-    assert real_v1.release(first) is None
-    second = real_v1.create("b", limits._replace(disk_bytes=5))
-    assert set(real_v1.existing()) == {"b"}
-    usage = second.usage()
-    assert (usage.cpu_ns, usage.oom_kills) == (0, 0)
-    assert (usage.memory_peak_bytes or 0) <= RESIDUE_BYTES
-    other = real_v1.create("c", limits._replace(pids=10))
-    assert set(real_v1.existing()) == {"b", "c"}
-    assert real_v1.release(other) is None
-    assert real_v1.release(second) is None
+    assert real_v1.release(group)
+    assert real_v1.existing() == {}
 
 
-def test_v1_does_not_reuse_nonempty_cgroup(
+def test_v1_removes_a_cgroup_only_without_processes(
     real_v1: BackendV1, sleeper: subprocess.Popen[bytes]
 ) -> None:
     group = real_v1.create("a", LIMITS)
     (memory,) = (path for path in group.join_paths() if "/memory/" in path)
     CgroupFs().write(memory, str(sleeper.pid))
     assert group.kill() == []
-    assert real_v1.release(group) is group
+    assert not real_v1.release(group)
     sleeper.kill()
     sleeper.wait()
-    assert real_v1.release(group) is None
+    assert real_v1.release(group)
     again = real_v1.create("b", LIMITS)
     Path(again.join_paths()[0]).with_name("below").mkdir()
-    assert real_v1.release(again) is None
+    assert real_v1.release(again)
     assert "b" not in real_v1.existing()
 
 
-def test_v1_killed_cgroup_blocks_forks_and_is_not_reused(
+def test_v1_killed_cgroup_blocks_forks(
     real_v1: BackendV1, sleeper: subprocess.Popen[bytes]
 ) -> None:
     group = real_v1.create("a", LIMITS)
@@ -155,12 +144,5 @@ def test_v1_killed_cgroup_blocks_forks_and_is_not_reused(
     (pids,) = (path for path in group.join_paths() if "/pids/" in path)
     assert CgroupFs().count(str(Path(pids).with_name("pids.max"))) == 0
     assert sleeper.wait(10) == -signal.SIGKILL
-    assert real_v1.release(group) is None
+    assert real_v1.release(group)
     assert real_v1.existing() == {}
-
-
-def test_v1_idle_cgroups_are_bounded(real_v1: BackendV1) -> None:
-    groups = [real_v1.create(f"g{n}", Limits(pids=n + 1)) for n in range(MAX_IDLE + 3)]
-    assert [real_v1.release(group) for group in groups] == [None] * (MAX_IDLE + 3)
-    assert len(real_v1.existing()) == MAX_IDLE
-    assert "g0" not in real_v1.existing()
