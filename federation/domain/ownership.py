@@ -52,7 +52,7 @@ def access_error(
     return error(
         Reason.PERMISSION_DENIED,
         f"{user or 'An administrator'} may not {access.value} {resource}: it belongs to {owner}.",
-        remedy=f"{owner} has left. A project manager can end their work and download their homes."
+        remedy=f"{owner} has left. A manager can retry or end their work, and download homes."
         if has_left
         else remedy,
         metadata={"resource": resource},

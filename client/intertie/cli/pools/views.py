@@ -1,5 +1,6 @@
 """Table columns for regions, nodes and regional runs."""
 
+from collections import Counter
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -59,14 +60,14 @@ def _queue(region: Region) -> str:
 
 
 def _kinds(region: Region) -> str:
-    kinds = [
-        f"{node_class.nodes} x {node_class.model or node_class.architecture} "
-        f"(up to {node_class.max_devices} devices)"
-        if node_class.max_devices
-        else f"{node_class.nodes} x {node_class.architecture}"
-        for node_class in _classes(region)
-    ]
-    return ", ".join(kinds)
+    """Count nodes by kind. Classes that differ only in what is not shown count together."""
+    nodes: Counter[str] = Counter()
+    for node_class in _classes(region):
+        kind = node_class.architecture
+        if node_class.max_devices:
+            kind = f"{node_class.model or kind} (up to {node_class.max_devices} devices)"
+        nodes[kind] += node_class.nodes
+    return ", ".join(f"{count} x {kind}" for kind, count in nodes.items())
 
 
 def _state(region: Region) -> str:
