@@ -62,6 +62,7 @@ async def refusal(connection: Connection, task: Task, method: str, run: int = 1)
         source = LinkSource(task=str(task.name), run=run)
         yield DebugRequest(start=DebugStart(call=CallStart(source=source, method=method)))
         yield DebugRequest(call_request=b"")
+        yield DebugRequest(call_end={})
 
     try:
         async for _ in connection.stream(DebugServiceStub, "OpenLink", requests()):

@@ -23,7 +23,7 @@ MUTANTS = (
             Cut(
                 "intertie.billing.pricing.schedule:Schedule.durations",
                 "[ms for ms in self.changes_ms if start_ms < ms < end_ms]",
-                "[part[0] for part in self.split(start_ms, end_ms)]",
+                "range(start_ms, end_ms, 10 * MINUTE_MS)",
             ),
         ),
     ),

@@ -21,6 +21,7 @@ async def test_only_the_destination_must_be_writable(uri: str) -> None:
     step = InputStep(Mock(), Mock(), Mock(), Mock(run=put), Mock(), Mock(), Mock())
     exports = [OutputSpec(path="adapter", uri=uri)]
     command = Mock(exports=exports, checkpoint_uri="", data=(), model_weights=())
+    command.is_preparation = False
     command.execution.env = {}
     with pytest.raises(CallerError, match="403") if "other" in uri else nullcontext():
         await step.prepare(Mock(command=command), Prepared())
