@@ -8,7 +8,7 @@ from pathlib import Path
 
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import program
-from edge_agent.supervisor.container import rootfs
+from edge_agent.supervisor.container import bind_mounts, rootfs
 from edge_agent.supervisor.container.spec import ContainerSpec, runtime_command
 from edge_agent.supervisor.machine import linux
 
@@ -22,6 +22,8 @@ def cpu_ms_per_run(config_file: Path) -> tuple[float, float]:
     """
     config = json.loads(config_file.read_bytes())
     config["process"]["args"] = ["/bin/true"]
+    for mount in config["mounts"]:
+        mount["source"] = mount.get(bind_mounts.HOST_SOURCE, mount["source"])
     uid = config["linux"]["uidMappings"][0]["hostID"]
     bundle = Path(config["root"]["path"]).parent
     spec = ContainerSpec(

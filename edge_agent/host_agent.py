@@ -20,6 +20,7 @@ from edge_agent.domain.events import ExternalEffect, PreemptRuns, RunKey, ToRegi
 from edge_agent.domain.run import Phase
 from edge_agent.domain.settings import AgentSettings
 from edge_agent.domain.shutdown import DrainProgress, DrainStep, next_step
+from edge_agent.drivers.delegation import is_unit_restarting
 from edge_agent.drivers.translate import may_be_node_fault
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.trials import TrialSettings
@@ -177,7 +178,8 @@ class HostAgent(Application):
         systemd stops a scope, such as a login or a terminal, with SIGTERM to all its processes.
         """
         if self._drain_requested.is_set():
-            return True
+            # Before version 244, systemd sends the same signal for a stop and a restart.
+            return not await asyncio.to_thread(is_unit_restarting)
         assert self.supervisor is not None, "not started"
         assert self.supervisor.hello is not None, "not started"
         pid = self.supervisor.hello.pid

@@ -64,7 +64,7 @@ def remove_node(config: Config, file: Path) -> list[Path]:
     if read_owner(state) == OWNER:
         StateDirLock(directories.journal).release()
         paths = [*directories.entries(), *(state / name for name in _FILES), state / OWNER_FILE]
-    if host.has_mounts_below(str(state.resolve()), host.mount_table()):
+    if host.has_mounts_below(str(state.resolve())):
         message = f"state_dir: another file system is mounted below {state}."
         raise error(Reason.WRONG_STATE, message, remedy="Unmount it, and repeat the command.")
     if paths:

@@ -8,6 +8,7 @@ Each name is imported on first use (PEP 562), so `import intertie` does not load
 remote functions run this file with only the standard library (`intertie.functions.shipping`).
 """
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -136,11 +137,15 @@ _HOMES = {
     "MeteringError": "intertie.billing.metering.errors",
 }
 
+_NEEDS_WSL = "Intertie does not run on Windows itself: install it in WSL 2 (`wsl --install`)."
+
 if not TYPE_CHECKING:  # A type checker that saw this function would accept any name.
 
     def __getattr__(name: str) -> object:
         """Import a public name on first use."""
         if name in _HOMES:
+            if sys.platform == "win32":
+                raise ImportError(_NEEDS_WSL)
             return getattr(import_module(_HOMES[name]), name)
         raise AttributeError(f"module 'intertie' has no attribute {name!r}")
 

@@ -1,4 +1,4 @@
-"""Find the cgroup in which the agent may create the cgroups of runs.
+"""Find the cgroup in which the agent may create the cgroups of runs, and ask systemd about it.
 
 On cgroup v2, each cgroup has one manager (systemd.io/CGROUP_DELEGATION). The agent uses only its
 own cgroup, so that the owner's limits bind all tasks, and only if it was delegated.
@@ -6,6 +6,7 @@ own cgroup, so that the owner's limits bind all tasks, and only if it was delega
 
 import contextlib
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -65,15 +66,30 @@ def _is_delegated(mount: CgroupMount) -> bool:
 
 def _unit_delegates(unit: str, *, is_user_unit: bool) -> bool:
     """Ask systemd, because a user owns the files of all their units, delegated or not."""
-    manager = "--user" if is_user_unit else "--system"
-    command = ["systemctl", manager, "show", "--property=Delegate", "--value", "--", unit]
+    query = ("show", "--property=Delegate", "--value", "--", unit)
+    return _systemctl(*query, is_user_unit=is_user_unit) == ["yes"]
+
+
+def is_unit_restarting() -> bool:
+    """Return whether systemd is restarting the service of this process. Blocks."""
+    cgroups = cgroups_of(os.getpid())
+    unit = re.search(r"(?:name=systemd|^0:):.*/([^/\n]+\.service)", cgroups, re.MULTILINE)
+    if unit is None:
+        return False
+    query = ("list-jobs", "--no-legend", "--", unit[1])
+    return "restart" in _systemctl(*query, is_user_unit="/user@" in unit[0])
+
+
+def _systemctl(*arguments: str, is_user_unit: bool) -> list[str]:
+    """Return the words that a query prints, or none if it fails."""
+    command = ["systemctl", "--user" if is_user_unit else "--system", *arguments]
     try:
         done = subprocess.run(
             command, capture_output=True, text=True, check=False, timeout=_SYSTEMCTL_TIMEOUT_S
         )
     except (OSError, subprocess.TimeoutExpired):
-        return False
-    return done.stdout.strip() == "yes"
+        return []
+    return done.stdout.split()
 
 
 def _move_to_leaf(cgroup: Path) -> None:

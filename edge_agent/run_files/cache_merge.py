@@ -63,8 +63,9 @@ def _move_file(source: Path, target: Path, mode: int) -> None:
 
 def _is_opaque(directory: Path) -> bool:
     """Return whether the run has deleted the directory, and created it again."""
+    namespace = "user" if os.geteuid() else "trusted"
     with suppress(OSError):
-        return os.getxattr(directory, "user.overlay.opaque") == b"y"
+        return os.getxattr(directory, f"{namespace}.overlay.opaque") == b"y"
     return False
 
 

@@ -132,7 +132,9 @@ class EgressPolicy:
         """
         forwarded, allowed = [], []
         for rule in self.rules:
-            ports = f"{TCP_UDP} th dport {rule.first_port}-{rule.last_port}"
+            ports = f"{TCP_UDP} th dport {rule.first_port}"
+            if rule.last_port != rule.first_port:  # nftables 0.9.8 refuses a range of one port.
+                ports += f"-{rule.last_port}"
             if not rule.first_port:
                 ports += f" th dport != {SMTP_PORT}"
             for network in self.networks(rule):
@@ -164,11 +166,13 @@ class EgressPolicy:
             chain("internet", "", internet),
             chain("egress", "filter hook output", rules),
         ]
-        if forwarded:
-            dnat = (f"ip daddr {_LOCALHOST} {ports} dnat ip to {GATEWAY}" for ports in forwarded)
-            chains.append(chain("host", "nat hook output", dnat, priority=-100))
-            chains.append(chain("source", "nat hook postrouting", ['oifname "tap0" masquerade']))
-        return f"table {_TABLE} {{\n{''.join(chains)}}}"
+        text = f"table {_TABLE} {{\n{''.join(chains)}}}"
+        if forwarded:  # A table of the family `inet` has no NAT before Linux 5.2.
+            dnat = (f"ip daddr {_LOCALHOST} {ports} dnat to {GATEWAY}" for ports in forwarded)
+            nat = chain("host", "nat hook output", dnat, priority=-100)
+            nat += chain("source", "nat hook postrouting", ['oifname "tap0" masquerade'])
+            text += f"\ntable ip loopback {{\n{nat}}}"
+        return text
 
     def nftables_update(self) -> str:
         """Return the command that closes the current subnets to a sandbox that already runs."""

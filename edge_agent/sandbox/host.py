@@ -10,6 +10,7 @@ from ipaddress import IPv6Address, IPv6Network, ip_address, ip_network
 from pathlib import Path
 
 from edge_agent.sandbox.egress import DENIED, NAMESERVER, EgressPolicy, IpNetwork
+from edge_agent.supervisor.machine import linux
 from intertie.model.egress import EgressRule
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -67,26 +68,18 @@ def program_files(path: str) -> list[str]:
     return [path, *sorted(re.findall(r"(/\S+) \(0x", listing), key=lambda each: "/ld-" in each)]
 
 
-def mount_table() -> str:
-    """Return the host's current mounts, as in fstab(5)."""
-    return read_text("/proc/self/mounts")
-
-
 def mount_of(path: str) -> tuple[int, str]:
     """Return the ID and the mount point of the mount that has a real path, without accessing it."""
     found = (0, "/")
-    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
-        fields = line.split(b" ")
-        point = os.fsdecode(fields[4].decode("unicode_escape").encode("latin-1"))
+    for point, (number, _) in linux.mounts().items():
         if len(point) >= len(found[1]) and f"{path}/".startswith(f"{point}/"):
-            found = (int(fields[0]), point)
+            found = (number, point)
     return found
 
 
-def has_mounts_below(directory: str, table: str) -> bool:
+def has_mounts_below(directory: str) -> bool:
     """Return whether another file system is mounted somewhere below a real path."""
-    escaped = directory.replace(" ", "\\040")
-    return f" {escaped}/" in table
+    return any(point.startswith(f"{directory}/") for point in linux.mounts())
 
 
 def load_policy(rules: tuple[EgressRule, ...], *, is_restricted: bool = False) -> EgressPolicy:

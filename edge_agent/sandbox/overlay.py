@@ -67,15 +67,18 @@ class Overlay:
         therefore sends such packets to the address of its veth pair, and the host takes them back.
         """
         own = self.endpoints[self.rank]
-        ranks = ", ".join(
-            f"{HOST_ADDRESS if each.is_loopback else each.address} . {each.ports}"
+        # One set of addresses with port ranges would need Linux 5.6.
+        ranks = [
+            f"ip saddr {HOST_ADDRESS if each.is_loopback else each.address} "
+            f"udp sport {each.ports} accept"
             for each in self.endpoints
-        )
-        guard = f"udp dport {own.first_port} ip saddr . udp sport != {{ {ranks} }} drop"
+        ]
+        guard = f"udp dport {own.first_port} goto ranks"
         # nftables cannot correct the checksum of a tunnel. Zero means that there is none.
         rewrite = f"ip daddr set {HOST_ADDRESS} udp checksum set 0"
         back = f"ip daddr $address udp sport {own.ports} {rewrite}"
-        chains = chain("overlay", "filter hook input", [guard])
+        chains = chain("ranks", "", [*ranks, "drop"])
+        chains += chain("overlay", "filter hook input", [guard])
         if sum(each.address == own.address for each in self.endpoints) > 1:
             chains += chain("neighbours", "route hook output", [back], priority=-300)
         return chains

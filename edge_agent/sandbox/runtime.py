@@ -45,7 +45,7 @@ from edge_agent.supervisor import container
 from edge_agent.supervisor.container import id_ranges, sockets, veth
 from edge_agent.supervisor.container.launcher import ContainerCommand
 from edge_agent.supervisor.container.layers import Layers
-from edge_agent.supervisor.container.limited_helper import KERNEL, NOT_STARTED
+from edge_agent.supervisor.container.limited_helper import NOT_STARTED
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import remove_helper_groups
@@ -425,7 +425,6 @@ class Sandbox:
     def host_mounts(self, *, writable: bool) -> list[oci.Config]:
         """Return the operator's `host_paths`. Unless `writable`, all of them are read-only."""
         shared = self.settings.host_paths
-        table = host.mount_table() if shared else ""
         resolved = self.settings.resolved_paths
         if resolved is None:
             resolved = {path: os.path.realpath(path) for path in shared if Path(path).exists()}
@@ -434,7 +433,7 @@ class Sandbox:
             for path, rw in shared.items()
             if path in resolved
         )
-        return [bind(mount, table) for mount in mounts]
+        return [bind(mount) for mount in mounts]
 
     def enter_command(self, state_dir: str, argv: Sequence[str], *, tty: bool = False) -> list[str]:
         """Return a host command that runs `argv` in the running container of `state_dir`.
@@ -617,19 +616,11 @@ def program(name: str) -> str:
     return path
 
 
-def bind(mount: Mount, mount_table: str = "") -> oci.Config:
-    """Describe a bind mount. Mounts below a read-only directory become read-only too.
-
-    A caller with many mounts can pass `host.mount_table()`, so that it is read only once.
-    """
+def bind(mount: Mount) -> oci.Config:
+    """Describe a bind mount. Mounts below a read-only directory become read-only too."""
     config = oci.bind(mount.source, os.path.normpath(mount.target), writable=mount.writable)
     if mount.is_external:
         config[_EXTERNAL] = True
-    if mount.writable or KERNEL < (5, 12):
-        return config
-    source = mount.source if mount.is_external else os.path.realpath(mount.source)
-    if host.has_mounts_below(source, mount_table or host.mount_table()):
-        config["options"].append("rro")
     return config
 
 

@@ -5,10 +5,15 @@ command that needs them, so that startup is fast.
 """
 
 import os
+import sys
+
+from intertie import _NEEDS_WSL
 
 
 def main() -> None:
     """Run the command line and exit."""
+    if sys.platform == "win32":
+        sys.exit(_NEEDS_WSL)
     # gRPC's core would print a log line whenever a server that we are connected to stops.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 

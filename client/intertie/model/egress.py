@@ -28,7 +28,9 @@ class RankEndpoint(Value, frozen=True):
 
     @property
     def ports(self) -> str:
-        """The ports as `FIRST-LAST`."""
+        """The ports as `FIRST-LAST`, or the only one."""
+        if self.first_port == self.last_port:
+            return str(self.first_port)
         return f"{self.first_port}-{self.last_port}"
 
     @property

@@ -67,8 +67,7 @@ class ImageIdMap:
         for first, host_id, size in self._extents:
             if first <= stored < first + size:
                 return host_id + stored - first
-        is_translated = any(host <= stored < host + size for _, host, size in self._extents)
-        return stored if is_translated else self.root
+        return self.root
 
     def __str__(self) -> str:
         """Return the text of a uid_map or gid_map file (user_namespaces(7))."""

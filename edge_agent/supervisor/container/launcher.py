@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.container import (
+    bind_mounts,
     devices,
     fuse,
     hooks,
@@ -107,7 +108,8 @@ def launch(
     with contextlib.suppress(OSError):
         linux.make_read_only(spec.runtime)
     rootfs.build(spec, uid or 0)
-    overlay_mounts.mount_all(spec, uid or 0)
+    if problem := overlay_mounts.mount_all(spec, uid or 0):
+        raise StageError("exec", errno.ENOTSUP, problem)
     server_pids = _attach_servers(spec, servers)
     if uid is not None and stat.S_ISCHR(os.fstat(0).st_mode):
         # Some versions of crun change the owner of their streams, so keep /dev/null from them.
@@ -115,6 +117,7 @@ def launch(
         os.dup2(os.open("null", os.O_RDONLY), 0)
     if uid is not None:
         devices.make_private(spec)
+    bind_mounts.mount_all(spec)
     with hooks.prepared(spec, uid):
         init = _start_init(spec, command, lifeline)
     helpers = (init, _connect(spec, init, lifeline)) if spec.network else (init,)

@@ -9,8 +9,6 @@ It gets SIGTERM when the agent dies.
 
 import contextlib
 import os
-import platform
-import re
 import resource
 import signal
 import sys
@@ -32,7 +30,6 @@ INTERRUPTED: Final = 123
 """Exit status: the node killed the helper, although it was within its limits."""
 OUT_OF_MEMORY: Final = 124
 NOT_STARTED: Final = 125
-KERNEL: Final = tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
 _SIGNALS: Final = (signal.SIGCHLD, signal.SIGTERM)
 _KILL_MS: Final = 10_000
 _INTERVAL_S: Final = 0.1
@@ -89,7 +86,7 @@ def run_limited(
     try:
         group = backend.create(name, limits) if backend else None
         processes = None if backend and PIDS in backend.controllers else limits.pids
-        join = _joiner(group, processes, is_counted_alone=has_container and KERNEL >= (5, 14))
+        join = _joiner(group, processes, is_counted_alone=has_container and linux.KERNEL >= (5, 14))
         if control_fd is not None:
             idle = IdleHelper(HelperControl(control_fd), group, limits.cpu_millis or 0)
         if (launcher := os.fork()) == 0:

@@ -1,5 +1,6 @@
 """Build a container's root file system in a new mount namespace of the calling process."""
 
+import itertools
 import os
 import stat
 
@@ -7,10 +8,12 @@ from edge_agent.supervisor.container.id_ranges import ImageIdMap
 from edge_agent.supervisor.container.layers import Layers, child
 from edge_agent.supervisor.container.restored_files import move_into_layer
 from edge_agent.supervisor.container.spec import ContainerSpec
-from edge_agent.supervisor.machine import linux
+from edge_agent.supervisor.machine import linux, project_quota
 from edge_agent.supervisor.machine.walk import chown_tree, for_each
 
 HYBRID_CGROUPS = "/sys/fs/cgroup/unified"
+_WHOLE_FILES = "metacopy=off,redirect_dir=off"
+_ALIASES = itertools.count()
 
 
 def enter_namespace(uid: int | None) -> None:
@@ -35,8 +38,7 @@ def build(spec: ContainerSpec, owner: int) -> None:
         _add_files(spec, "rootfs")
         chown_tree("rootfs", owner, owner)
         return
-    for directory in ("rootfs", spec.writable_layer, f"{spec.state_dir}/work"):
-        os.mkdir(directory)
+    os.mkdir(spec.writable_layer)
     # These directories replace links of the image, which could divert a mount that hides files.
     for mount in spec.config["mounts"]:
         if mount["type"] != "bind":
@@ -49,28 +51,42 @@ def build(spec: ContainerSpec, owner: int) -> None:
     _copy_attributes(spec.image, spec.writable_layer, users, groups)
     if os.path.isdir(spec.restored_layer):
         move_into_layer(spec, owner, users, groups)
-    # Overlay options cannot hold every path, so they name these links.
-    os.symlink(spec.state_dir, "state")
-    options = "upperdir=state/upper,workdir=state/work"
-    if owner == 0:
-        mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},userxattr")
+    mount_layers("rootfs", spec.image, spec.writable_layer, spec.state_dir, users, groups)
+
+
+def mount_layers(
+    name: str, lower: Layers, upper: str, state_dir: str, users: ImageIdMap, groups: ImageIdMap
+) -> None:
+    """Mount an overlay in which the files of the node's cache belong to the container's users.
+
+    Args:
+        name: The mount point to create in the current directory.
+        lower: The read-only directories.
+        upper: Receives only what the container changes, as whole files at their own paths.
+        state_dir: A private directory on the file system of `upper`.
+        users: Translates the user IDs of `lower`.
+        groups: Translates its group IDs.
+
+    Raises:
+        OSError: The kernel or the file system has no such overlay.
+    """
+    work = f"{state_dir}/{name}.work"
+    os.mkdir(name)
+    if users.root == 0:  # The agent is not root, so its own user namespace maps the files.
+        # `userxattr` (Linux 5.11) implies `_WHOLE_FILES`.
+        _mount_overlay(name, lower, upper, work, "userxattr")
         return
     try:
-        for index, layer in enumerate(spec.image):
-            os.mkdir(str(index))
-            mount_idmapped(layer, str(index), users, groups)
-        mount_overlay(f"lowerdir={':'.join(map(str, range(len(spec.image))))},{options}")
-    except OSError:  # Linux before 5.19. With metacopy, a change of owner copies no data.
-        mount_overlay(f"lowerdir={_link_layers(spec.image)},{options},metacopy=on")
-        _translate_owners("rootfs", users, groups)
-
-
-def _link_layers(image: Layers) -> str:
-    """Return a `lowerdir` option with short names, because all options must fit into one page."""
-    names = [f"l{index}" for index in range(len(image))]
-    for name, layer in zip(names, image, strict=True):
-        os.symlink(layer, name)
-    return ":".join(names)
+        mapped = tuple(f"{name}.mapped-{index}" for index in range(len(lower)))
+        for layer, target in zip(lower, mapped, strict=True):
+            os.mkdir(target)
+            _mount_idmapped(layer, target, users, groups)
+        _mount_overlay(name, mapped, upper, work, _WHOLE_FILES)
+    except OSError:  # Linux before 5.19.
+        owned = f"{name}.owned"
+        _mount_with_new_owners(owned, lower, f"{state_dir}/{owned}", users, groups)
+        # A volatile mount that has failed can leave its work directory unusable.
+        _mount_overlay(name, (owned,), upper, f"{work}-2", _WHOLE_FILES)
 
 
 def _copy_attributes(image: Layers, layer: str, users: ImageIdMap, groups: ImageIdMap) -> None:
@@ -88,17 +104,29 @@ def _copy_attributes(image: Layers, layer: str, users: ImageIdMap, groups: Image
             _copy_attributes(original, added, users, groups)
 
 
-def _translate_owners(root: str, users: ImageIdMap, groups: ImageIdMap) -> None:
-    def chown(directory: int, entry: os.DirEntry[str]) -> None:
+def _mount_with_new_owners(
+    name: str, lower: Layers, directory: str, users: ImageIdMap, groups: ImageIdMap
+) -> None:
+    """Change each file's owner in an overlay. With `metacopy` (Linux 4.19), that copies no data."""
+
+    def chown(parent: int, entry: os.DirEntry[str]) -> None:
         status = entry.stat(follow_symlinks=False)
         uid, gid = users.translate(status.st_uid), groups.translate(status.st_gid)
-        os.chown(entry.name, uid, gid, dir_fd=directory, follow_symlinks=False)
+        os.chown(entry.name, uid, gid, dir_fd=parent, follow_symlinks=False)
 
-    for_each(root, chown)
+    os.mkdir(name)
+    os.mkdir(directory)
+    project_quota.release_file(directory)  # The task has not written these files.
+    os.mkdir(f"{directory}/upper")
+    _mount_overlay(name, lower, f"{directory}/upper", f"{directory}/work", "metacopy=on")
+    for_each(name, chown)
 
 
-def mount_overlay(options: str, target: str = "rootfs") -> None:
-    """Mount an overlay whose changes need not survive a crash of the host. Raises OSError."""
+def _mount_overlay(target: str, lower: Layers, upper: str, work: str, features: str) -> None:
+    """Mount an overlay whose changes need not survive a crash of the host. Creates `work`."""
+    os.mkdir(work)
+    options = f"lowerdir={':'.join(map(_alias, lower))},upperdir={_alias(upper)}"
+    options += f",workdir={_alias(work)},index=off,xino=off,{features}"
     try:
         # Without `volatile` (Linux 5.10), the container's exit would flush the whole disk.
         linux.mount("overlay", target, f"{options},volatile")
@@ -106,7 +134,14 @@ def mount_overlay(options: str, target: str = "rootfs") -> None:
         linux.mount("overlay", target, options)
 
 
-def mount_idmapped(source: str, target: str, users: ImageIdMap, groups: ImageIdMap) -> None:
+def _alias(path: str) -> str:
+    """Return a short link to a path. Options cannot hold every character, and must fit a page."""
+    name = str(next(_ALIASES))
+    os.symlink(path, name)
+    return name
+
+
+def _mount_idmapped(source: str, target: str, users: ImageIdMap, groups: ImageIdMap) -> None:
     """Mount `source` so that its files appear to belong to the container's users."""
     pid = os.fork()
     if pid == 0:

@@ -3,6 +3,8 @@
 Each sandbox has its own interface, address and nftables table on the host. None of them needs a
 cleanup. The interface dies with the sandbox's namespace. The table has the `owner` flag (Linux
 5.12), so it lives as long as the netlink socket that created it, and `nft flush ruleset` skips it.
+On older kernels, a Unix socket has the table's name instead. Whoever lists the tables next deletes
+those whose name is free.
 
 Replies need forwarding on the host's other interfaces. Where it was off, routing rules limit it to
 packets for sandboxes. The rules also record which interfaces `restore_forwarding` must reset.
@@ -30,6 +32,7 @@ PREFIX: Final = "itie"
 NETWORK: Final = "169.254.208.0/20"
 HOST_ADDRESS: Final = "169.254.208.1"
 OVERLAY_INTERFACE: Final = "gang0"
+OWNED_TABLES_SINCE: Final = (5, 12)
 _VXLAN_HEADER_BYTES: Final = 50
 _ADDRESSES: Final = 4_093
 _PASS_PRIORITY, _DROP_PRIORITY = 32_700, 32_701
@@ -79,7 +82,7 @@ class VethSpec(NamedTuple):
 
 
 class VethPair(NamedTuple):
-    """The host's side of a connection. Closing `owner` removes the table."""
+    """The host's side of a connection. Closing `owner` releases the table."""
 
     name: str
     address: str
@@ -94,7 +97,7 @@ def create(spec: VethSpec, namespace: str) -> VethPair:
     """Connect the network namespace at a path to that of this process. Raises OSError."""
     with _locked():
         # Connection tracking remembers an address for a while, so avoid those of recent runs.
-        names = {name for _, name in socket.if_nameindex()} | _tables()
+        names = {name for _, name in socket.if_nameindex()} | _live_tables()
         numbers = (2 + (os.getpid() + step) % _ADDRESSES for step in range(_ADDRESSES))
         number = next((each for each in numbers if f"{PREFIX}{each}" not in names), None)
         if number is None:
@@ -163,10 +166,11 @@ def probe(spec: VethSpec) -> None:
 def restore_forwarding(ip: str) -> None:
     """Undo the changes to the host, unless a sandbox of any agent needs them. Raises OSError."""
     with _locked():
+        tables = _live_tables()
         guarded = _guarded_interfaces(ip)
         # Other software has made the host a router since, and the rules would drop its packets.
         is_router = procfs.read(f"{_SYSCTL}/ipv4/ip_forward").strip() == b"1"
-        if not guarded or (_tables() and not is_router):
+        if not guarded or (tables and not is_router):
             return
         for name in guarded:
             if not is_router:
@@ -265,8 +269,20 @@ def _ip(program: str, *commands: str) -> str:
     return text.strip()
 
 
-def _tables() -> set[str]:
-    return {word for word in nft("list tables ip").split() if word.startswith(PREFIX)}
+def _live_tables() -> set[str]:
+    """Delete the tables whose sandbox has ended, and return the others. Needs the lock."""
+    names = {word for word in nft("list tables ip").split() if word.startswith(PREFIX)}
+    if linux.KERNEL < OWNED_TABLES_SINCE:
+        for name in sorted(names):
+            with contextlib.suppress(OSError), _reserve(name):
+                nft(f"delete table ip {name}")
+                names.remove(name)
+    return names
+
+
+def _reserve(name: str) -> socket.socket:
+    """Return a socket with an abstract address (unix(7)). Raises OSError if that is in use."""
+    return socket.create_server(f"\0{name}", family=socket.AF_UNIX, backlog=0)
 
 
 def nft(commands: str) -> str:
@@ -281,6 +297,9 @@ def _create_owned_table(name: str, chains: str) -> socket.socket:
     libnftables does not expose its socket. The kernel gives it the lowest free descriptor, so no
     other thread may open a file meanwhile.
     """
+    if linux.KERNEL < OWNED_TABLES_SINCE:
+        nft(f"table ip {name} {{\n{chains}}}")
+        return _reserve(name)
     lowest = os.dup(0)
     os.close(lowest)
     with _nftables(f"table ip {name} {{\nflags owner\n{chains}}}"):

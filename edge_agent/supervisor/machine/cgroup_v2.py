@@ -209,7 +209,8 @@ class BackendV2:
             settings.append(("memory.max", str(limits.memory_bytes)))
             if self._fs.exists(f"{path}/memory.swap.max"):
                 settings.append(("memory.swap.max", "0"))
-            settings.append(("memory.oom.group", "0" if limits.survives_oom else "1"))
+            if self._fs.exists(f"{path}/memory.oom.group"):  # Linux 4.19
+                settings.append(("memory.oom.group", "0" if limits.survives_oom else "1"))
         if limits.pids is not None and "pids" in self.controllers:
             settings.append(("pids.max", str(limits.pids)))
         if limits.cpu_millis is not None and "cpu" in self.controllers:

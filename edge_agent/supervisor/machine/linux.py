@@ -9,6 +9,7 @@ Deadlines must use CLOCK_BOOTTIME, which advances during suspend. The timeout of
 import ctypes
 import fcntl
 import os
+import re
 import signal
 import struct
 import sys
@@ -16,6 +17,7 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
+KERNEL: Final = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 for _name in ("prctl", "sigprocmask", "unshare", "mount"):
     getattr(_LIBC, _name)  # Resolve the symbol once, not in every forked child.
@@ -33,6 +35,9 @@ _MS_REMOUNT: Final = 32
 _MS_BIND: Final = 4096
 _MS_REC: Final = 16384
 _MS_SLAVE: Final = 1 << 19
+_LOCKED_FLAGS: Final = {"nosuid": os.ST_NOSUID, "nodev": os.ST_NODEV, "noexec": os.ST_NOEXEC}
+"""A user namespace may not clear these flags. mount(2) and statvfs(3) use the same values."""
+_OCTAL_ESCAPE: Final = re.compile(rb"\\(\d{3})")
 _SIG_SETMASK: Final = int(signal.SIG_SETMASK)
 _SIGSET_WORDS: Final = 128 // ctypes.sizeof(ctypes.c_ulong)
 _NO_SIGNALS: Final = ctypes.byref((ctypes.c_ulong * _SIGSET_WORDS)())
@@ -127,14 +132,34 @@ def mount(kind: str, target: str, options: str) -> None:
     _check(_LIBC.mount(name, os.fsencode(target), name, 0, options.encode()), "mount", kind)
 
 
+def mounts() -> dict[str, tuple[int, int]]:
+    """Return the ID and the locked flags of each mount by its path, without accessing it."""
+    found = {}
+    with open("/proc/self/mountinfo", "rb") as file:
+        for line in file:
+            number, _, _, _, escaped, options, _ = line.split(b" ", 6)
+            point = _OCTAL_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), escaped)
+            flags = sum(_LOCKED_FLAGS.get(name, 0) for name in options.decode().split(","))
+            found[os.fsdecode(point)] = (int(number), flags)
+    return found
+
+
+def bind(source: str, target: str) -> None:
+    """Mount a file, or a directory with all mounts below it, at another path."""
+    paths = (os.fsencode(source), os.fsencode(target))
+    _check(_LIBC.mount(*paths, None, _MS_BIND | _MS_REC, None), "mount", source)
+
+
+def remount_read_only(path: str, locked_flags: int) -> None:
+    """Make one mount read-only. `locked_flags` is from `mounts`."""
+    flags = _MS_REMOUNT | _MS_BIND | _MS_RDONLY | locked_flags
+    _check(_LIBC.mount(None, os.fsencode(path), None, flags, None), "remount", path)
+
+
 def make_read_only(path: str) -> None:
     """Cover a file with a read-only mount of itself."""
-    name = os.fsencode(path)
-    # A user namespace may not clear these flags. They have the same values in both calls.
-    kept = os.statvfs(path).f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)
-    _check(_LIBC.mount(name, name, None, _MS_BIND, None), "mount", path)
-    flags = _MS_REMOUNT | _MS_BIND | _MS_RDONLY | kept
-    _check(_LIBC.mount(None, name, None, flags, None), "remount", path)
+    bind(path, path)
+    remount_read_only(path, os.statvfs(path).f_flag & sum(_LOCKED_FLAGS.values()))
 
 
 def bind_idmapped(source: str, target: str, user_namespace: str) -> None:

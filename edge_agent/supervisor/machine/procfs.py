@@ -183,7 +183,12 @@ def send(proc: Proc, number: int) -> None:
     try:
         current = read_proc(proc.pid)
         if current is not None and current.ticks == proc.ticks:
-            linux.send_signal(fd, number)
+            try:
+                linux.send_signal(fd, number)
+            except ProcessLookupError:
+                return
+            except OSError:  # Linux before 5.1, or the seccomp filter of an old container runtime.
+                os.kill(proc.pid, number)
     except OSError:
         return
     finally:

@@ -69,11 +69,11 @@ def assign(directories: Iterable[str]) -> None:
 
 
 def release_file(path: str) -> None:
-    """Take a regular file that outlives its run out of the run's project, if it is in one."""
-    with contextlib.suppress(OSError), open(path, "rb") as file:
-        flags, before, project, after = _attributes(file.fileno())
+    """Take a regular file or an empty directory out of a run's project, if it is in one."""
+    with contextlib.suppress(OSError), _opened(path, flags=0) as fd:
+        flags, before, project, after = _attributes(fd)
         if project in PROJECTS:
-            fcntl.ioctl(file, _FS_IOC_FSSETXATTR, _FSXATTR.pack(flags, before, 0, after))
+            fcntl.ioctl(fd, _FS_IOC_FSSETXATTR, _FSXATTR.pack(flags, before, 0, after))
 
 
 class ProjectQuota:
@@ -142,8 +142,8 @@ def _attributes(fd: int) -> tuple[int, bytes, int, bytes]:
 
 
 @contextlib.contextmanager
-def _opened(directory: str) -> Iterator[int]:
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _opened(path: str, flags: int = os.O_DIRECTORY) -> Iterator[int]:
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | flags)
     try:
         yield fd
     finally:

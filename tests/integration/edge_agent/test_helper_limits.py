@@ -16,10 +16,10 @@ from edge_agent.drivers.delegation import NotDelegatedError, claim_cgroup
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox.limits import MIN_PIDS, HelperLimits
 from edge_agent.sandbox.runtime import HelperResult, Sandbox
-from edge_agent.supervisor.container.limited_helper import KERNEL
 from edge_agent.supervisor.machine import procfs
 from edge_agent.supervisor.machine.cgroup import MEMORY, CgroupFs
 from edge_agent.supervisor.machine.containment import helper_backend
+from edge_agent.supervisor.machine.linux import KERNEL
 from intertie.base.background import cancel_and_wait
 from intertie.errors import CallerError, IntertieError, Reason
 from intertie.sdk.membership.selftest import host_problems

@@ -24,6 +24,7 @@ from intertie.model.spec import DataItem
 from intertie.model.states import FailureClass
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.old_hosts import LINUX_4_18
 from tests.support.processes import alive
 from tests.support.registry import Registry, busybox_layer, entry, layer, running_registry
 from tests.support.s3_server import SECRET, S3Server
@@ -38,6 +39,9 @@ MIB = 1 << 20
 PAUSE = "echo paused; until [ -e /intertie/scratch/go ]; do sleep 0.05; done"
 CACHE = {"caches": ("~/.cache",)}
 MOUNTED = (DataItem(name="set", uri="s3://bucket/set/", mode="mount"),)
+ALSO_ON_AN_OLD_KERNEL = pytest.mark.parametrize(
+    "node", ["root", "rootless", "old kernel"], indirect=True
+)
 LARGE = random.Random(0).randbytes(48 * MIB)
 
 
@@ -118,9 +122,11 @@ async def node(
     )
     identity = shutil.copytree(agent.settings["identity_dir"], agent.state / "identity")
     agent.settings["identity_dir"] = str(identity)
-    wrapper = unprivileged.COMMAND if "rootless" in request.param else ()
+    wrapper: Sequence[str] = unprivileged.COMMAND if "rootless" in request.param else ()
     for path in (agent.state, *agent.state.rglob("*")) if wrapper else ():
         os.chown(path, unprivileged.NOBODY, unprivileged.NOBODY)
+    if request.param == "old kernel":
+        wrapper = LINUX_4_18
     agent.spawn(wrapper)
     await site.region.attached("n1")
     yield Node(site, agent, s3, wrapper)
@@ -133,6 +139,7 @@ def assert_told_to_copy(end: AgentRunUpdate) -> None:
     assert "mode: copy" in end.diagnosis.action
 
 
+@ALSO_ON_AN_OLD_KERNEL
 async def test_changes_to_an_input_are_private(node: Node, registry: Registry) -> None:
     data = (DataItem(name="set", uri="s3://bucket/small/"),)
     edit = "cd /intertie/work/data/set; echo more >> a; rm deep/b; echo new > deep/c; cat a deep/*"
@@ -148,6 +155,18 @@ async def test_changes_to_an_input_are_private(node: Node, registry: Registry) -
     assert_told_to_copy(await node.end("echo >> data/one", data=single))
 
 
+@ALSO_ON_AN_OLD_KERNEL
+async def test_only_changed_files_of_an_image_are_results(node: Node, registry: Registry) -> None:
+    files = layer(*(entry(f"app/{number}", b"old") for number in range(3_000)))
+    registry.push("many:1", busybox_layer(), files)
+    run = {"image": f"{registry.address}/many:1", "cwd": "/app"}
+    end = await node.end("chmod +x 1; echo new >> 2", run)
+    assert end.exit_code == 0, end.evidence
+    contents = [await node.site.region.blobs.get(each.sha256, MIB) for each in end.outputs]
+    assert b"oldnew\n" in contents
+    assert set(contents) <= {b"old", b"oldnew\n"}
+
+
 @pytest.mark.parametrize("node", ["plain root", "plain rootless"], indirect=True)
 async def test_node_without_a_sandbox(node: Node) -> None:
     data = (DataItem(name="set", uri="s3://bucket/small/"),)
@@ -156,6 +175,7 @@ async def test_node_without_a_sandbox(node: Node) -> None:
     assert "bucket_mounts" not in node.site.region.hellos[-1].capability.sandbox_tags
 
 
+@ALSO_ON_AN_OLD_KERNEL
 async def test_cache_collects_the_changes_of_one_users_runs(node: Node, registry: Registry) -> None:
     first = "cd ~/.cache; umask 077; mkdir d e; echo 1 | tee d/a d/gone e/old; ln -s /etc link"
     await node.run(first, CACHE)

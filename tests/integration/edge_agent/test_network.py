@@ -419,3 +419,23 @@ async def test_torchrun_works_between_nodes(world: World, options: str, *, is_ro
 
     for rank in ranks:
         assert "".join(await world.lines(rank)) == "1010"
+
+
+def test_tables_without_an_owner_are_deleted_when_their_sandbox_has_ended() -> None:
+    script = """if True:
+        from edge_agent.sandbox.egress import EgressPolicy
+        from edge_agent.sandbox.nat import describe_veth
+        from edge_agent.supervisor.container import veth
+        from edge_agent.supervisor.machine import linux
+        import shutil
+
+        linux.KERNEL = (5, 10)
+        ip = shutil.which("ip")
+        link = veth.create(describe_veth(ip, EgressPolicy()), "/proc/self/ns/net")
+        for _ in range(2):
+            veth.restore_forwarding(ip)
+            print(link.name in veth.nft("list tables"))
+            link.owner.close()
+    """
+    output = subprocess.check_output(["unshare", "--net", sys.executable, "-c", script])
+    assert output.split() == [b"True", b"False"]

@@ -1,0 +1,48 @@
+"""Mount the sources of a container's bind mounts in its bundle, with calls that all kernels have.
+
+Without mount_setattr(2) of Linux 5.12, crun opens a source as the container's user, who may not
+pass through its parents. It also cannot make the mounts below a source read-only.
+"""
+
+import errno
+import os
+from typing import Final
+
+from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.machine import linux
+
+HOST_SOURCE: Final = "intertie.source"
+"""The original source in an OCI mount. Runtimes ignore properties that they do not know."""
+_UNREACHABLE: Final = (errno.ENOENT, errno.ENOTDIR, errno.EINVAL, errno.EACCES)
+"""Another mount covers this one, or a closed directory leads to it."""
+
+
+def mount_all(spec: ContainerSpec) -> None:
+    """Mount the sources in the current directory, and make `spec.config` use them.
+
+    Raises:
+        OSError: A source is missing, or cannot be made read-only.
+    """
+    bundle = os.getcwd()
+    read_only = set()
+    for number, mount in enumerate(spec.config["mounts"]):
+        source = mount["source"]
+        if mount["type"] != "bind" or source.startswith(f"{spec.mount_dir}/"):
+            continue
+        name = f"bind-{number}"
+        if os.path.isdir(source):
+            os.mkdir(name)
+        else:
+            os.mknod(name)
+        linux.bind(source, name)
+        mount[HOST_SOURCE] = source
+        mount["source"] = f"{bundle}/{name}"
+        if "ro" in mount["options"]:
+            read_only.add(name)
+    for point, (_, flags) in linux.mounts().items():
+        if point.removeprefix(f"{bundle}/").partition("/")[0] in read_only:
+            try:
+                linux.remount_read_only(point, flags)
+            except OSError as error:
+                if error.errno not in _UNREACHABLE:
+                    raise
