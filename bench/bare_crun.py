@@ -7,10 +7,10 @@ import subprocess
 from pathlib import Path
 
 from edge_agent.sandbox import host
-from edge_agent.sandbox.runtime import program
 from edge_agent.supervisor.container import bind_mounts, rootfs
 from edge_agent.supervisor.container.spec import ContainerSpec, runtime_command
 from edge_agent.supervisor.machine import linux
+from intertie.base.programs import program
 
 RUNS = 300
 

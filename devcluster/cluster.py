@@ -6,7 +6,6 @@ existing state and leave running processes alone.
 
 import contextlib
 import os
-import shutil
 import signal
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -30,6 +29,7 @@ from devcluster.plan import ClusterPlan
 from devcluster.processes import POSTGRES, ClusterProcess, Processes, interpreter, wait_exited
 from edge_agent.devices.monitor import discover_devices
 from intertie.base.clock import SystemClock
+from intertie.base.programs import find_program, program
 from intertie.base.timeouts import SCALE_VARIABLE, requested_scale
 from intertie.errors import Reason, error
 from intertie.formats.policy_file import load_policy
@@ -104,7 +104,7 @@ class Cluster:
                 UNREACHABLE if a process fails to start. Started processes keep running, and the
                 next `up` continues from there.
         """
-        if shutil.which("etcd") is None:
+        if not find_program("etcd"):
             raise error(
                 Reason.CONFIG_INVALID,
                 "etcd is not installed.",
@@ -450,4 +450,4 @@ def etcd_argv(layout: Layout, description: Description, name: str) -> list[str]:
         heartbeat_ms, election_ms = 100, 1_000  # etcd's defaults
     flags["heartbeat-interval"] = str(heartbeat_ms * description.timeout_scale)
     flags["election-timeout"] = str(election_ms * description.timeout_scale)
-    return ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
+    return [program("etcd"), *(f"--{flag}={value}" for flag, value in flags.items())]

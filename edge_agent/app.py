@@ -61,7 +61,6 @@ from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.trees import RunTrees
 from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.addresses import default_address, local_address
-from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.runtime import FILTERED, Sandbox
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.computation import DeviceCheck, quick_computation
@@ -93,6 +92,7 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import Clock, IdSource, Now, StoreUnavailableError
 from intertie.base.logs import logger
+from intertie.base.programs import SYSTEM_PATH
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory

@@ -17,12 +17,13 @@ from edge_agent.drivers.accounts import remove_accounts
 from edge_agent.run_files.directories import OWNER, PAUSE_FILE, Directories
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox import host
-from edge_agent.sandbox.runtime import helper_cgroup_prefix, program
+from edge_agent.sandbox.runtime import helper_cgroup_prefix
 from edge_agent.supervisor.container import veth
 from edge_agent.supervisor.disk.journal import Journal, SchemaError
 from edge_agent.supervisor.machine import tmpdir
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import kill_groups, machine_mounts
+from intertie.base.programs import program
 from intertie.errors import Reason, error
 from intertie.identity.load import CERT, JOIN_ENDPOINTS, KEY, PENDING_KEY, REGION_TRUST, TRUST
 from serverlib.store.journal import JournalStore

@@ -7,7 +7,6 @@ import asyncio
 import os
 import re
 import shutil
-import sysconfig
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
@@ -19,6 +18,7 @@ from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
+from intertie.base.programs import find_program
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 
@@ -53,9 +53,8 @@ class StackDumper:
 
     def _prepare(self, pids: Sequence[int]) -> list[str]:
         """Install py-spy for sandboxes. Return the in-sandbox PIDs of the Python processes."""
-        path = os.pathsep.join((sysconfig.get_path("scripts"), *os.get_exec_path()))
-        program, copy = shutil.which("py-spy", path=path), self.directories.bin / "py-spy"
-        if program is None or self.sandbox.unavailable:
+        program, copy = find_program("py-spy"), self.directories.bin / "py-spy"
+        if not program or self.sandbox.unavailable:
             return []
         if not copy.exists():
             shutil.copy(program, copy.with_suffix(".new"))

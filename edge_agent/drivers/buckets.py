@@ -1,6 +1,7 @@
 """Describe the containers in which rclone serves a run's inputs with `mode: mount`."""
 
 import errno
+import os
 import signal
 import sys
 from collections.abc import Mapping
@@ -8,15 +9,14 @@ from collections.abc import Mapping
 from edge_agent.data.transfers import transfer_variables
 from edge_agent.drivers.translate import run_name
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.steps import BucketMount, Mount, Prepared
-from edge_agent.sandbox.host import SYSTEM_PATH
-from edge_agent.sandbox.runtime import Sandbox, program
+from edge_agent.run_files.steps import BucketMount, Prepared
+from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.container.spec import MountServer
+from intertie.base.programs import SYSTEM_PATH, program, python_variables
 from intertie.model.agent_session import StartRun
 from intertie.tree.s3 import endpoint_of, is_virtual_hosted
 
-_RCLONE = "/dev/rclone"
 _HOME = "/dev/shm"  # noqa: S108 - a private mount
 _START = """
 cd; mkdir mount; printf %s "$0" > fusermount; chmod +x fusermount; ln -s fusermount fusermount3
@@ -67,10 +67,10 @@ def mount_servers(
     for number, bucket in enumerate(prepared.buckets):
         if not sandbox.has_bucket_mounts:
             raise OSError(errno.ENOTSUP, "it can no longer mount buckets")
-        rclone = Mount(source=program("rclone"), target=_RCLONE)
+        rclone = os.path.realpath(program("rclone"))
         state_dir = f"{directories.sandbox}/bucket-{number}"
         run = run_name(command.task, command.run)
-        container = sandbox.describe_sidecar(state_dir, uid, rclone, run)
+        container = sandbox.describe_sidecar(state_dir, uid, run)
         container.config["linux"]["seccomp"]["syscalls"].append(_KEEP_SIGTERM_IGNORED)
         operator = sandbox.variables(proxy_user(command))
         env = {
@@ -80,11 +80,12 @@ def mount_servers(
             "PATH": f"{_HOME}:{SYSTEM_PATH}",
             "HOME": _HOME,
             "PYTHON": sys.executable,
+            **python_variables(),
             "GOMAXPROCS": str(max(2, command.cpu // 1000)),
         }
         # rclone does not compare versions, so it would join the ranges of an old and a new object.
         condition = f"--header=If-Unmodified-Since: {bucket.as_of}"
-        mount = (_RCLONE, "mount", f":s3:{bucket.prefix}/", "mount", condition, *_OPTIONS)
+        mount = (rclone, "mount", f":s3:{bucket.prefix}/", "mount", condition, *_OPTIONS)
         argv = ("bash", "--norc", "-e", "-c", _START, _FUSERMOUNT, *mount)
         servers.append(MountServer(bucket.target, container._asdict(), argv, env))
     return servers

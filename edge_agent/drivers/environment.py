@@ -10,13 +10,13 @@ from edge_agent.drivers.devices import format_variables, share_variables
 from edge_agent.drivers.peers import peer_variables, processes_per_node
 from edge_agent.run_files.directories import INSIDE, RunDirectories
 from edge_agent.run_files.steps import Image, Prepared
-from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import ImageError, resolve
 from edge_agent.software.conda import RUN_SCRIPTS
 from edge_agent.software.driver_check import SETUP_CHECK_SCRIPT, SETUP_CHECK_VARIABLE
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE
+from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.entrypoints import entrypoint_warning

@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from edge_agent.supervisor.masking import Masker
+from intertie.base.programs import python_variables
 
 STDOUT, STDERR = "stdout", "stderr"
 _READ_BYTES = 1 << 20
@@ -73,7 +74,12 @@ class ExecProcess:
         stdin, stdout, stderr = self._theirs
         try:
             self._process = await asyncio.create_subprocess_exec(
-                *argv, stdin=stdin, stdout=stdout, stderr=stderr, env={}, start_new_session=True
+                *argv,
+                stdin=stdin,
+                stdout=stdout,
+                stderr=stderr,
+                env=python_variables(),
+                start_new_session=True,
             )
         finally:
             for fd in set(self._theirs):

@@ -53,6 +53,7 @@ from edge_agent.software.python import setup_venv_of
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE, Limits, StartSpec
+from intertie.base.programs import python_variables
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device
@@ -199,6 +200,7 @@ class StartSpecBuilder:
         fallback = self._bin_directory(container)
         return {
             "PATH": search_path(prepared, self._settings.task_path, fallback),
+            **({} if prepared.image else python_variables()),
             **_login_variables(user, cwd, container),
             **({"SHELL": shell_of(prepared.image)} if command.workspace else {}),
             **({"TMPDIR": INSIDE.scratch} if container else {}),

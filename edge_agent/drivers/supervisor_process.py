@@ -14,6 +14,7 @@ from pathlib import Path
 from edge_agent.supervisor import launch
 from edge_agent.supervisor.disk.journal import SCHEMA, SCHEMA_NAME
 from edge_agent.supervisor.main import EXIT_ALREADY_RUNNING, EXIT_LOCKED, EXIT_SCHEMA
+from intertie.base.programs import python_variables
 from intertie.errors import IntertieError, Reason, check_format_version, error
 
 LOG_NAME = "supervisor.log"
@@ -118,7 +119,7 @@ class SupervisorProcess:
             self._pid = os.posix_spawn(
                 self._command[0],
                 self._command,
-                {},
+                python_variables(),
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, null, 0),
                     (os.POSIX_SPAWN_DUP2, log, 1),

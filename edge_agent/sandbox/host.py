@@ -4,6 +4,7 @@ import os
 import re
 import socket
 import subprocess
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from ipaddress import IPv6Address, IPv6Network, ip_address, ip_network
@@ -11,9 +12,9 @@ from pathlib import Path
 
 from edge_agent.sandbox.egress import DENIED, NAMESERVER, EgressPolicy, IpNetwork
 from edge_agent.supervisor.machine import linux
+from intertie.base.programs import BUNDLED, python_library_path, python_variables
 from intertie.model.egress import EgressRule
 
-SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _SYSTEM = ("usr", "bin", "sbin", "lib", "lib32", "lib64")
 _ETC = (
     *("alternatives", "ld.so.cache", "ld.so.conf", "ld.so.conf.d", "localtime", "os-release"),
@@ -43,6 +44,8 @@ def program_directories(directories: Iterable[str]) -> Iterator[str]:
     """
     for directory in map(Path, directories):
         yield str(directory)
+        if directory == Path(sys.executable).parent:
+            yield from python_library_path()
         program = directory / "python3"
         while program.exists():
             prefix = program.parent.parent
@@ -61,11 +64,18 @@ def program_directories(directories: Iterable[str]) -> Iterator[str]:
 
 def program_files(path: str) -> list[str]:
     """Return a dynamically linked program, its libraries, and last its loader. Blocks."""
-    environment = {"LD_TRACE_LOADED_OBJECTS": "1"}  # ld.so(8)
+    command = [path]
+    # See ld.so(8).
+    environment = {**python_variables(), "LD_TRACE_LOADED_OBJECTS": "1"}
+    real = BUNDLED / "lib" / Path(path).name
+    if Path(path).is_relative_to(BUNDLED) and real.exists():
+        path = str(real)
+        command = [str(next(real.parent.glob("ld-*"))), "--library-path", str(real.parent), path]
     listing = subprocess.run(
-        [path], env=environment, input="", capture_output=True, text=True, check=False
+        command, env=environment, input="", capture_output=True, text=True, check=False
     ).stdout
-    return [path, *sorted(re.findall(r"(/\S+) \(0x", listing), key=lambda each: "/ld-" in each)]
+    libraries = re.findall(r"^\t(?:.* => )?(/.*) \(0x", listing, re.MULTILINE)
+    return [path, *sorted(libraries, key=lambda each: "/ld-" in each)]
 
 
 def mount_of(path: str) -> tuple[int, str]:

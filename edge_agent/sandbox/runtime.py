@@ -8,7 +8,6 @@ import json
 import os
 import re
 import secrets
-import shutil
 import socket
 import subprocess
 import sys
@@ -53,6 +52,7 @@ from edge_agent.supervisor.machine.linux import memory_file
 from edge_agent.supervisor.spec import Limits
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
+from intertie.base.programs import SYSTEM_PATH, find_program, program, python_variables
 from intertie.base.system_trust import write_trusted_cas
 from intertie.errors import Reason, error
 from intertie.model.egress import EgressRule, parse_egress_rule
@@ -374,9 +374,7 @@ class Sandbox:
         config["process"]["args"] = arguments
         return [oci.bind(path, target) for path, target in inside.items()]
 
-    def describe_sidecar(
-        self, state_dir: str, uid: int | None, mount: Mount, run: str
-    ) -> ContainerSpec:
+    def describe_sidecar(self, state_dir: str, uid: int | None, run: str) -> ContainerSpec:
         """Describe a helper that runs beside a task. It can write only to a small /dev/shm."""
         return self.describe(
             state_dir=state_dir,
@@ -386,7 +384,7 @@ class Sandbox:
             network=self.network,
             shm_bytes=1 << 20,
             run=run,
-            mounts=[*self._agent_files, *self.host_mounts(writable=False), bind(mount)],
+            mounts=[*self._agent_files, *self.host_mounts(writable=False)],
         )
 
     def _connect(
@@ -524,7 +522,8 @@ class Sandbox:
                 run=limits.run,
                 mounts=self._helper_binds(mounts, has_image=bool(rootfs)),
             )
-            defaults = {"PATH": host.SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
+            defaults = {"PATH": SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
+            defaults |= {} if rootfs else python_variables()
             command = ContainerCommand(argv, {**defaults, **self.variables(), **(env or {})}, cwd)
             return await self._run(command, spec, uid, limits, stdin, on_line)
         finally:
@@ -545,9 +544,8 @@ class Sandbox:
         on_line: Callable[[str], None] | None = None,
     ) -> HelperResult:
         """Run a helper on the host, as the agent's user and with only `env`. See `run_helper`."""
-        return await self._run(
-            ContainerCommand(argv, env or {}, cwd), None, None, limits, stdin, on_line
-        )
+        command = ContainerCommand(argv, {**python_variables(), **(env or {})}, cwd)
+        return await self._run(command, None, None, limits, stdin, on_line)
 
     async def _run(
         self,
@@ -595,7 +593,11 @@ def _container_states(runs: Path) -> set[str]:
 async def _call_launcher(*arguments: str, stdin: int = subprocess.DEVNULL) -> None:
     """Run a short command of the launcher, which needs a process of its own. Raises OSError."""
     done = await asyncio.to_thread(
-        subprocess.run, (*_LAUNCHER, *arguments), stdin=stdin, capture_output=True, env={}
+        subprocess.run,
+        (*_LAUNCHER, *arguments),
+        stdin=stdin,
+        capture_output=True,
+        env=python_variables(),
     )
     if done.returncode:
         raise OSError(errno.EIO, done.stderr.decode(errors="replace").strip()[-1000:])
@@ -605,15 +607,6 @@ def helper_cgroup_prefix(directory: Path) -> str:
     """Return how the cgroups of one agent's helpers are named. Agents can share their parent."""
     owner = hashlib.sha256(os.fsencode(directory)).hexdigest()[:12]
     return f"{PREFIX}helper-{owner}-"
-
-
-def program(name: str) -> str:
-    """Return the path of a program of the sandbox. Raises FileNotFoundError."""
-    search = f"{os.environ.get('PATH', '')}:{host.SYSTEM_PATH}:/usr/libexec/podman"
-    path = shutil.which(name, path=search)
-    if path is None:
-        raise FileNotFoundError(errno.ENOENT, f"{name} is not installed")
-    return path
 
 
 def bind(mount: Mount) -> oci.Config:
@@ -634,14 +627,18 @@ def read_only(paths: Iterable[str]) -> list[oci.Config]:
 
 
 def _agent_directories() -> list[str]:
-    """Return the directories that `sys.executable` needs to import the agent's packages."""
+    """Return what helpers need of the agent: its Python, its packages, and their programs."""
     packages = [Path(each.__path__[0]) for each in (edge_agent, serverlib, intertie)]
     # An editable installation puts the checkout on `sys.path`. Helpers need only its packages.
     checkout = {package.parent for package in packages}
     paths = [*host.program_directories([str(Path(sys.executable).parent)])]
     paths += [path for path in sys.path[1:] if path.startswith("/") and Path(path) not in checkout]
     paths += map(str, packages)
-    return [path for path in paths if not path.startswith("/usr/")]
+    for path in map(os.path.realpath, filter(None, map(find_program, ("skopeo", "rclone")))):
+        if not path.startswith("/usr/"):
+            paths += [path, *map(os.path.normpath, host.program_files(path))]
+    system = ("/usr/", "/lib/", "/lib64/")
+    return [path for path in paths if not path.startswith(system)]
 
 
 def _etc_files(user: SandboxUser, rootfs: Layers | None, *, has_range: bool) -> dict[str, str]:
@@ -674,7 +671,7 @@ async def _run_monitor(
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             pass_fds=[request_fd] if control_fd is None else [request_fd, control_fd],
-            env={},
+            env=python_variables(),
             start_new_session=True,
         )
     try:

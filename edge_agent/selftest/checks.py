@@ -71,6 +71,8 @@ async def _check(
                 problem = remedies.for_image_users(settings.uid, has_process_limit=is_limited)
                 expected = changed(expected, image_users=problem)
             support = await _Checks(trials, devices, directory.parent).run(expected)
+    except ChildProcessError as exc:  # Its message has the cause.
+        return changed(expected, tasks=str(exc))
     except OSError as exc:
         return changed(expected, tasks=f"{exc}; check the disk of {directory.parent}")
     if support.sandbox and settings.had_sandbox:

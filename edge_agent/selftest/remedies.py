@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 
 import edge_agent
-from edge_agent.sandbox.host import SYSTEM_PATH, read_text
-from edge_agent.sandbox.runtime import program
+from edge_agent.sandbox.host import read_text
 from edge_agent.supervisor.container.id_ranges import HOST_IDS
+from intertie.base.programs import SYSTEM_PATH, find_program, program
 
 MIN_CRUN = (1, 8)
 """The oldest version that was tested. Much older ones ignore options on which isolation relies."""
@@ -54,11 +54,9 @@ _WITHOUT_CONTROLLER = {
 def missing_programs(*names: str) -> str:
     """Return which program is not installed, or "" if all are."""
     for name in names:
-        try:
-            program(name)
-        except FileNotFoundError as exc:
+        if not find_program(name):
             packages = " ".join(names).replace("nft", "nftables")
-            return f"{exc.strerror}; run apt install {packages}"
+            return f"{name} is not installed; run apt install {packages}"
     return ""
 
 

@@ -152,7 +152,8 @@ class Trials:
             except OSError:
                 if not supervisor.is_running() or asyncio.get_running_loop().time() > deadline:
                     log = host.read_text(self._directories.supervisor / LOG_NAME).strip()
-                    raise OSError(f"the supervisor did not start: {log[-300:]}") from None
+                    message = f"the supervisor did not start: {log[-300:]}"
+                    raise ChildProcessError(message) from None
                 await asyncio.sleep(_POLL_S)
         self.backend = hello.backend
 

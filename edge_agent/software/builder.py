@@ -30,9 +30,8 @@ from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage, ker
 from edge_agent.run_files.steps import Image, Mount, StagingContext
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox.egress import EgressPolicy
-from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
-from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox, program
+from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox
 from edge_agent.sandbox.site import INDEX_ONLY, proxy_user, server_of
 from edge_agent.software import conda, outage, probe
 from edge_agent.software.build_output import BuildProgress, remedies_for, warnings_in
@@ -40,6 +39,7 @@ from edge_agent.software.build_plan import BUILD_HOME, BuildPlan, as_pip_argumen
 from edge_agent.software.index import PYPI_SERVERS, index_servers
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
+from intertie.base.programs import SYSTEM_PATH, program
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from edge_agent.domain.runtimes import MARKERS, compat_supports, find_runtimes
 from edge_agent.run_files.steps import DriverMismatchError, Image, Mount, Prepared, StagingContext
-from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import list_directory
 from edge_agent.software.builder import TOOLS
+from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.pool import Device, NodeCapability

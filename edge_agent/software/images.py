@@ -37,6 +37,7 @@ from edge_agent.software.image_manifest import (
     signal_number,
 )
 from edge_agent.software.limits import error_output, with_size_limit
+from intertie.base.programs import program
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model.images import ImageReference, parse_image
@@ -380,8 +381,9 @@ class ImageStep:
             for path in paths
             if path.exists()
         ]
+        skopeo = str(Path(program("skopeo")).resolve())
         result = await self._sandbox.run_helper(
-            (*wrapper, "skopeo", "--insecure-policy", "--tmpdir=/tmp", *arguments),
+            (*wrapper, skopeo, "--insecure-policy", "--tmpdir=/tmp", *arguments),
             limits=source.limits,
             env=source.env,
             mounts=(*host, *mounts),

@@ -17,6 +17,7 @@ from intertie.api.federation.v1 import notification_service_pb2 as pb
 from intertie.api.federation.v1.notification_service_pb2_grpc import NotificationServiceServicer
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
+from intertie.base.programs import python_variables
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -48,7 +49,7 @@ async def send(
 ) -> tuple[str, str]:
     """Send a message. Return the target's address, and why that failed or ""."""
     # Without NETRC, `requests` would give this host's passwords to the target.
-    env = {"NETRC": os.devnull, "PYTHONPATH": os.pathsep.join(sys.path)}
+    env = {"NETRC": os.devnull, "PYTHONPATH": os.pathsep.join(sys.path), **python_variables()}
     if ca_file := system_ca_file():
         env |= {"SSL_CERT_FILE": ca_file, "REQUESTS_CA_BUNDLE": ca_file}
     request = dict(settings) | {"url": url, "title": title, "body": body, "timeout_s": TIMEOUT_S}

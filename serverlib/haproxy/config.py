@@ -4,12 +4,12 @@ import functools
 import os
 import re
 import resource
-import shutil
 import socket
 import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from intertie.base.programs import find_program, program
 from intertie.errors import Reason, error
 
 if TYPE_CHECKING:
@@ -24,11 +24,6 @@ _PLAIN = re.compile(r"[A-Za-z0-9_.:/@%,=?&+~\[\] -]*")
 _MAX_TIMEOUT_MS = 24 * 86_400_000
 
 
-def program(name: str) -> str:
-    """Return the path of a program, also if it is in /usr/sbin, or "" if it is not installed."""
-    return shutil.which(name, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/bin") or ""
-
-
 def installation_problem() -> str:
     """Return why this machine cannot run HAProxy and the remedy, or "" if it can."""
     for name, package in (
@@ -36,7 +31,7 @@ def installation_problem() -> str:
         ("setpriv", "util-linux"),
         ("nsenter", "util-linux"),
     ):
-        if not program(name):
+        if not find_program(name):
             return f"{name} is not installed; run apt install {package}"
     text = subprocess.run([program("haproxy"), "-vv"], capture_output=True, check=False).stdout
     version = tuple(map(int, re.findall(rb"\d+", text)[:2]))

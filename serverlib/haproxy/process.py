@@ -19,9 +19,10 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import NamedTuple
 
+from intertie.base.programs import program
 from intertie.base.timeouts import scaled
 from intertie.identity.files import PRIVATE
-from serverlib.haproxy.config import plain, program
+from serverlib.haproxy.config import plain
 
 CONFIG = "haproxy.cfg"
 TIMEOUT_S = scaled(30.0)

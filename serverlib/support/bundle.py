@@ -19,10 +19,10 @@ import httpx
 from cryptography import x509
 from prometheus_client.parser import text_string_to_metric_families
 
+from intertie.base.programs import find_program
 from intertie.errors import IntertieError, invalid
 from intertie.identity.files import write_private
 from intertie.model.condition import ServiceStatus
-from serverlib.haproxy.config import program
 from serverlib.support.allowed import OMITTED, SourceVocabulary, filter_settings, is_identifier
 
 MAX_LOG_BYTES = 32 << 20
@@ -55,7 +55,7 @@ class SupportBundle:
             "is_root": os.geteuid() == 0,
             "cpus": os.cpu_count(),
             "load": os.getloadavg(),
-            "programs": {name: bool(program(name)) for name in _PROGRAMS},
+            "programs": {name: bool(find_program(name)) for name in _PROGRAMS},
             "packages": {each.name: each.version for each in metadata.distributions()},
         }
         if self._state.is_dir():

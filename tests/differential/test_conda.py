@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.software import setup_venv
+from intertie.base.programs import SYSTEM_PATH
 from intertie.errors import CallerError, IntertieError, Reason
 from intertie.model.site_network import CONDA, MIRROR_KINDS, SiteNetwork
 from intertie.model.spec import PythonSpec

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import uv
 
-from edge_agent.sandbox.host import SYSTEM_PATH
+from intertie.base.programs import SYSTEM_PATH
 from intertie.errors import CallerError
 from intertie.model.spec import PythonSpec
 from tests.support.python_builds import BuildNode, build_node, publish_installed, write_files

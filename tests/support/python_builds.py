@@ -21,10 +21,10 @@ from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Mount, Prepared, StagingContext
 from edge_agent.run_files.trees import RunTrees, remove_tree
-from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.limits import HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.python import PythonStep
+from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
 from intertie.model.site_network import SiteNetwork

@@ -15,11 +15,11 @@ from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage
 from edge_agent.run_files.steps import Prepared, StagingContext
 from edge_agent.run_files.trees import RunTrees, remove_tree
-from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PythonStep
+from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import RunSpec

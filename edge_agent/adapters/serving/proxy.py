@@ -18,6 +18,7 @@ from edge_agent.domain.run import NodeRun
 from edge_agent.domain.settings import AgentSettings
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
+from intertie.base.programs import program
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory, TlsCredentials
 from intertie.model.agent_session import StartRun
@@ -163,7 +164,7 @@ class NodeProxy:
         """Start a replica's proxy unless it is running. A failure affects no other replica."""
         if name not in self._bridges:
             user = () if os.geteuid() == 0 else ("--user", "--preserve-credentials")
-            enter = (config.program("nsenter"), f"--target={pid}", *user, "--net")
+            enter = (program("nsenter"), f"--target={pid}", *user, "--net")
             prefix = enter if self._has_sandbox else ()
             self._bridges[name] = HAProxy(self._directory / name, prefix=prefix)
         if (bridge := self._bridges[name]).is_running:

@@ -6,7 +6,6 @@ of this package use a static BusyBox. Other programs bring the host's libraries 
 
 import errno
 import os
-import shutil
 import subprocess
 import threading
 from collections.abc import Mapping
@@ -16,6 +15,7 @@ from pathlib import Path
 from edge_agent.sandbox import host, image
 from edge_agent.sandbox.image import SandboxUser
 from edge_agent.supervisor.container.layers import Layers
+from intertie.base.programs import BUNDLED, find_program
 from intertie.model.debug import SSH_USER, SessionKind
 
 DIRECTORY = "/dev/bin/toolbox.d"
@@ -109,9 +109,12 @@ def _relocated(name: str, program: str) -> Mapping[str, bytes]:
 
 def _find(name: str) -> str:
     if name == _NSS_WRAPPER:
-        directories = [*Path("/usr/lib").glob(f"{os.uname().machine}-*"), Path("/usr/lib64")]
+        directories = [
+            BUNDLED / "lib",
+            *Path("/usr/lib").glob(f"{os.uname().machine}-*"),
+            Path("/usr/lib64"),
+        ]
         return next((str(each / name) for each in directories if (each / name).exists()), "")
-    search = (*os.get_exec_path(), host.SYSTEM_PATH, "/usr/lib/openssh", "/usr/libexec/openssh")
-    path = shutil.which(name, path=":".join(search)) or ""
+    path = find_program(name)
     is_dynamic_busybox = name == "busybox" and path and len(host.program_files(path)) > 1
     return "" if is_dynamic_busybox else path

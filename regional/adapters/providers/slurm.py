@@ -10,6 +10,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
+from intertie.base.programs import python_variables
 from intertie.model.units import MIB
 from regional.adapters.providers.base import PilotRequest, ProviderError
 from regional.adapters.providers.programs import last_lines, run_program, start_script
@@ -99,6 +100,7 @@ class SlurmProvider:
 
     async def _run(self, *command: str, stdin: str = "") -> str:
         environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        environment |= python_variables()
         return await run_program((*self._section.wrapper, *command), environment, stdin)
 
     def _options(self, request: PilotRequest) -> Sequence[str]:

@@ -19,8 +19,9 @@ from edge_agent.domain.events import RunKey
 from edge_agent.domain.settings import SandboxSettings
 from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.run_files.steps import Image, Prepared
-from edge_agent.sandbox.runtime import Sandbox, program
+from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
+from intertie.base.programs import program
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentRunUpdate, StartRun
 from intertie.model.evidence import Evidence

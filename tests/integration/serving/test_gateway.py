@@ -16,6 +16,7 @@ import httpx
 import pytest
 
 from intertie.base.clock import SystemClock
+from intertie.base.programs import program
 from intertie.identity.load import load
 from intertie.model.spec import ServiceProtocol
 from regional.adapters.serving.files import REPLAY_BYTES
@@ -389,7 +390,7 @@ async def test_a_request_avoids_a_dead_node_before_its_health_check_fails(
 
 
 def is_haproxy_2_6() -> bool:
-    return b"version 2.6." in subprocess.check_output([config.program("haproxy"), "-v"])
+    return b"version 2.6." in subprocess.check_output([program("haproxy"), "-v"])
 
 
 @pytest.mark.heavy

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import tomli_w
 
-from edge_agent.sandbox.host import SYSTEM_PATH
+from intertie.base.programs import SYSTEM_PATH
 from tests.support.cgroups import child_cgroups
 from tests.support.forked_cli import start_server
 from tests.support.waiting import eventually_sync

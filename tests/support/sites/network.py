@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from edge_agent.sandbox.host import SYSTEM_PATH
+from intertie.base.programs import SYSTEM_PATH
 from tests.support.namespaces import Namespace
 from tests.support.sites.host import DOMAIN, Host
 from tests.support.sites.install import installed

@@ -58,6 +58,7 @@ def test_failed_check_ends_demo(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_failed_demo_points_to_logs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("intertie.base.programs.SYSTEM_PATH", str(tmp_path))
     result = CliRunner().invoke(app, ["--state", str(tmp_path / "dev")])
     assert result.exit_code == Exit.USAGE
     assert "etcd is not installed" in result.stderr

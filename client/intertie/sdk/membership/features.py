@@ -4,13 +4,12 @@ Settings have dotted names, as `config_file.read_config` returns them. A feature
 empty stays as it is.
 """
 
-import os
 import re
-import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from intertie.base.programs import find_program
 from intertie.errors import invalid
 from intertie.identity.hosts import check_host_syntax
 from intertie.sdk.membership.selftest import host_problems, veth_problem
@@ -51,7 +50,7 @@ class MemberFeatures:
             check_host_syntax(self.address, "--address")
         if self._serves and self.gateway is False:
             raise invalid("--services", "needs the gateway.", remedy="Omit --no-gateway.")
-        if self._serves and not shutil.which("haproxy", path=f"{os.getenv('PATH')}:/usr/sbin"):
+        if self._serves and not find_program("haproxy"):
             remedy = "Run `apt-get install haproxy`. Its system service is not needed."
             raise invalid("--services", "needs HAProxy, which is not installed.", remedy=remedy)
 

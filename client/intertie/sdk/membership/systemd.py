@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, get_args
 
+from intertie.base.programs import python_variables
 from intertie.errors import Reason, error
 from intertie.model.shutdown import AGENT_SLICE, DRAIN_SIGNAL, stop_timeout_s
 
@@ -58,6 +59,7 @@ def unit_text(
         "[Service]",
         "Type=exec",
         f"ExecStart={' '.join(_quote(word) for word in command)}",
+        *(f"Environment={_quote('='.join(pair))}" for pair in python_variables().items()),
         "Restart=always",
         "RestartSec=2",
         *(_agent_stop_settings(is_system=is_system) if service == "agent" else ()),
