@@ -14,6 +14,7 @@ from edge_agent.domain.run import NodeRun, Phase, rejection_update, reportable, 
 from edge_agent.domain.state import SAMPLE, SHARD, Step
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
+from intertie.billing.metering.intervals import RECORD_MINUTES
 from intertie.model.agent_session import AckUsage, FromAgent, UsageSample
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import StagingProgress
@@ -134,7 +135,7 @@ class AgentOutbox:
         queue.append(sample)
 
     def on_usage_ack(self, ack: AckUsage) -> None:
-        """Delete the samples that the region has stored, and send the next ones."""
+        """Delete the samples that the region has recorded, and send the next ones."""
         run = self._runs.get(RunKey(ack.task, ack.token))
         if run is None:
             return
@@ -220,9 +221,9 @@ class AgentOutbox:
 
     def _schedule_resend(self, run: NodeRun) -> None:
         key = run.key
-        expects_reply = (
-            run.phase is Phase.ENDED or key in self._awaiting_verdict or key in self._samples
-        )
+        # The region acknowledges samples only when it has summed them into a record.
+        is_ack_due = len(self._samples.get(key, ())) >= RECORD_MINUTES
+        expects_reply = run.phase is Phase.ENDED or key in self._awaiting_verdict or is_ack_due
         if not expects_reply and not run.awaits_launch:
             self._awaiting_reply.discard(key)
             return

@@ -77,6 +77,7 @@ class AssignmentVerifier:
             budget_ms=grant.budget_ms,
             compute_units=grant.compute_units,
             caps=grant.caps,
+            price_minutes=grant.price_minutes,
             grant_sha256=sha256(assign.grant).hexdigest(),
             signed=_signed(assign),
         )

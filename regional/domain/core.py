@@ -176,7 +176,7 @@ class RegionCore:
         pool = self.pool = NodePool(effects, self._on_capacity_change, site.placement)
         storage = ProjectStorage(effects, site.max_project_bytes)
         runs = self.runs = RunStore(
-            effects, pool, storage, self._on_run_change, self._on_run_release
+            site.region, effects, pool, storage, self._on_run_change, self._on_run_release
         )
         self.queue = RunQueue(site.queue.order)
         self._estimator = StartEstimator(site.queue)

@@ -69,6 +69,7 @@ class Assigned(Value, frozen=True, kw_only=True):
     signed: SignedGrant | None = None
     compute_units: int = 0
     caps: Mapping[str, int] = field(default_factory=dict)
+    price_minutes: tuple[int, ...] = ()
 
 
 class AssignRefused(Value, frozen=True, kw_only=True):

@@ -28,6 +28,30 @@ _TILE_NUMBER = re.compile(r"(?:x[0-9]{3}/)*[0-9]{3}")
 ORIGIN = "fed.example/region/r1/metering"
 
 
+def void_record(original: bytes, *, n: int, reason: str) -> records.Body:
+    """Cancel a whole usage leaf. Verifiers accept this kind, although no region writes it."""
+    target: records.Body = records.parse_record(original)
+    body = records.adjustment(original, n=n, quantity=-target["quantity"], reason=reason)
+    return body | {"kind": "void", "rid": f"{target['rid']}/void/{n}"}
+
+
+def period_close_record(
+    region: str, *, payer: str, month: str, sums: dict[str, int], record_count: int
+) -> records.Body:
+    """Close a payer's month. Verifiers accept this kind, although no region writes it."""
+    body = records.heartbeat(region, 1) | {
+        "kind": "period_close",
+        "rid": f"{payer}/{month}",
+        "payer": payer,
+        "month": month,
+        "meters": sorted(sums),
+        "sums": [str(sums[meter]) for meter in sorted(sums)],
+        "record_count": record_count,
+    }
+    records.check_pending(body)
+    return body
+
+
 @dataclass
 class LogBuilder:
     """A region's log and its witness. Only `append_raw` and `forge` produce invalid logs."""

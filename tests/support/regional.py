@@ -30,13 +30,16 @@ from regional.domain.events import (
     Assigned,
     FederationConnected,
     FederationMessage,
+    LogReplayed,
     NodeConnected,
     NodeDisconnected,
     NodeMessage,
     RegionEvent,
     RenewalSent,
 )
-from regional.domain.rows import PENDING, RUN, UNFENCED
+from regional.domain.restore.replay import LogReplay
+from regional.domain.restore.status import RestoreMarker
+from regional.domain.rows import PENDING, RESTORED, RUN, SINGLETON_KEY, UNFENCED
 from regional.domain.runs.run import RegionRun
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.effects import Erase, Record, Reserve, Tick, Write
@@ -155,6 +158,7 @@ class Region:
         retries: int = 2,
         budget_ms: int = 0,
         caps: dict[str, int] | None = None,
+        price_minutes: tuple[int, ...] = (),
         **changes: Any,
     ) -> tuple[str, list[object]]:
         task = task or task_name(next(self._numbers))
@@ -178,6 +182,7 @@ class Region:
             spec=spec,
             budget_ms=budget_ms,
             caps=caps or {},
+            price_minutes=price_minutes,
             grant_sha256="a" * 64,
         )
         return task, self.handle(event)
@@ -329,6 +334,37 @@ class Region:
         bodies = self.rows_of(bytes, PENDING)
         parsed = [json.loads(body) for body in bodies]
         return [body for body in parsed if body["kind"] == kind]
+
+
+class Backup:
+    """A backup of a region's rows."""
+
+    def __init__(self, region: Region) -> None:
+        self.region = region
+        self.rows = dict(region.rows)
+
+    def restore(self) -> list[dict[str, Any]]:
+        """Restart the region from the backup, and return the usage records that it lacks."""
+        region = self.region
+        pending = {key: region.row(bytes, *key) for key in region.rows if key[0] == "pending"}
+        records = [json.loads(pending[key]) for key in pending if key not in self.rows]
+        region.rows = {**self.rows, (RESTORED, SINGLETON_KEY): RestoreMarker()}
+        region.restart()
+        return records
+
+    def replay(self, records: list[dict[str, Any]]) -> list[object]:
+        """Replay these log records."""
+        replay = LogReplay(self.region.core.runs.values())
+        for record in records:
+            replay.add(record)
+        out: list[object] = self.region.handle(
+            LogReplayed(
+                correlation_id=1,
+                known_runs=replay.known_runs(),
+                metered_until_ms=replay.metered_until_ms,
+            )
+        )
+        return out
 
 
 def _newest_summary_only(out: Sequence[object]) -> list[object]:

@@ -346,7 +346,7 @@ class AckRun(Value, frozen=True, kw_only=True):
 
 
 class AckUsage(Value, frozen=True, kw_only=True):
-    """Confirms that the region stored all samples up to and including `interval`."""
+    """Confirms that the region recorded all samples up to and including `interval`."""
 
     task: str
     token: Token

@@ -249,6 +249,7 @@ class Assigner:
             not_after_ms=run.assigned_ms + _ACCEPT_WITHIN_MS,
             assigned_ms=run.assigned_ms,
             budget_ms=budget_ms,
+            price_minutes=prices.schedule.change_minutes(),
         )
 
     def _send(

@@ -261,6 +261,7 @@ class Assignments:
                 budget_ms=event.budget_ms,
                 compute_units=event.compute_units,
                 caps=event.caps,
+                price_minutes=event.price_minutes,
             ),
         )
 

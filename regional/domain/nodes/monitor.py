@@ -133,7 +133,9 @@ class NodeMonitor:
     def _mark_unknown(self, node_id: str) -> None:
         for run in self.pool.runs_on(node_id):
             if run.wait is None:
-                self.controller.update(run, transition(run, run.state, wait=self._wait(run)))
+                # The open interval of a backup may already be in the log.
+                after = run if self.restore.in_progress else run.with_usage_closed()
+                self.controller.update(run, transition(after, run.state, wait=self._wait(run)))
         if (node := self.pool.nodes.get(node_id)) is not None:
             node.unknown = True
 

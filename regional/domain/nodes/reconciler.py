@@ -125,6 +125,8 @@ class RunReconciler:
             self.controller.pin_image(run, update.image_digest)
             run = self.runs.by_key[run.key]
         if update.state is RunState.ENDED:
+            if self.restore.in_progress and not run.native and run.placement.usage.is_open:
+                return  # The log may have more of that interval. The node repeats its report.
             if (first := self.first_cause.select_end(run, update)) is not None:
                 self.completion.on_ended(*first)
                 self.first_cause.on_ended(run)

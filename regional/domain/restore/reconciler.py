@@ -138,8 +138,10 @@ class RestoreReconciler:
             if run is None or not run.is_live or run.resources.nodes > 1:
                 continue
             if reported.token > run.token and (self.status.in_progress or run.restore.in_doubt):
-                after = self._with_unlogged_placement(run, reported.token, node.id)
-                self._save_run(run, after.with_restore(may_skip_samples=True))
+                closed = run.with_usage_closed().revised()
+                self.runs.save(run, closed)
+                after = self._with_unlogged_placement(closed, reported.token, node.id)
+                self._save_run(closed, after.with_restore(may_skip_samples=True))
                 self.session.report(run)
 
     def _save_run(self, before: RegionRun | None, after: RegionRun) -> None:

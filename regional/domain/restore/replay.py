@@ -18,7 +18,7 @@ from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.token import Token
 from regional.domain.runs import lifecycle
 from regional.domain.runs.classify import Cause
-from regional.domain.runs.run import RegionRun, StopIntent, key_of
+from regional.domain.runs.run import RegionRun, StopIntent, UsageInterval, key_of
 
 MAX_ENDED_RUNS = 10_000
 """How many of the latest ended runs outside the backup are kept. The federation has the rest."""
@@ -41,6 +41,7 @@ class LoggedRun:
     run_ms: int = 0
     overhead_ms: int = 0
     overhead_intervals: int = 0
+    last_sample: int = 0
     earlier_ms: int = 0
     metered_until_ms: int = 0
     billed: dict[str, int] = field(default_factory=dict)
@@ -52,10 +53,8 @@ class LogReplay:
     """Accumulates the records that the backup lacks. Add them in log order."""
 
     def __init__(self, runs: Iterable[RegionRun]) -> None:
-        live = [run for run in runs if run.is_live]
-        self._backup = {run.key: (run.token, run.placement.intervals) for run in live}
-        self._backup_overhead = {run.key: run.billing.overhead_intervals for run in live}
-        self._logged = {key: LoggedRun(*known) for key, known in self._backup.items()}
+        self._backup = {run.key: run for run in runs if run.is_live}
+        self._logged = {key: LoggedRun(*_position(run)) for key, run in self._backup.items()}
         self._counted: dict[str, set[tuple[Token, int]]] = {}
         self._ended: deque[str] = deque()
         self.metered_until_ms: dict[str, int] = {}
@@ -76,6 +75,7 @@ class LogReplay:
                 logged.earlier_ms += logged.run_ms
                 logged.token = token
                 logged.intervals = 0
+                logged.last_sample = 0
                 logged.run_ms = 0
                 logged.overhead_ms = 0
                 logged.node, logged.placement_ms = record["node"], record["start_ms"]
@@ -86,8 +86,8 @@ class LogReplay:
         """Return the runs of the backup that have changed according to the log, by key."""
         return {
             key: logged
-            for key, known in self._backup.items()
-            if (logged := self._logged[key]) != LoggedRun(*known)
+            for key, run in self._backup.items()
+            if (logged := self._logged[key]) != LoggedRun(*_position(run))
         }
 
     def unknown_runs(self) -> Mapping[str, LoggedRun]:
@@ -104,19 +104,13 @@ class LogReplay:
             if len(self._ended) > MAX_ENDED_RUNS:
                 self._logged.pop(self._ended.popleft(), None)
 
-    def _is_in_backup(self, key: str, token: Token, interval: int) -> bool:
-        if key not in self._backup:
-            return False
-        if not token.sub:  # Overhead has its own intervals, over all placements.
-            return interval <= self._backup_overhead[key]
-        return (token, interval) <= self._backup[key]
-
     def _add_usage(
         self, key: str, logged: LoggedRun, token: Token, record: Mapping[str, Any]
     ) -> None:
         interval = parse_rid(record["rid"]).interval
         assert interval > 0, "intervals are counted from 1"
-        if self._is_in_backup(key, token, interval):
+        run, last_sample = self._backup.get(key), record.get("last_sample", interval)
+        if run is not None and _has_recorded(run, token, interval, last_sample):
             return  # The record was pending at the backup, so the run already includes it.
         if record["meter"] in _BILLABLE:
             meter = record["meter"]
@@ -128,15 +122,33 @@ class LogReplay:
         if (token, interval) in counted:
             return  # An interval has one record per meter.
         counted.add((token, interval))
+        if run is not None and (token, interval) == _position(run):
+            part = run.placement.usage  # The backup has already counted this part of the interval.
+            logged.run_ms -= part.boot_ms
+            for meter in sorted(_BILLABLE & part.quantities.keys()):
+                logged.billed[meter] = logged.billed.get(meter, 0) - part.quantities[meter]
         if not token.sub:
             logged.overhead_intervals = max(logged.overhead_intervals, interval)
             logged.overhead_ms += record["boot_ms"]
             logged.run_ms += record["boot_ms"]
         elif token == logged.token:
             logged.intervals = max(logged.intervals, interval)
+            logged.last_sample = max(logged.last_sample, last_sample)
             logged.run_ms += record["boot_ms"]
         else:
             logged.earlier_ms += record["boot_ms"]
+
+
+def _position(run: RegionRun) -> tuple[Token, int]:
+    return run.token, run.placement.usage.number
+
+
+def _has_recorded(run: RegionRun, token: Token, interval: int, last_sample: int) -> bool:
+    if not token.sub:  # Overhead has its own intervals, over all placements.
+        return interval <= run.billing.overhead_intervals
+    if (token, interval) == _position(run):
+        return not run.placement.usage.is_open and last_sample == run.placement.intervals
+    return (token, interval) < _position(run)
 
 
 def apply_log(run: RegionRun, logged: LoggedRun, now_ms: int) -> RegionRun:
@@ -147,6 +159,11 @@ def apply_log(run: RegionRun, logged: LoggedRun, now_ms: int) -> RegionRun:
     """
     assert run.is_live, "an ended run does not change"
     assert run.token <= logged.token, "tokens never decrease (docs/internals/guarantees.md, I4)"
+    # The node may have reported another interval during the replay.
+    if logged.last_sample and (logged.token, logged.intervals) >= _position(run):
+        usage = UsageInterval(number=logged.intervals)
+        run = run.with_placement(intervals=logged.last_sample, usage=usage)
+        run = run.with_billing(metered_until_ms=logged.metered_until_ms)
     after = _with_placement(run, logged).with_billing(
         metered_until_ms=max(run.billing.metered_until_ms, logged.metered_until_ms),
         overhead_intervals=max(run.billing.overhead_intervals, logged.overhead_intervals),
@@ -172,8 +189,6 @@ def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
     placement, billing = run.placement, run.billing
     if logged.token == run.token:
         return run.with_placement(
-            # The node may have reported another interval during the replay.
-            intervals=max(placement.intervals, logged.intervals),
             run_ms=placement.run_ms + logged.run_ms,
             overhead_ms=placement.overhead_ms + logged.overhead_ms,
         )
@@ -207,7 +222,8 @@ def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
             run_ms=logged.run_ms,
             overhead_ms=logged.overhead_ms,
             checkpointed_ms=0,
-            intervals=logged.intervals,
+            intervals=logged.last_sample,
+            usage=UsageInterval(number=logged.intervals),
             usage_complete=False,
             unkillable=False,
             exited=False,

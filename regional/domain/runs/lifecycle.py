@@ -19,7 +19,7 @@ def transition(run: RegionRun, state: RunState, **changes: object) -> RegionRun:
     assert run.is_live, "an ended run has no transitions"
     after = changed(run, state=state, revision=run.revision + 1, **changes)
     assert after.is_live == (after.result.outcome is None), "only an ended run has an outcome"
-    return after
+    return after if after.is_live and after.node == run.node else after.with_usage_closed()
 
 
 def place(

@@ -156,17 +156,18 @@ class OverheadMeter:
             sample = usage.clamp_sample(run, counted, now, self.timing, node.hello.capability)
             if not sample.boot_ms:
                 return
-            metered = usage.meter_sample(run, sample, self.region, now.utc_ms)
+            interval, billed = usage.meter_sample(run, sample, now.utc_ms)
+            bodies = usage.usage_bodies(changed(run, token=sample.token), interval, self.region)
             after = run.revised(
                 placement=run.placement.with_overhead(sample.boot_ms),
                 billing=changed(
                     run.billing,
                     overhead_intervals=sample.interval,
                     metered_until_ms=sample.end_ms,
-                    billed=metered.billed,
+                    billed=billed,
                 ),
             )
-            self.runs.save(run, after, metered.bodies)
+            self.runs.save(run, after, bodies)
             run = after
 
 

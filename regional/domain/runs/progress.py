@@ -1,7 +1,8 @@
 """Handle the usage samples and checkpoints that nodes report for running ranks.
 
-Each sample is metered once, and its usage records commit together with the run. A checkpoint is
-accepted only under the run's current token, and a run can resume from it only after the commit.
+Each sample is added once to the run's open interval, which is stored with the run until it is
+recorded. A checkpoint is accepted only under the run's current token, and a run can resume from it
+only after the commit.
 """
 
 from dataclasses import dataclass
@@ -50,7 +51,7 @@ class RunProgress:
     restore: RestoreStatus
 
     def on_sample(self, node: PoolNode, sample: UsageSample, grid: GridData | None) -> None:
-        """Meter the next interval of a rank and acknowledge it. Ignore a sample after a gap."""
+        """Meter the next sample of a rank, unless it follows a gap. Acknowledge recorded ones."""
         run = self.runs.find_on_node(node.id, sample.task, sample.token)
         if run is None:
             if not self.restore.in_progress:  # The run may be newer than the backup.
@@ -60,12 +61,15 @@ class RunProgress:
             if not run.restore.may_skip_samples or not run.is_live:
                 return
             before = run
-            run = run.with_placement(intervals=sample.interval - 1)
+            run = run.with_usage_closed().with_placement(intervals=sample.interval - 1)
             run = run.with_billing(usage_lost=True).revised()
             self.runs.save(before, run)
         if sample.interval == run.placement.intervals + 1 and run.is_live:
             self._meter(run, sample, node, grid)
-        self._ack_sample(node.id, sample)
+        interval = self.runs.by_key[run.key].placement.usage
+        # The node keeps the samples of an open interval, in case this region is restored.
+        if not interval.is_open or sample.interval < interval.first_sample:
+            self._ack_sample(node.id, sample)
 
     def on_link_traffic(self, event: LinkTrafficCounted) -> None:
         """Add bytes to the next usage record of a rank. Those that left the region are egress."""
@@ -111,27 +115,30 @@ class RunProgress:
         )
         sent = max(0, sample.egress_total_bytes - placement.egress_bytes)
         billing = changed(run.billing, egress_bytes=run.billing.egress_bytes + sent)
-        metered = usage.meter_sample(
-            changed(run, billing=billing), sample, self.region, now.utc_ms, grid
-        )
+        new, billed = usage.meter_sample(changed(run, billing=billing), sample, now.utc_ms, grid)
+        interval = usage.merge_intervals(placement.usage, new) or new
+        bodies = []
+        if placement.usage.is_open and interval is new:
+            bodies = usage.usage_bodies(run, placement.usage, self.region)
         # A start that was reported late looks like staging, until a sample shows the run time.
         unmetered_ms = placement_age_ms(run, now) - placement.run_ms - sample.boot_ms
         after = run.revised(
             placement=changed(
                 placement,
                 intervals=sample.interval,
+                usage=changed(interval, is_open=True),
                 run_ms=placement.run_ms + sample.boot_ms,
                 usage_complete=sample.final or run.holds_only_disk,
                 egress_bytes=placement.egress_bytes + sent,
                 staging_ms=max(0, min(placement.staging_ms, unmetered_ms)),
             ),
-            billing=changed(
-                billing, metered_until_ms=sample.end_ms, billed=metered.billed, link_bytes=0
-            ),
+            billing=changed(billing, metered_until_ms=sample.end_ms, billed=billed, link_bytes=0),
         )
         if run.restore.may_skip_samples:
             after = after.with_restore(may_skip_samples=False)
-        self.runs.save(run, after, metered.bodies)
+        self.runs.save(run, after, bodies)
+        if usage.is_record_due(after):
+            self.runs.save(after, after.with_usage_closed().revised())
         if cut_ms := reported.boot_ms - sample.boot_ms:
             fact = {"task": run.task, "token": str(run.token), "node": run.node}
             cut = {"interval": reported.interval, "usage_cut_ms": cut_ms}

@@ -114,6 +114,18 @@ class RunRequest(Value, frozen=True, kw_only=True):
         return self.principal + self.cache_scope
 
 
+class UsageInterval(Value, frozen=True, kw_only=True):
+    """The sum of consecutive samples. When it is closed, it becomes one record for each meter."""
+
+    number: int = 0
+    first_sample: int = 0
+    start_ms: int = 0
+    boot_ms: int = 0
+    quantities: Mapping[str, int] = field(default_factory=dict)
+    grid_mg_per_kwh: float | None = None
+    is_open: bool = False
+
+
 class RunPlacement(Value, frozen=True, kw_only=True):
     """The current placement of a rank. `node` is empty while the rank is queued."""
 
@@ -158,7 +170,9 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     checkpointed_ms: int = 0
     """How much of `run_ms` the latest committed checkpoint covers."""
     intervals: int = 0
-    """The number of the last metered interval."""
+    """The number of the last metered sample."""
+    usage: UsageInterval = UsageInterval()
+    """The interval that includes that sample."""
     usage_complete: bool = False
     resumed_step: int = 0
     offer: CheckpointOffer | None = None
@@ -211,10 +225,11 @@ class RunBilling(Value, frozen=True, kw_only=True):
     """What the grant allows for each whole device."""
     caps: Mapping[str, int] = field(default_factory=dict)
     """The grant's caps on storage and egress, per second. Without a cap, they are not metered."""
+    price_minutes: tuple[int, ...] = ()
     egress_bytes: int = 0
     """The measured egress. What exceeds the cap is billed when the cap has grown."""
     link_bytes: int = 0
-    """What the rank has sent over links since its last usage record."""
+    """What the rank has sent over links since its last sample."""
     billed: Mapping[str, int] = field(default_factory=dict)
     """The total of each billable meter. It never exceeds `usage.billing_limits`."""
     overhead_intervals: int = 0
@@ -483,6 +498,10 @@ class RegionRun(Value, frozen=True, kw_only=True):
     def with_attempts(self, **changes: object) -> "RegionRun":
         """Return a copy at the same revision, with fields of `attempts` changed."""
         return changed(self, attempts=changed(self.attempts, **changes))
+
+    def with_usage_closed(self) -> "RegionRun":
+        """Return a copy without an open interval. `RunStore.save` then writes its records."""
+        return self.with_placement(usage=changed(self.placement.usage, is_open=False))
 
     def with_billing(self, **changes: object) -> "RegionRun":
         """Return a copy at the same revision, with fields of `billing` changed."""

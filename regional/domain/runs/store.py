@@ -7,6 +7,7 @@ its last rank ends. Closed runs exist only in the database.
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 
+from intertie.base.values import changed
 from intertie.billing.metering.grant import SignedGrant
 from intertie.billing.metering.records import Body
 from intertie.model.token import Token
@@ -16,6 +17,7 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import DONE, GRANT, LISTED, PREPARATION, PREPARED, RUN, SHARD
 from regional.domain.runs.run import RegionRun, key_of
 from regional.domain.runs.storage import ProjectStorage
+from regional.domain.runs.usage import usage_bodies
 from serverlib.runtime.effects import Erase, Record, Reply, Write
 
 
@@ -30,6 +32,7 @@ def staged_ranks(values: Callable[[str], Iterable[object]]) -> list[RegionRun]:
 class RunStore:
     """Indexes the open runs, writes their changes, and keeps node allocations up to date."""
 
+    region: str
     effects: EffectBuffer
     pool: NodePool
     storage: ProjectStorage
@@ -98,6 +101,9 @@ class RunStore:
             assert current is before or current == before, "the change is based on a stale state"
             if before.node and (before.node, before.token) != (after.node, after.token):
                 self._release(before)
+            interval = before.placement.usage
+            if interval.is_open and after.placement.usage == changed(interval, is_open=False):
+                usage = [*usage_bodies(before, interval, self.region), *usage]
         if not after.is_live and after.node:
             self._release(after)
         held_only_disk = key in self.by_key and self.by_key[key].holds_only_disk

@@ -1,18 +1,19 @@
 """Build metering records from runs and usage samples (docs/billing/metering.md).
 
 Billable meters count allocated resources over time, by the boot clock. The "used" meters are
-informational. Intervals are numbered, so a repeated sample is metered only once. Billable
+informational. Samples are numbered, so a repeated sample is metered only once. Billable
 quantities of a guest run are capped at what its grant allows.
 """
 
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from intertie.base.interfaces import Now
-from intertie.base.values import Value, changed
+from intertie.base.values import changed
 from intertie.billing.metering import records
 from intertie.billing.metering.grant import resources_of
-from intertie.billing.metering.intervals import INTERVAL_MS
+from intertie.billing.metering.intervals import INTERVAL_MS, RECORD_MINUTES
 from intertie.billing.metering.observation import timeout_limit_ms, with_tolerance
 from intertie.billing.metering.records import Body, MeteredRunKey, Span
 from intertie.model.agent_session import UsageSample
@@ -26,11 +27,11 @@ from intertie.model.meters import (
 )
 from intertie.model.names import TaskName
 from intertie.model.pool import WHOLE, NodeCapability
-from intertie.model.units import HOUR_MS, MIB
+from intertie.model.units import HOUR_MS, MIB, MINUTE_MS
 from intertie.rules.capability.simulated import is_simulated_model
 from intertie.rules.residency import ResidencyDecision
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRun, UsageInterval
 from regional.domain.settings import Timing
 
 MAX_SAMPLE_MS = 3_600_000
@@ -58,13 +59,6 @@ def _record_key(run: RegionRun, region: str) -> MeteredRunKey:
         node=run.node or NEVER_PLACED,
         grant_sha256=run.billing.grant_sha256,
     )
-
-
-class MeteredSample(Value, frozen=True):
-    """The records of one sample, and the run's new billed totals."""
-
-    bodies: list[Body]
-    billed: Mapping[str, int]
 
 
 def max_run_ms(run: RegionRun, now: Now, timing: Timing) -> int:
@@ -118,15 +112,12 @@ def _within_hour(start_ms: int, boot_ms: int, floor_ms: int) -> int:
 
 
 def meter_sample(
-    run: RegionRun, sample: UsageSample, region: str, now_ms: int, grid: GridData | None = None
-) -> MeteredSample:
-    """Return one record per non-zero meter of a sample, capped by the grant."""
+    run: RegionRun, sample: UsageSample, now_ms: int, grid: GridData | None = None
+) -> tuple[UsageInterval, Mapping[str, int]]:
+    """Return a sample as the next interval, capped by the grant, and the new billed totals."""
     assert not sample_error(sample), "the server validates samples"
     last = run.placement.intervals if sample.token.sub else run.billing.overhead_intervals
     assert sample.interval == last + 1, "intervals are metered once and in order"
-    key = _record_key(changed(run, token=sample.token), region)
-    # A sample without a duration can still have bytes, and verifiers refuse an empty span.
-    span = Span(min(sample.start_ms, sample.end_ms - 1), sample.end_ms, sample.boot_ms)
     allocated, billed = _within_limits(run, sample, now_ms)
     used = {
         "cpu.used_core_ms": sample.cpu_used_ms,
@@ -134,29 +125,70 @@ def meter_sample(
         ENERGY_METER: sample.energy_mj * run.placement.share // WHOLE,
         LINK_METER: run.billing.link_bytes if sample.token.sub else 0,  # Overhead has no sub.
     }
-    model = {DEVICE_METER: run.placement.model}
-    factor = grid.mean_factor(span.start_ms, span.end_ms) if grid and sample.energy_mj else None
-    grid_mg = {} if factor is None else {ENERGY_METER: round(1000 * factor)}
-    bodies = [
+    factor = grid.mean_factor(sample.start_ms, sample.end_ms) if grid and sample.boot_ms else None
+    interval = UsageInterval(
+        number=run.placement.usage.number + 1 if sample.token.sub else sample.interval,
+        first_sample=sample.interval,
+        start_ms=sample.start_ms,
+        boot_ms=sample.boot_ms,
+        quantities={meter: quantity for meter, quantity in (allocated | used).items() if quantity},
+        grid_mg_per_kwh=None if factor is None else 1000 * factor,
+    )
+    return interval, billed
+
+
+def merge_intervals(last: UsageInterval, new: UsageInterval) -> UsageInterval | None:
+    """Return an open interval extended by the next one, or None if they need separate records."""
+    factor, new_factor = last.grid_mg_per_kwh, new.grid_mg_per_kwh
+    is_adjacent = new.start_ms == last.start_ms + last.boot_ms
+    if not last.is_open or not is_adjacent or (factor is None) != (new_factor is None):
+        return None
+    sums = dict(Counter(last.quantities) + Counter(new.quantities))
+    if factor is not None and new_factor is not None and ENERGY_METER in new.quantities:
+        factor += (new_factor - factor) * new.quantities[ENERGY_METER] / sums[ENERGY_METER]
+    boot_ms = last.boot_ms + new.boot_ms
+    return changed(last, boot_ms=boot_ms, quantities=sums, grid_mg_per_kwh=factor)
+
+
+def is_record_due(run: RegionRun) -> bool:
+    """Return whether a run's open interval must be closed after its latest sample."""
+    interval = run.placement.usage
+    minute = interval.start_ms % HOUR_MS // MINUTE_MS
+    edges = (*range(0, 61, RECORD_MINUTES), *run.billing.price_minutes)
+    edge_ms = min(edge for edge in edges if edge > minute) * MINUTE_MS
+    return (
+        interval.start_ms % HOUR_MS + interval.boot_ms >= edge_ms
+        or run.placement.intervals - interval.first_sample + 1 >= RECORD_MINUTES
+        or run.placement.usage_complete
+        or interval.number == 1  # Users see at once that the run has a cost.
+        # Unrecorded time stays reserved at the highest price, which would stop the run too early.
+        or 0 < run.billing.budget_ms < run.run_ms + RECORD_MINUTES * MINUTE_MS
+    )
+
+
+def usage_bodies(run: RegionRun, interval: UsageInterval, region: str) -> list[Body]:
+    """Return one record per non-zero meter of the interval that ends with a run's latest sample."""
+    key = _record_key(run, region)
+    end_ms = interval.start_ms + interval.boot_ms
+    # An interval without a duration can still have bytes, and verifiers refuse an empty span.
+    span = Span(min(interval.start_ms, end_ms - 1), end_ms, interval.boot_ms)
+    factor = interval.grid_mg_per_kwh
+    grid_mg = {} if factor is None else {ENERGY_METER: round(factor)}
+    empty = {"cpu.used_core_ms": 0} if interval.boot_ms else {}  # It avoids a gap in the log.
+    return [
         records.usage(
             key,
             span,
             meter=meter,
-            interval=sample.interval,
+            interval=interval.number,
             quantity=quantity,
-            model=model.get(meter, ""),
+            model=run.placement.model if meter == DEVICE_METER else "",
             is_simulated=is_simulated_model(run.placement.model),
             grid_mg_per_kwh=grid_mg.get(meter),
+            last_sample=run.placement.intervals if run.token.sub else 0,
         )
-        for meter, quantity in (allocated | used).items()
-        if quantity
+        for meter, quantity in (interval.quantities or empty).items()
     ]
-    if not bodies and sample.start_ms < sample.end_ms:  # An empty record avoids a gap in the log.
-        empty = records.usage(
-            key, span, meter="cpu.used_core_ms", interval=sample.interval, quantity=0
-        )
-        bodies.append(empty)
-    return MeteredSample(bodies, billed)
 
 
 def billing_limits(run: RegionRun, now_ms: int) -> dict[str, int]:

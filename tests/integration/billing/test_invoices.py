@@ -15,7 +15,6 @@ from intertie.base.values import changed
 from intertie.billing.charges.closing import close_period
 from intertie.billing.charges.credits import issue_credit_note, reverse_charges
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.metering import records
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.trust import parse_trust
@@ -29,6 +28,7 @@ from intertie.model.account import BillingAccount, Package
 from intertie.model.money import Money
 from intertie.sdk.metering.invoices import InvoiceVerdict, InvoiceVerifier, read_invoice
 from serverlib.store.charges import open_charge_store
+from tests.support.metering import void_record
 from tests.support.month import CPU, DAY_MS, Month, Tamper
 from tests.support.schemas import assert_follows_schema
 
@@ -183,7 +183,7 @@ async def test_correction_after_the_close_gives_a_credit_note_and_refills_the_pa
     issuer = replace(month.issuer, account_of=lambda _: account)
     await month.rate(store)
     await close_period(store, "2026-01", issuer, FEBRUARY_MS)
-    void = records.void(next(month.leaves("eu")), n=1, reason="stalled")
+    void = void_record(next(month.leaves("eu")), n=1, reason="stalled")
     month = replace(month, tamper=in_eu(lambda _, bodies: [*bodies, void, void]))
     await month.rate(store)
     await close_period(store, "2026-02", issuer, MARCH_MS)

@@ -10,12 +10,12 @@ from federation.server.billing.reports.settlement import read_payback, read_peri
 from federation.server.billing.reports.usage import ReportScope, focus_rows, usage_rows
 from intertie.billing.charges.closing import close_period
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.metering import records
 from intertie.billing.reports import focus
 from intertie.billing.reports.settlement import SettlementTerms, by_operator
 from intertie.billing.reports.usage import SUM_COLUMNS, Sold, Sums, payback_rows
 from intertie.model.account import BillingAccount, Package
 from serverlib.store.charges import open_charge_store
+from tests.support.metering import void_record
 from tests.support.month import CPU, DAY_MS, DOMAIN, Month
 
 TERMS = SettlementTerms(Decimal("12.5"), payers={"acme": "eu"})
@@ -28,7 +28,7 @@ async def store() -> AsyncIterator[ChargeStore]:
     first = next(month.bodies(0))
     rid = first["rid"].replace(CPU, "energy.used_mj")
     energy = first | {"rid": rid, "meter": "energy.used_mj", "quantity": 1_800_000_000}
-    void = records.void(next(month.leaves("eu")), n=1, reason="stalled")
+    void = void_record(next(month.leaves("eu")), n=1, reason="stalled")
     packages = (Package(id="p", unit="EUR", amount=3 * 10**9),)
     issuer = replace(month.issuer, account_of=lambda id_: BillingAccount(id=id_, packages=packages))
     store = await open_charge_store("memory:")

@@ -18,7 +18,7 @@ class MessageStormChecker(Checker):
     def __init__(self) -> None:
         super().__init__()
         self._second = 0
-        self._counts: dict[tuple[str, str, type, str], int] = {}
+        self._counts: dict[tuple[str, str, type, str, int], int] = {}
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -31,7 +31,8 @@ class MessageStormChecker(Checker):
         if entry.at_ms // 1_000 != self._second:
             self._second = entry.at_ms // 1_000
             self._counts.clear()
-        key = (entry.source, entry.target, type(entry.message), task)
+        sample = getattr(entry.message, "interval", 0)  # A backlog of samples is not a loop.
+        key = (entry.source, entry.target, type(entry.message), task, sample)
         count = self._counts[key] = self._counts.get(key, 0) + 1
         if count == MAX_PER_SECOND:
             text = f"{entry.source} sent {entry.target} {count} messages about {task} in 1 s"

@@ -63,7 +63,8 @@ _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "re
 
 def plan_of(seed: int) -> Plan:
     """Return the plan that the command line runs for a seed. Every fifth has faulty parties."""
-    return generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed)
+    plan = generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed)
+    return replace(plan, sample_ms=1_000) if seed % 2 else plan
 
 
 def generate_plan(seed: int) -> Plan:

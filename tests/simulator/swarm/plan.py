@@ -123,6 +123,8 @@ class Plan:
     faulty: FaultyParties | None = None
     safety_ms: int = 60_000
     liveness_ms: int = 900_000
+    sample_ms: int = 60_000
+    """The length of a usage sample. Short ones let short runs sum several into one record."""
 
     @property
     def federations(self) -> tuple[str, ...]:

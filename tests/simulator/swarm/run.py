@@ -3,6 +3,7 @@
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from unittest.mock import patch
 
 from intertie.base.garbage_collection import reduced_frequency
 from intertie.model.task import Task
@@ -58,6 +59,14 @@ class Result:
 @reduced_frequency()
 def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Result:
     """Run a plan to its end or to the first violation. `watch` receives each history entry."""
+    with (
+        patch("edge_agent.domain.usage.INTERVAL_MS", plan.sample_ms),
+        patch("intertie.billing.metering.intervals.INTERVAL_MS", plan.sample_ms),
+    ):
+        return _simulate(plan, watch)
+
+
+def _simulate(plan: Plan, watch: Callable[[Entry], None] | None) -> Result:
     transitions = TransitionCoverage()
     selected = all_checkers(FEDERATION, KILL_MS)
     if plan.faulty is not None:

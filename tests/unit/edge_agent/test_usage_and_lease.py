@@ -129,6 +129,17 @@ def test_acks_advance_sample_window(agent: CoreHarness) -> None:
     assert [m.interval for m in more if isinstance(m, UsageSample)] == list(range(65, 75))
 
 
+@pytest.mark.parametrize(("minutes", "is_resent"), [(19, False), (20, True)])
+def test_samples_are_resent_only_when_a_record_is_overdue(
+    agent: CoreHarness, minutes: int, is_resent: bool
+) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    agent.clock.advance(minutes * 60)
+    measured(agent, command)
+    assert any(isinstance(m, UsageSample) for m in agent.tick(10)) == is_resent
+
+
 def test_acknowledged_samples_are_erased(agent: CoreHarness) -> None:
     command = agent.start()
     agent.report_running(command)

@@ -21,7 +21,7 @@ from intertie.billing.metering.intervals import (
 from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.states import FailureClass, Outcome, Party
-from tests.support.metering import LogBuilder
+from tests.support.metering import LogBuilder, period_close_record, void_record
 
 HOUR = 3_600_000
 SEAL: dict[str, Any] = {"seq": 0, "recorded_ms": 1, "salt": "0" * 32}
@@ -52,8 +52,8 @@ def bodies(builder: LogBuilder) -> dict[str, records.Body]:
             verdict="yes",
         ),
         records.adjustment(leaf, n=1, quantity=-7, reason="clock stepped"),
-        records.void(leaf, n=1, reason="metered twice"),
-        records.period_close("r1", payer="acme", month="2026-11", sums={}, record_count=0),
+        void_record(leaf, n=1, reason="metered twice"),
+        period_close_record("r1", payer="acme", month="2026-11", sums={}, record_count=0),
         records.key_rotation("r1", 1, old_vkey="a", new_vkey="b"),
         records.heartbeat("r1", 1),
     ]
@@ -173,7 +173,7 @@ def test_period_sums_are_decimal_strings_of_known_meters(bodies: dict[str, recor
 
 
 def test_sums_beyond_2_53_can_be_closed() -> None:
-    body = records.period_close(
+    body = period_close_record(
         "r1", payer="acme", month="2026-11", sums={"cpu.held_core_ms": 2**70}, record_count=9
     )
     assert body["sums"] == [str(2**70)]
@@ -313,4 +313,4 @@ def test_only_usage_is_corrected(bodies: dict[str, records.Body]) -> None:
         records.adjustment(leaf, n=1, quantity=1, reason="x")
     builder = LogBuilder()
     usage = records.seal(builder.usage(quantity=9), **SEAL)
-    assert records.void(usage, n=1, reason="x")["quantity"] == -9
+    assert void_record(usage, n=1, reason="x")["quantity"] == -9

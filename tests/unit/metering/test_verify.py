@@ -26,7 +26,7 @@ from intertie.billing.metering.verify import (
     verify_log,
 )
 from intertie.errors import IntertieError
-from tests.support.metering import LogBuilder
+from tests.support.metering import LogBuilder, period_close_record, void_record
 from tests.support.properties import examples
 
 NOON = 1_796_036_400_000
@@ -53,7 +53,7 @@ def error_codes(report: VerificationReport) -> list[tuple[ErrorCode, int | None]
 def test_valid_log_passes_and_advances_the_cursor(builder: LogBuilder) -> None:
     builder.append(*(builder.usage(n) for n in range(1, 30)), records.heartbeat("r1", 1))
     builder.append(records.adjustment(builder.leaves[3], n=1, quantity=-7, reason="step"))
-    builder.append(records.void(builder.leaves[4], n=1, reason="twice"))
+    builder.append(void_record(builder.leaves[4], n=1, reason="twice"))
     report = verify(builder)
     assert report.findings == ()
     assert report.ok
@@ -292,7 +292,7 @@ def test_over_grant_when_only_the_correction_is_read(builder: LogBuilder) -> Non
 def test_voiding_previously_read_usage_passes(builder: LogBuilder) -> None:
     builder.append(builder.usage(1))
     seen = verify(builder).cursor
-    builder.append(records.void(builder.leaves[0], n=1, reason="x"))
+    builder.append(void_record(builder.leaves[0], n=1, reason="x"))
     assert verify(builder, cursor=seen, leaves=builder.leaves[1:]).ok
 
 
@@ -302,7 +302,7 @@ def test_native_and_informational_corrections_need_no_grant(builder: LogBuilder)
         builder.usage(2, meter="cpu.used_core_ms", grant_sha256=""),
     )
     for seq in (0, 1):
-        builder.append(records.void(builder.leaves[seq], n=1, reason="x"))
+        builder.append(void_record(builder.leaves[seq], n=1, reason="x"))
     assert verify(builder).ok
 
 
@@ -345,7 +345,7 @@ def test_bad_adjustment_when_target_does_not_match(builder: LogBuilder) -> None:
     ]:
         n = len(builder.leaves)
         builder.forge(good | {"rid": f"{builder.usage(1)['rid']}/adj/{n}"} | changes)
-    half = records.void(builder.leaves[1], n=1, reason="x") | {"quantity": -9}
+    half = void_record(builder.leaves[1], n=1, reason="x") | {"quantity": -9}
     builder.forge(half)
     report = verify(builder)
     bad = [(ErrorCode.BAD_ADJUSTMENT, seq) for seq in range(5, 13)]
@@ -401,7 +401,7 @@ def test_late_when_usage_is_recorded_days_after(builder: LogBuilder) -> None:
 
 
 def test_usage_for_a_closed_month_is_late(builder: LogBuilder) -> None:
-    close = records.period_close("r1", payer="acme", month="2026-11", sums={}, record_count=0)
+    close = period_close_record("r1", payer="acme", month="2026-11", sums={}, record_count=0)
     builder.append(builder.usage(1), close)
     builder.append(builder.usage(2), builder.usage(3, payer="r1", grant_sha256=""))
     assert error_codes(verify(builder)) == [(ErrorCode.LATE, 2)]

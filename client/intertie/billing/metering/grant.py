@@ -81,6 +81,7 @@ class Grant:
             means no limit.
         terms: Select the rates of the tariff.
         nodes: The number of ranks.
+        price_minutes: The minutes past a UTC hour at which a price can change. Records end there.
     """
 
     task: str
@@ -97,6 +98,7 @@ class Grant:
     budget_ms: int = 0
     terms: RateTerms = DEFAULT_TERMS
     nodes: int = 1
+    price_minutes: tuple[int, ...] = ()
 
     def encode(self) -> bytes:
         """Encode the grant as canonical JSON."""
@@ -104,6 +106,8 @@ class Grant:
         optional: dict[str, Any] = {"nodes": self.nodes} if self.nodes != 1 else {}
         if self.terms != DEFAULT_TERMS:
             optional["terms"] = msgspec.json.decode(msgspec.json.encode(self.terms))
+        if self.price_minutes:
+            optional["price_minutes"] = list(self.price_minutes)
         return canonical.encode(
             optional
             | {
@@ -210,6 +214,7 @@ def parse_grant(data: bytes) -> Grant:
                 raise _invalid(f"grant: {name}: expected {kind.__name__}, got {fields[name]!r}")
         if "terms" in fields:
             fields["terms"] = msgspec.convert(fields["terms"], RateTerms)
+        fields["price_minutes"] = msgspec.convert(fields.get("price_minutes", ()), tuple[int, ...])
         grant = Grant(**fields)
         if type(grant.nodes) is not int or grant.nodes < 1:
             raise _invalid(f"grant: nodes: expected a count, got {grant.nodes!r}")

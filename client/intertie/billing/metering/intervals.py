@@ -1,4 +1,4 @@
-"""Splits run time into metering intervals, and into useful and lost time.
+"""Splits run time into the intervals of samples, and into useful and lost time.
 
 Intervals are half-open, in UTC milliseconds, and split at every UTC minute. They therefore never
 cross an hour or exceed 60 s, and they do not depend on how often a run is sampled.
@@ -12,6 +12,8 @@ from intertie.model.days import day_of
 from intertie.model.states import Outcome, Party
 
 INTERVAL_MS = 60_000
+RECORD_MINUTES = 20
+"""A usage record sums at most this many samples of a minute. It divides an hour."""
 
 
 def split_intervals(start_ms: int, end_ms: int) -> list[tuple[int, int]]:

@@ -63,6 +63,7 @@ def usage(
     isolation: str = "",
     class_: str = "",
     grid_mg_per_kwh: int | None = None,
+    last_sample: int = 0,
 ) -> Body:
     """Build a usage record: the quantity of one meter in one interval."""
     rid = usage_rid(key.task, key.run, key.rank, interval, meter)
@@ -72,6 +73,7 @@ def usage(
         "hardware": "simulated" if is_simulated else "",
         "isolation": isolation,
         "class": class_,
+        "last_sample": 0 if last_sample == interval else last_sample,
     }
     return _validated(
         _run_fields("usage", key, rid)
@@ -143,15 +145,17 @@ def placement(
 def adjustment(original: bytes, *, n: int, quantity: int, reason: str) -> Body:
     """Build correction number `n` of a usage leaf. `quantity` is the change and may be negative."""
     assert n > 0, "corrections are numbered from 1"
-    return _correction(original, "adjustment", f"adj/{n}", quantity, reason)
-
-
-def void(original: bytes, *, n: int, reason: str) -> Body:
-    """Build correction number `n` of a usage leaf, cancelling its whole quantity."""
-    assert n > 0, "corrections are numbered from 1"
-    quantity = canonical.parse(original)["quantity"]
-    assert type(quantity) is int, "the quantity of a usage record is an integer"
-    return _correction(original, "void", f"void/{n}", -quantity, reason)
+    target: Body = dict(parse_record(original))
+    assert target["kind"] == "usage", "only usage is corrected"
+    leaf = sha256(b"\x00" + original).hexdigest()
+    body = unsealed(target) | {
+        "kind": "adjustment",
+        "rid": f"{target['rid']}/adj/{n}",
+        "quantity": quantity,
+        "adjusts": {"seq": target["seq"], "leaf_hash": leaf},
+        "reason": reason,
+    }
+    return _validated(body)
 
 
 def heartbeat(region: str, n: int) -> Body:
@@ -166,22 +170,6 @@ def key_rotation(region: str, n: int, *, old_vkey: str, new_vkey: str) -> Body:
     assert old_vkey != new_vkey, "a rotation changes the key"
     keys = {"old_vkey": old_vkey, "new_vkey": new_vkey}
     return _validated(_base_fields("key_rotation", region, f"key_rotation/{n}") | keys)
-
-
-def period_close(
-    region: str, *, payer: str, month: str, sums: Mapping[str, int], record_count: int
-) -> Body:
-    """Build a record that closes a payer's month (`YYYY-MM`). Later usage for it counts as late."""
-    assert record_count >= 0, f"{record_count} records"
-    meters = sorted(sums)
-    fields = {
-        "payer": payer,
-        "month": month,
-        "meters": meters,
-        "sums": [str(sums[meter]) for meter in meters],  # strings, since sums may exceed 2^53
-        "record_count": record_count,
-    }
-    return _validated(_base_fields("period_close", region, f"{payer}/{month}") | fields)
 
 
 def pending_bytes(body: Body) -> bytes:
@@ -224,20 +212,6 @@ def parse_record(leaf: bytes) -> canonical.Object:
     record = canonical.parse(leaf)
     schema.check(record)
     return record
-
-
-def _correction(original: bytes, kind: str, suffix: str, quantity: int, reason: str) -> Body:
-    target: Body = dict(parse_record(original))
-    assert target["kind"] == "usage", "only usage is corrected"
-    leaf = sha256(b"\x00" + original).hexdigest()
-    body = unsealed(target) | {
-        "kind": kind,
-        "rid": f"{target['rid']}/{suffix}",
-        "quantity": quantity,
-        "adjusts": {"seq": target["seq"], "leaf_hash": leaf},
-        "reason": reason,
-    }
-    return _validated(body)
 
 
 def _base_fields(kind: str, region: str, rid: str) -> Body:

@@ -83,6 +83,7 @@ COUNTS = frozenset(
         "uncredited_ms",
         "share",
         "grid_mg_per_kwh",
+        "last_sample",
         "first_seq",
         "last_seq",
         "record_count",
@@ -96,7 +97,7 @@ _RUN = frozenset(["project", "payer", "principal", "task", "run", "rank", "node"
 _SPAN_MS = frozenset(["start_ms", "end_ms", "boot_ms"])
 _USAGE_EXTRA = frozenset(
     ["grant_sha256", "evidence_sha256", "model", "hardware", "isolation", "class"]
-)
+) | {"grid_mg_per_kwh", "last_sample"}
 
 REQUIRED: Mapping[str, frozenset[str]] = {
     "usage": _COMMON | _RUN | _SPAN_MS | {"meter", "quantity"},
@@ -112,7 +113,7 @@ REQUIRED: Mapping[str, frozenset[str]] = {
     "heartbeat": _COMMON,
 }
 OPTIONAL: Mapping[str, frozenset[str]] = {
-    "usage": _USAGE_EXTRA | {"grid_mg_per_kwh"},
+    "usage": _USAGE_EXTRA,
     "run_end": frozenset({"failure_class", "checkpoint", "grant_sha256", "evidence_sha256", *SPAN})
     | {"hardware_ms", "mismatch_ms", "lost_end_ms", "unbilled_ms", "uncredited_ms"}
     | {"model", "share", "staging_ms"},

@@ -63,6 +63,12 @@ class Schedule(Value, frozen=True, kw_only=True):
         """Return the period that the local clock shows at an instant."""
         return self._locate(utc_ms)[0]
 
+    def change_minutes(self) -> tuple[int, ...]:
+        """Return the minutes past a UTC hour, from 1 to 59, at which the period can change."""
+        minutes = {(start - offset) % 60 for offset in set(self.offsets) for start in self.starts}
+        minutes |= {change_ms // MINUTE_MS % 60 for change_ms in self.changes_ms}
+        return tuple(sorted(minutes - {0}))
+
     def split(self, start_ms: int, end_ms: int) -> Iterator[tuple[int, int, int]]:
         """Cut [start_ms, end_ms) into parts of one period. Yield (start_ms, end_ms, period)."""
         while start_ms < end_ms:

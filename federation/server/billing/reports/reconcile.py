@@ -16,7 +16,7 @@ from intertie.billing.charges.usage import GrantState
 from intertie.billing.metering.audit.reader import RecordReader
 from intertie.billing.metering.audit.runs import STEP_MS
 from intertie.billing.metering.errors import MeteringError
-from intertie.billing.metering.intervals import month_of
+from intertie.billing.metering.intervals import INTERVAL_MS, RECORD_MINUTES, month_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.verify import region_of
 from intertie.billing.pricing.charges import Charge, ChargeKind
@@ -29,8 +29,8 @@ from intertie.model.task import Run, Task
 DIFFERENCES = columns_of(text="reason region payer task detail")
 IN_FLIGHT_MS = 60_000
 """The usage of a run that ended this recently may not be cosigned yet."""
-_UNSENT_MS = 60_000 + IN_FLIGHT_MS
-"""The usage that a lost region can take along: the current minute, and what was in flight."""
+_UNSENT_MS = RECORD_MINUTES * INTERVAL_MS + IN_FLIGHT_MS
+"""The usage that a lost region can take along: the open interval, and what was in flight."""
 _BILLABLE = frozenset(name for name, meter in METERS.items() if meter.billable)
 _TASK_PAGE = 200
 

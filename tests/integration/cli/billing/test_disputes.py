@@ -14,7 +14,6 @@ import pytest
 from federation.adapters.restore.new_generation import start_generation
 from federation.server import notifications
 from intertie.base.clock import SystemClock
-from intertie.billing.metering import records
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.pricing.invoice import Invoice
 from intertie.errors import IntertieError
@@ -23,6 +22,7 @@ from serverlib.store.open import open_store
 from tests.support.billed_month import BILLING, BilledMonth, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
 from tests.support.inboxes import open_inboxes
+from tests.support.metering import void_record
 from tests.support.schemas import assert_follows_schema
 from tests.support.waiting import eventually
 
@@ -146,7 +146,7 @@ def test_reconcile_reports_a_charge_that_is_voided_a_month_after_its_credit(
     billed.harness.ok("bill", "credit", task, "--reason=slow", identity=BILLING)
     billed.close_month()
     leaves = list(month.leaves("eu"))
-    month.tamper = lambda _, bodies: [*bodies, records.void(leaves[0], n=1, reason="stalled")]
+    month.tamper = lambda _, bodies: [*bodies, void_record(leaves[0], n=1, reason="stalled")]
 
     async def publish() -> None:
         await month.publish("eu", billed.scheduler("eu"), len(leaves))
@@ -220,7 +220,7 @@ def test_lost_documents_are_imported_and_nothing_is_billed_twice(
         return [str(tmp_path / number) for number in numbers]
 
     async def publish_corrections(count: int) -> None:
-        voids = [records.void(leaves[2 * n], n=1, reason="stalled") for n in range(count)]
+        voids = [void_record(leaves[2 * n], n=1, reason="stalled") for n in range(count)]
         month.tamper = lambda region, bodies: [*bodies, *voids] if region == "eu" else bodies
         await month.publish("eu", billed.scheduler("eu"), len(leaves))
 

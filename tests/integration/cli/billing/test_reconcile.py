@@ -75,8 +75,8 @@ def test_a_lost_run_may_lack_only_its_last_usage(
     tmp_path: Path, background: BackgroundLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def lost_run(**fields: Any) -> Run:
-        """The federation saw six of its seven minutes."""
-        fields |= {"outcome": Outcome.LOST, "useful_ms": 360_000}
+        """The federation saw 26 minutes, of which 21 may be missing."""
+        fields |= {"outcome": Outcome.LOST, "useful_ms": 26 * 60_000}
         return Run(**fields, seen_ms=fields["ended_ms"] - 60_000)
 
     monkeypatch.setattr("tests.support.billed_month.Run", lost_run)

@@ -1,9 +1,11 @@
 """I8: usage is recorded exactly once.
 
 The intervals of a run never overlap, no node reports more usage than its capacity allows, each
-record is written once, and every ended run has exactly one end record.
+record is written once, and every ended run has exactly one end record. By then, the
+records cover all of the samples that the region has stored.
 """
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -39,6 +41,9 @@ class UsageChecker(Checker):
         self._until: dict[tuple[str, str, str], int] = {}
         self._totals: dict[tuple[str, str], int] = {}
         self._end_record_counts: dict[str, int] = {}
+        self._intervals: set[str] = set()
+        self._recorded_ms = Counter[tuple[str, str]]()
+        self._sampled_ms: dict[str, dict[str, int]] = {}
         self._closed: dict[str, RegionRun] = {}
 
     @property
@@ -56,6 +61,9 @@ class UsageChecker(Checker):
         lost = {key for kind, key, _ in entry.rows if kind == "pending"}
         surviving = {rid: body for rid, body in self._records.items() if rid not in lost}
         self._records, self._until, self._totals, self._end_record_counts = {}, {}, {}, {}
+        self._intervals.clear()
+        self._recorded_ms.clear()
+        self._sampled_ms.clear()
         for rid, body in surviving.items():
             self._check_record(entry.at_ms, rid, body)
         self._logged = {
@@ -71,7 +79,13 @@ class UsageChecker(Checker):
                 self._check_record(entry.at_ms, key, msgspec.json.decode(value))
             elif kind == "run" and isinstance(value, RegionRun) and not value.is_live:
                 self._closed[key] = value  # Each rank has its own row and end record.
+            elif kind == "run" and isinstance(value, RegionRun) and value.placement.usage.is_open:
+                sampled_ms = value.placement.run_ms - value.placement.overhead_ms
+                self._sampled_ms.setdefault(key, {})[str(value.token)] = sampled_ms
         for key in self._closed:
+            for token, sampled_ms in self._sampled_ms.pop(key, {}).items():
+                if self._recorded_ms[key, token] < sampled_ms:
+                    self.fail("I8", entry.at_ms, f"{key} has unrecorded samples of {token}")
             if self._end_record_counts.get(key, 0) != 1:
                 text = f"{key} has ended with {self._end_record_counts.get(key, 0)} end records"
                 self.fail("I8", entry.at_ms, text)
@@ -85,6 +99,11 @@ class UsageChecker(Checker):
         before = self._records.setdefault(rid, body)
         if before is not body and before != body:
             self.fail("I8", at_ms, f"{rid} was written twice with different content")
+        if body["kind"] == "usage" and (interval := rid.rpartition("/")[0]) not in self._intervals:
+            self._intervals.add(interval)
+            self._recorded_ms[_run_key(body), body["run"]] += body["boot_ms"]
+            if "last_sample" in body:
+                self.occurrences["summed usage"] += 1
         match body["kind"]:
             case "usage" if ".held_" in body["meter"]:
                 self._check_usage(at_ms, rid, body)

@@ -104,3 +104,12 @@ def test_carbon_objective_prefers_the_greenest_region_with_a_factor(harness: Cor
         _publish(harness, region, grid_g_per_kwh=factor)
     harness.submit(_spec(Objective.CARBON, 48))
     assert [each.task.region for each in _assignments(harness)] == ["hydro"]
+
+
+def test_a_grant_names_the_utc_minutes_at_which_its_price_can_change(harness: CoreHarness) -> None:
+    harness.connect("eu")
+    periods = {"peak": "08:07-20:00", "low": "otherwise"}
+    _publish(harness, "eu", time_zone="Asia/Kathmandu", periods=periods, **CHEAP_LATER)
+    harness.submit(make_spec())
+    (assignment,) = harness.place("eu")
+    assert parse_grant(assignment.grant).price_minutes == (15, 22)

@@ -1,6 +1,5 @@
 """After a restore, no run starts or ends twice, and live runs continue."""
 
-import json
 from typing import Any
 
 import pytest
@@ -17,6 +16,7 @@ from regional.domain.restore.replay import LogReplay
 from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import RESTORED, SINGLETON_KEY
 from tests.support.regional import (
+    Backup,
     Region,
     gpu_spec,
     gpus,
@@ -26,37 +26,6 @@ from tests.support.regional import (
 
 MARK = (RESTORED, SINGLETON_KEY)
 NATIVE = "projects/eu/tasks/03-01890000-0000-7000-8000-0000000000ff"
-
-
-class Backup:
-    """A backup of a region's rows."""
-
-    def __init__(self, region: Region) -> None:
-        self.region = region
-        self.rows = dict(region.rows)
-
-    def restore(self) -> list[dict[str, Any]]:
-        """Restart the region from the backup, and return the usage records that it lacks."""
-        region = self.region
-        pending = {key: region.row(bytes, *key) for key in region.rows if key[0] == "pending"}
-        records = [json.loads(pending[key]) for key in pending if key not in self.rows]
-        region.rows = {**self.rows, MARK: RestoreMarker()}
-        region.restart()
-        return records
-
-    def replay(self, records: list[dict[str, Any]]) -> list[object]:
-        """Replay these log records."""
-        replay = LogReplay(self.region.core.runs.values())
-        for record in records:
-            replay.add(record)
-        out: list[object] = self.region.handle(
-            LogReplayed(
-                correlation_id=1,
-                known_runs=replay.known_runs(),
-                metered_until_ms=replay.metered_until_ms,
-            )
-        )
-        return out
 
 
 @pytest.fixture
@@ -114,6 +83,7 @@ def test_live_run_continues_with_billing_from_the_log(waiting: tuple[Region, str
     backup.replay(records)
     out = region.connect_federation() + region.attach("n2", runs=[start])
     assert not sent(out, StopRun)
+    region.sample("n2", start, 2)  # It was not recorded, so the node still has it.
     run = region.run(task)
     assert (run.node, run.token, run.placement.intervals, run.billing.billed) == (
         "n2",

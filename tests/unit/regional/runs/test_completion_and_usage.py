@@ -97,7 +97,7 @@ def test_samples_are_metered_once_and_in_order(running: tuple[Region, str, Start
     assert region.records("usage") == before
     assert sent(region.sample("n1", start, 3), AckUsage) == []
     assert region.records("usage") == before
-    assert sent(region.sample("n1", start, 2), AckUsage)
+    assert sent(region.sample("n1", start, 2, final=True), AckUsage)
     assert len(region.records("usage")) == 2 * len(before)
 
 

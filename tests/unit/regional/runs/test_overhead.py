@@ -16,8 +16,8 @@ from intertie.model.token import Epoch
 from intertie.rules.failure.recovery import plan_recovery
 from regional.domain.events import CreateNative
 from serverlib.runtime.effects import Tick
-from tests.support.regional import Region, move_spec, sent
-from tests.unit.regional.restore.test_restore import NATIVE, Backup
+from tests.support.regional import Backup, Region, move_spec, sent
+from tests.unit.regional.restore.test_restore import NATIVE
 
 
 def wait(region: Region, seconds: int, nodes: Sequence[str] = ("n1",)) -> list[object]:
