@@ -863,7 +863,7 @@ class Application:
         cache.discard(message.digests)
         if self._snapshots is not None:
             self._snapshots.discard(message.tasks)
-        self.directory_cache.discard(message.digests, message.tasks)
+        self.directory_cache.discard((*message.digests, *message.tasks))
         if self._compaction is None or self._compaction.done():
             self._compaction = asyncio.create_task(compact())
 

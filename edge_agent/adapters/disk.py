@@ -35,6 +35,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
 from intertie.model.telemetry import DiskProblem
 
+_MIN_CACHE_GROWTH = 1.25
 _INTERVAL_S = 1.0
 _USAGE_INTERVAL_S = 5.0
 _BLAME_INTERVAL_S = 30.0
@@ -146,7 +147,9 @@ class DiskMonitor:
             else:
                 self._checks_without_journal = 0
             reading = await self.check()
-            if self.trees.grow_capacity(reading.free.size):
+            capacity = min(self.trees.max_bytes, self.trees.used_bytes() + reading.free.size)
+            if capacity > self.trees.capacity_bytes * _MIN_CACHE_GROWTH:
+                self.trees.capacity_bytes = capacity
                 on_cache_growth()
 
     async def explain_failure(self, key: RunKey) -> DiskProblem | None:
@@ -167,7 +170,8 @@ class DiskMonitor:
             )
             self.trees.reserve_bytes = before.reserve.size
             reading = await self._shrink_caches(before, min(promised, _MAX_HEADROOM_BYTES))
-            evictable = self.blobs.evictable_bytes() + self.trees.evictable_bytes()
+            evictable = self.trees.used_bytes() - self.trees.pinned_bytes()
+            evictable += self.blobs.evictable_bytes()
             self.capacity_bytes = reading.capacity_bytes(used + evictable)
             self._update_available(reading, used + self.blobs.bytes + self.trees.used_bytes())
             shortage = before.problem if before.is_exhausted else reading.problem
@@ -227,8 +231,9 @@ class DiskMonitor:
 
     async def _shrink_caches(self, reading: DiskReading, headroom_bytes: int) -> DiskReading:
         try:
+            self.trees.discard()  # The last run of a stale entry may have ended.
             while reading.is_writable and (reading.problem or reading.spare.size < headroom_bytes):
-                if not (self.blobs.evict_oldest() or await self.trees.evict_oldest()):
+                if not (self.blobs.evict_oldest() or await self.trees.evict()):
                     break
                 reading = await self._read()
         except OSError as exc:

@@ -20,7 +20,7 @@ from edge_agent.data.volumes import PathMonitor
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import INSIDE
-from edge_agent.run_files.directory_cache import NEEDED_BYTES, DirectoryCache, cache_full_error
+from edge_agent.run_files.directory_cache import NEEDED_BYTES, DirectoryCache, DirectorySpec
 from edge_agent.run_files.files import FileStager, space_needed
 from edge_agent.run_files.steps import BucketMount, Mount, Prepared, StagingContext
 from edge_agent.sandbox.runtime import NO_NETWORK
@@ -132,7 +132,7 @@ class InputStep:
             return await self._cached(run, field, item)
         except IntertieError as exc:
             size = int(exc.metadata.get(NEEDED_BYTES, 0))
-            space = max(0, self._cache.capacity_bytes - self._cache.pinned_bytes(run))
+            space = max(0, self._cache.capacity_bytes - self._cache.pinned_bytes(run.command))
             if size <= space or not item.uri.startswith(inputs.S3):
                 raise
         raise error(
@@ -175,28 +175,30 @@ class InputStep:
     async def _unpack(self, run: StagingContext, field: str, item: DataItem) -> Path:
         digest = inputs.digest_of(item)
         refs = item.files or [FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)]
+        identity = [item.uri, *(ref.sha256 for ref in refs)]
+        spec = DirectorySpec(field, identity, family=["uploads"], owner=digest)
 
         async def download(sha256: str, size: int, path: Path) -> None:
-            earlier = self._cache.unpacked_uploads()
+            earlier = self._cache.list_family(run.command.task, spec.family)
             if not await asyncio.to_thread(recover_blob, earlier, sha256, size, path):
                 await self._download(sha256, size, path)
 
         async def build(target: Path) -> None:
+            await self._cache.reserve(target, item.size, item.size)
             (target / TREE).mkdir()
             with FileStager(
                 self._blobs, download, field, run.progress, run.command.is_preparation
             ) as files:
-                await self._write(field, files, target, await files.expand(refs), below=TREE)
+                await self._write(files, target, await files.expand(refs), below=TREE)
                 await asyncio.to_thread(write_index, target, refs, self._blobs)
 
-        identity = [item.uri, *(ref.sha256 for ref in refs)]
-        entry = await self._cache.get(run, field, identity, build, size=item.size, blob=digest)
-        return entry / TREE
+        return await self._cache.get(run, spec, build) / TREE
 
     async def _task_output(self, run: StagingContext, field: str, item: DataItem) -> Path:
         """The outputs of a task that has succeeded never change, so the URI identifies them."""
 
         async def build(target: Path) -> None:
+            await self._cache.reserve(target, item.size, item.size)
             entries, bundles, chunk_lists = await self._list_files(run, field, item.uri)
             with FileStager(
                 self._blobs, self._download, field, run.progress, run.command.is_preparation
@@ -207,25 +209,18 @@ class InputStep:
                     data = await self._region.get(digest, MAX_BYTES)
                     manifest = await asyncio.to_thread(decode_manifest, data)
                     files.use_chunks(manifest.chunks, self._region.read_chunk)
-                await self._write(field, files, target, entries)
+                await self._write(files, target, entries)
             if (target / INPUT_ROOT).is_symlink():
                 raise error(Reason.INVALID_FIELD, f"{field}: the input is a symbolic link.")
 
-        return await self._cache.get(run, field, [item.uri], build, size=item.size) / INPUT_ROOT
+        return await self._cache.get(run, DirectorySpec(field, [item.uri]), build) / INPUT_ROOT
 
     async def _write(
-        self,
-        field: str,
-        files: FileStager,
-        target: Path,
-        entries: Sequence[FileRef],
-        below: str = "",
+        self, files: FileStager, target: Path, entries: Sequence[FileRef], below: str = ""
     ) -> None:
         """Write entries into the cache, readable by every run's user."""
         entries = [changed(e, mode=0o555 if e.mode & 0o100 else inputs.READ_ONLY) for e in entries]
-        size, available = tree_size(entries), self._cache.available_bytes(target)
-        if size > available:
-            raise cache_full_error(field, size, available)
+        available = await self._cache.reserve(target, tree_size(entries), 0)
         await files.write(target / below, entries, None, available, read_only=True)
         await asyncio.to_thread(make_searchable, target)
         if self._has_sandbox:  # An overlay shows these modes, with the run's user as the owner.

@@ -22,7 +22,7 @@ from edge_agent.data.jobs import SINGLE_FILE, Download, Resolve, SourceVersion
 from edge_agent.data.listing import FILES, read_listing, write_listing
 from edge_agent.data.site_cache import SiteInput, SiteInputName
 from edge_agent.data.transfers import Transfers, transfer_variables
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.software.limits import with_size_limit
@@ -174,14 +174,13 @@ class RemoteInputs:
         return request.version
 
     async def _get(self, request: _Request, version_id: str) -> Path:
-        root = await self._cache.get(
-            request.run,
+        spec = DirectorySpec(
             request.field,
             [request.source.key, version_id],
-            partial(self._build, request),
-            resume=request.version is None or bool(request.version.id),
-            family=request.source.family,
+            family=[request.source.family],
+            is_resumable=request.version is None or bool(request.version.id),
         )
+        root = await self._cache.get(request.run, spec, partial(self._build, request))
         seal = await asyncio.to_thread(InputTree(root, None).read_seal)
         if seal is None:
             raise OSError(errno.EIO, "an entry of its cache cannot be read")
@@ -205,14 +204,14 @@ class RemoteInputs:
         if version.id:
             await self._link_other_versions(request, tree)
         missing = await asyncio.to_thread(tree.missing_bytes)
-        await self._cache.reserve(request.field, root, version.size, missing)
+        limit = await self._cache.reserve(root, version.size, missing)
         # Parts need sizes. Where the origin states none, only a pinned version's listing has them.
         is_shared = bool(version.id and (version.size or request.source.is_pinned))
         sealed = None
         try:
             if is_shared and (missing or not version.size):
                 await site.restore(version, request.field, request.run.progress)
-            await site.keep_claim(self._download(request, version, root, site))
+            await site.keep_claim(self._download(request, version, root, site, limit))
             sealed = await asyncio.to_thread(tree.seal, request.source.key, version)
         finally:
             if is_shared:
@@ -222,15 +221,16 @@ class RemoteInputs:
 
     async def _link_other_versions(self, request: _Request, tree: InputTree) -> None:
         source = request.source
-        for root in self._cache.other_versions(tree.root)[:_MAX_OTHER_VERSIONS]:
+        versions = self._cache.list_family(request.run.command.task, [source.family])
+        for root in [each for each in versions if each != tree.root][:_MAX_OTHER_VERSIONS]:
             await asyncio.to_thread(tree.link_from, root)
             seal = await asyncio.to_thread(InputTree(root, None).read_seal)
             is_same_uri = seal.source == source.key if seal else source.family == source.key
             if is_same_uri and not source.is_pinned:
-                self._cache.remove_if_unused(root)
+                await self._cache.evict(root)
 
     async def _download(
-        self, request: _Request, version: SourceVersion, root: Path, site: SiteInput
+        self, request: _Request, version: SourceVersion, root: Path, site: SiteInput, limit: int
     ) -> None:
         run, field = request.run, request.field
 
@@ -238,7 +238,6 @@ class RemoteInputs:
             site.report(latest.done_bytes)
             run.progress(latest)
 
-        limit = self._cache.available_bytes(root)
         job = Download(uri=request.uri, version=version.id, target=str(root), max_bytes=limit)
         # The helper counts only bytes. It sees neither directories nor other downloads.
         await with_size_limit(

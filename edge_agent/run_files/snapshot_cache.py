@@ -1,12 +1,13 @@
 """Keep the blobs of each task's latest snapshot on the node, so that a restore fetches only others.
 
-A task has one entry of the directory cache, with a file for each digest. Every read is verified,
-and whatever is missing or damaged comes from the region. So the entry needs no pin and no fsync.
+A task has one resumable draft in the directory cache, with a file for each digest. Every read is
+verified, and whatever is missing or damaged comes from the region. So it needs no pin or commit.
 """
 
 import asyncio
 import hashlib
 import os
+import shutil
 from collections.abc import Container, Mapping, Sequence
 from contextlib import aclosing, suppress
 from itertools import starmap
@@ -14,7 +15,7 @@ from pathlib import Path
 
 from edge_agent.run_files.blobs import RegionBlobs, UploadSource
 from edge_agent.run_files.chunks import ReadChunk
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
 from edge_agent.run_files.sources import Bytes
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.background import in_order
@@ -55,23 +56,34 @@ class SnapshotCache:
             await asyncio.to_thread(path.write_bytes, data)
         return data is not None
 
+    def _directory(self, task: str) -> tuple[Path | None, int]:
+        return next(iter(self._directories.list_family(task, [task]).items()), (None, 0))
+
+    async def _resize(self, command: StartRun, size: int) -> Path:
+        task = command.task
+        spec = DirectorySpec("checkpoint", [task], owner=task, is_private=True, is_resumable=True)
+        async with self._directories.write(command, spec) as (directory, _):
+            await self._directories.reserve(directory, size, 0)
+        return directory
+
     async def _read(self, task: str, sha256: str, size: int) -> bytes | None:
         if copying := self._copying.get(task):
             await asyncio.wait([copying])
-        directory, _ = self._directories.task_directory(task)
+        directory, _ = self._directory(task)
         if directory is None:
             return None
         return await asyncio.to_thread(_read_verified, directory / sha256, size)
 
     async def add(self, command: StartRun, blobs: Sequence[UploadSource]) -> None:
         """Cache as many of these blobs as fit. A failure only makes a later restore slower."""
-        directory, _ = self._directories.task_directory(command.task)
+        directory, _ = self._directory(command.task)
         missing = await asyncio.to_thread(_missing, directory, blobs)
         if not missing:
             return
-        _, size = self._directories.task_directory(command.task)
+        _, size = self._directory(command.task)
         # Leave the run its disk, and half of the rest to other runs and other cache entries.
-        max_bytes = self._directories.spare_bytes(command.disk - size) // 2
+        free = shutil.disk_usage(self._directories.root).free - command.disk + size
+        max_bytes = min(self._directories.max_bytes - self._directories.pinned_bytes(), free) // 2
         fitting = []
         for blob in missing:
             if size + blob.size + ENTRY_BYTES <= max_bytes:
@@ -80,7 +92,7 @@ class SnapshotCache:
         if not fitting:
             return
         try:
-            directory = self._directories.resize_task_directory(command, size)
+            directory = await self._resize(command, size)
             for blob in fitting:
                 await asyncio.to_thread(_write, directory, blob)
         except (IntertieError, OSError) as exc:
@@ -88,7 +100,7 @@ class SnapshotCache:
 
     async def missing(self, task: str, sizes: Mapping[str, int]) -> dict[str, int]:
         """Return the part of `sizes`, which is by digest, that is not cached."""
-        directory, _ = self._directories.task_directory(task)
+        directory, _ = self._directory(task)
         cached = set(await asyncio.to_thread(os.listdir, directory)) if directory else set()
         return {sha256: size for sha256, size in sizes.items() if sha256 not in cached}
 
@@ -104,7 +116,7 @@ class SnapshotCache:
         async with aclosing(in_order(starmap(fetch, sizes.items()), _PREFETCH_WINDOW)) as blobs:
             async for blob in blobs:
                 await self.add(command, [blob])
-                directory, _ = self._directories.task_directory(command.task)
+                directory, _ = self._directory(command.task)
                 if _missing(directory, [blob]):
                     raise error(Reason.CACHE_FULL, "checkpoint: the node's cache is full.")
 
@@ -129,12 +141,12 @@ class SnapshotCache:
     async def _replace(
         self, command: StartRun, digests: Container[str], blobs: Sequence[UploadSource]
     ) -> None:
-        directory, _ = self._directories.task_directory(command.task)
+        directory, _ = self._directory(command.task)
         if directory is not None:
             try:
                 size = await asyncio.to_thread(_prune, directory, digests)
                 directory.stat()  # The entry of a task that was deleted must not come back.
-                self._directories.resize_task_directory(command, size)
+                await self._resize(command, size)
             except (IntertieError, OSError) as exc:
                 _log.info("snapshot not cached", task=command.task, why=str(exc))
                 return

@@ -13,8 +13,8 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -26,8 +26,9 @@ import uv
 from edge_agent.domain.runtimes import ANY_MARKER
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.run_files.directories import INSIDE
-from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage, kernel_limit
+from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
 from edge_agent.run_files.steps import Image, Mount, StagingContext
+from edge_agent.run_files.tree_scan import kernel_limit, scan_tree
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
@@ -42,8 +43,9 @@ from edge_agent.software.planner import PlanRequest, PlanResult
 from intertie.base.programs import SYSTEM_PATH, program
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
-from intertie.errors import Reason, error, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.egress import EgressRule
+from intertie.model.names import project_of
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.site_network import PACKAGES
 from intertie.model.spec import Resources
@@ -153,6 +155,8 @@ class PythonBuilder:
         self._sandbox = sandbox
         self._cache = cache
         self._host_path = host_path
+        self._cache_users: dict[tuple[str, ...], PythonBuild] = {}
+        """The build that has each package cache, until its own entry is committed."""
 
     async def plan(self, run: StagingContext, request: PlanRequest) -> tuple[BuildPlan, PlanResult]:
         """Plan a build, or copy its files. See `planner.py`."""
@@ -169,8 +173,47 @@ class PythonBuilder:
             raise OSError(result.errno, os.strerror(result.errno or errno.EIO))
         return result.plan, result
 
-    async def fill(self, build: PythonBuild, entry: Path, base: Path | None = None) -> None:
-        """Build an environment into `entry`, or only the project layer for the one in `base`."""
+    async def get(self, build: PythonBuild, identity: list[str], base: Path | None = None) -> Path:
+        """Find or build an environment, or only the project layer for the one in `base`."""
+        command = build.run.command
+        # What a build without a network has written must not reach a build with one.
+        has_network = self._offline_servers(build) is None
+        user = (project_of(command.task), command.principal)
+        family = ("packages", *user, build.request.python.cache_key, str(has_network))
+        # Without a sandbox, Python itself adds bytecode to the environment.
+        is_checked = not self._sandbox.unavailable
+        spec = DirectorySpec("run.python", identity, family, command.task, is_checked=is_checked)
+        try:
+            return await self._cache.get(build.run, spec, partial(self._fill, build, family, base))
+        finally:
+            if self._cache_users.get(family) is build:
+                del self._cache_users[family]
+
+    @asynccontextmanager
+    async def _package_cache(
+        self, build: PythonBuild, family: tuple[str, ...], entry: Path
+    ) -> AsyncIterator[tuple[Path, int]]:
+        """Yield the user's package cache and its bytes. It is kept even if the build fails."""
+        spec = DirectorySpec("run.python", family, owner=build.run.command.task, is_private=True)
+        max_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
+        if self._cache_users.setdefault(family, build) is not build:
+            # Rather than wait for the other build, this one gets a cache that is not kept.
+            spec = replace(spec, identity=[str(entry)])
+            max_bytes = 0
+        async with self._cache.write(build.run.command, spec) as (draft, size):
+            try:
+                yield draft, size
+            except IntertieError as exc:
+                if exc.reason in (Reason.TOO_LARGE, Reason.CACHE_FULL):
+                    max_bytes = 0
+                raise
+            finally:
+                with suppress(IntertieError, OSError):  # The next build then has an empty cache.
+                    await self._cache.commit(draft, max_bytes)
+
+    async def _fill(
+        self, build: PythonBuild, family: tuple[str, ...], base: Path | None, entry: Path
+    ) -> None:
         run = build.run
         home = entry.with_name("home")
         # Without mounts, an editable package keeps the path of this copy, so the copy must stay.
@@ -186,11 +229,7 @@ class PythonBuilder:
             progress=BuildProgress(run.secrets.values()),
             activation=BuildReport.read(base).activation if base else None,
         )
-        # What a build without a network has written must not reach a build with one.
-        has_network = self._offline_servers(build) is None
-        key = ["packages", run.command.principal, build.request.python.cache_key, str(has_network)]
-        kept_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
-        async with self._cache.borrow(run, "run.python", key, kept_bytes, entry) as (kept, used):
+        async with self._package_cache(build, family, entry) as (kept, used):
             # A package that is copied is in both directories, so each may reach the limit.
             with kernel_limit(kept, entry, 2 * max_bytes), _cache_moved(kept, entry):
                 await self.plan(run, changed(build.request, source=str(source), home=str(home)))
@@ -207,11 +246,11 @@ class PythonBuilder:
 
         def measure() -> int:
             cache = job.entry / _CACHE
-            # After a successful build, `borrow` measures and bounds the cache.
+            # After a successful build, the commit measures and bounds the cache.
             has_succeeded = work.done() and not work.cancelled() and not work.exception()
-            added = 0 if has_succeeded else disk_usage(cache, used + max_bytes) - used
+            added = 0 if has_succeeded else scan_tree(cache, used + max_bytes).size - used
             # The entry's parent also has the build's /tmp and its changes to the image.
-            written = max(added, disk_usage(job.entry.parent, max_bytes, skip=str(cache)))
+            written = max(added, scan_tree(job.entry.parent, max_bytes, skip=str(cache)).size)
             run.progress(
                 StagingProgress(
                     ProgressStep.BUILDING, "run.python", written, detail=job.progress.text()

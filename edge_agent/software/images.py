@@ -21,7 +21,7 @@ import msgspec
 
 from edge_agent.devices.cdi import device_edits
 from edge_agent.domain.settings import ImageSettings
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
 from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox.layer_writer import WHITEOUT
@@ -96,14 +96,13 @@ class _Pull:
     run: StagingContext
     source: _Source
     description: ImageDescription
-    identities: list[tuple[str, ...]]
-    is_shared: bool
+    layers: list[DirectorySpec]
     has_owners: bool
     found: dict[int, tuple[Path, int]]
 
     @property
     def missing(self) -> list[int]:
-        return [index for index in range(len(self.identities)) if index not in self.found]
+        return [index for index in range(len(self.layers)) if index not in self.found]
 
     @property
     def cached_bytes(self) -> int:
@@ -154,32 +153,24 @@ class ImageStep:
         is_shared = scope != "project"
         describe = partial(self._describe, replace(source, image=image), manifest)
         identity = ("manifest", scope, str(image), digest_of(source.auth))
-        entry = await self._cache.get(
-            run, "run.image", identity, describe, shared=is_shared, sealed=True
-        )
+        spec = DirectorySpec("run.image", identity, is_shared=is_shared, is_sealed=True)
+        entry = await self._cache.get(run, spec, describe)
         description: ImageDescription = msgspec.json.decode(
             (entry / "image.json").read_bytes(), type=ImageDescription
         )
         # Anyone can name any digest in a manifest on a registry of their own. Colleagues have
         # different credentials for one registry, which grants access by repository.
         location = image.registry if is_shared else f"{image.registry}/{image.path}"
-        origin = (scope, location, "all owners" if has_owners else "one owner")
+        origin = ("layer", scope, location, "all owners" if has_owners else "one owner")
         pull = _Pull(
-            # Only the description gets the image's cache key.
-            run=replace(run, command=changed(run.command, cache_keys={})),
+            run=run,
             source=replace(source, image=changed(image, digest=description.digest)),
             description=description,
-            identities=[("layer", *origin, each) for each in description.chain_ids()],
-            is_shared=is_shared,
+            layers=[replace(spec, identity=(*origin, each)) for each in description.chain_ids()],
             has_owners=has_owners,
             found={},
         )
-        try:
-            layers = await self._find_or_pull(pull)
-        except CallerError:
-            await self._cache.remove(entry)
-            raise
-        self._cache.set_parts(entry, layers)
+        layers = await self._find_or_pull(pull)
         process = description.process
         unpacked = Image(
             digest=image.digest,
@@ -242,19 +233,17 @@ class ImageStep:
     async def _find_or_pull(self, pull: _Pull) -> list[Path]:
         """Return the cache entries of all layers, the lowest first."""
         await self._find_layers(pull)
-        while pull.missing:  # An agent that crashed may have left a finished, empty download.
-            identity = ("download", *pull.identities[-1])
-            build = partial(self._pull, pull)
-            download = await self._cache.get(
-                pull.run, "run.image", identity, build, shared=pull.is_shared, resume=True
-            )
-            await self._cache.remove(download)
+        if pull.missing:
+            top = pull.layers[-1]
+            spec = replace(top, identity=("download", *top.identity), is_resumable=True)
+            async with self._cache.write(pull.run.command, spec, pull.run.progress) as (draft, _):
+                await self._pull(pull, draft)
+            await self._cache.evict(draft)
         return [pull.found[index][0] for index in sorted(pull.found)]
 
     async def _find_layers(self, pull: _Pull) -> None:
         for index in pull.missing:
-            identity = pull.identities[index]
-            if layer := await self._cache.find(pull.run, identity, shared=pull.is_shared):
+            if layer := await self._cache.find(pull.run, pull.layers[index]):
                 pull.found[index] = layer
 
     async def _pull(self, pull: _Pull, entry: Path) -> None:
@@ -269,11 +258,8 @@ class ImageStep:
             await self._download(pull, layout)
             await self._unpack(pull, layout, new)
             for index in pull.missing:
-                identity = pull.identities[index]
                 move = partial(_move_layer, new / str(index))
-                layer = await self._cache.get(
-                    pull.run, "run.image", identity, move, shared=pull.is_shared, sealed=True
-                )
+                layer = await self._cache.get(pull.run, pull.layers[index], move)
                 pull.found[index] = (layer, 0)
         except CallerError:
             await asyncio.to_thread(remove_tree, str(layout))  # There is nothing to resume.

@@ -3,12 +3,11 @@
 import asyncio
 import shutil
 from collections.abc import Awaitable, Callable
-from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from edge_agent.run_files.directory_cache import disk_usage
 from edge_agent.run_files.steps import StagingContext
+from edge_agent.run_files.tree_scan import scan_tree
 from edge_agent.sandbox.runtime import HelperResult
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
@@ -78,7 +77,7 @@ async def with_size_limit(
     """
     task, clock = asyncio.ensure_future(work), asyncio.get_running_loop().time
     interval_s = _MIN_INTERVAL_S
-    measure = directory if callable(directory) else partial(disk_usage, directory, max_bytes)
+    measure = directory if callable(directory) else lambda: scan_tree(directory, max_bytes).size
     last_size = 0
     changed_at = clock()
     try:

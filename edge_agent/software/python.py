@@ -73,7 +73,6 @@ class PythonStep:
         self._cuda = cuda
         self._settings = settings
         self._sandbox = sandbox
-        self._cache = cache
         self._host_path = host_path
         self._builder = PythonBuilder(settings, sandbox, cache, host_path)
 
@@ -137,15 +136,7 @@ class PythonStep:
 
     async def _find_or_build(self, build: PythonBuild, identity: list[str]) -> tuple[Path, Path]:
         """Return the cache entries of the environment and of its project layer. They may be one."""
-
-        async def get(key: list[str], base: Path | None = None) -> Path:
-            fill = partial(self._builder.fill, build, base=base)
-            # Without a sandbox, Python itself adds bytecode to the environment.
-            is_read_only = not self._sandbox.unavailable
-            return await self._cache.get(
-                build.run, "run.python", key, fill, owned=True, checked=is_read_only
-            )
-
+        get = partial(self._builder.get, build)
         for _ in range(2):
             base = await get(identity)
             report = BuildReport.read(base)

@@ -6,13 +6,12 @@ own disk and concurrent runs cannot disturb each other. They make the next versi
 
 import asyncio
 import secrets
-from functools import partial
 from pathlib import Path
 
 from edge_agent.domain.events import Collect
 from edge_agent.run_files.cache_merge import apply_changes
 from edge_agent.run_files.directories import PRIVATE, Directories, has_entries
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
 from edge_agent.run_files.steps import Prepared, StagingContext
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
@@ -46,9 +45,9 @@ class UserCaches:
             warning = "warning: run.caches: this node has no sandbox, so it keeps no caches\n"
             return changed(prepared, warnings=prepared.warnings + warning)
         caches = []
-        for path in paths:
-            found = [await self._cache.newest(run, each) for each in _identities(run.command, path)]
-            caches.append(tuple(str(directory) for directory in found if directory))
+        for number in range(len(paths)):
+            found = [await self._cache.find(run, each) for each in _layers(run.command, number)]
+            caches.append(tuple(str(directory) for directory, _ in filter(None, found)))
         return changed(prepared, caches=tuple(caches))
 
     async def keep(self, request: Collect) -> list[str]:
@@ -76,35 +75,33 @@ class UserCaches:
         await asyncio.gather(*self._updates, return_exceptions=True)
 
     async def _update(self, request: Collect, changes: Path) -> list[str]:
-        run = StagingContext(
-            command=request.command,
-            directories=self._directories.for_run(request.key),
-            uid=self._directories.uid(request.slot),
-            progress=lambda _: None,
-        )
+        command = request.command
+        uid = self._directories.uid(request.slot)
         warnings = []
-        for number, path in enumerate(run.command.execution.caches):
-            field = f"run.caches[{number}]"
+        for number in range(len(command.execution.caches)):
             if not has_entries(f"{changes}/{number}"):
                 continue
-            apply = partial(apply_changes, changes / str(number), run.uid)
+            spec = _layers(command, number)[0]
             try:
-                await self._cache.update(run, field, _identities(run.command, path)[0], apply)
+                async with self._cache.write(command, spec) as (draft, _):
+                    await asyncio.to_thread(apply_changes, changes / str(number), uid, draft)
+                    await self._cache.commit(draft, self._cache.max_bytes // 2)
             except (IntertieError, OSError) as exc:
-                why = getattr(exc, "strerror", None) or str(exc).removeprefix(f"{field}: ")
-                _log.warning("cache not kept", task=run.command.task, why=why)
-                warnings.append(f"{field} was not kept: {why}")
+                why = getattr(exc, "strerror", None) or str(exc).removeprefix(f"{spec.field}: ")
+                _log.warning("cache not kept", task=command.task, why=why)
+                warnings.append(f"{spec.field} was not kept: {why}")
         await asyncio.to_thread(remove_tree, str(changes))
         return warnings
 
 
-def _identities(command: StartRun, path: str) -> list[list[str]]:
+def _layers(command: StartRun, number: int) -> list[DirectorySpec]:
     """Return the caches that a run sees at a path, topmost first. It writes only to the first.
 
     What a run without a network writes must not reach a run that could send it elsewhere.
     Libraries such as `datasets` identify a file by its path and time. Those can be equal in two
     mounted prefixes, so what a run with mounts writes reaches only runs with the same mounts.
     """
+    path = command.execution.caches[number]
     layers = [["run.caches", command.principal, path.removesuffix("/")]]
     if command.execution.network == NO_NETWORK:
         layers.insert(0, [*layers[0], NO_NETWORK])
@@ -115,4 +112,4 @@ def _identities(command: StartRun, path: str) -> list[list[str]]:
     ]
     if mounts:
         layers.insert(0, [*layers[0], *sorted(mounts)])
-    return layers
+    return [DirectorySpec(f"run.caches[{number}]", each, owner=command.task) for each in layers]

@@ -150,6 +150,7 @@ class BuildNode:
             command=changed(
                 CoreHarness().command(memory=1 << 30, disk=1 << 30),
                 task=task,
+                token=key.token,
                 execution=execution,
                 principal=principal,
             ),

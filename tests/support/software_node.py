@@ -12,8 +12,9 @@ import pytest
 from edge_agent.config import ImageSection, PythonSection, SandboxSection
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage
+from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Prepared, StagingContext
+from edge_agent.run_files.tree_scan import scan_tree
 from edge_agent.run_files.trees import RunTrees, remove_tree
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
@@ -60,16 +61,16 @@ class SoftwareNode:
         self._runs += 1
         task = f"projects/{project}/tasks/{TASK.rpartition('/')[2]}"
         execution = RunSpec(image_pull_secret="LOGIN" if secret else "", **fields)
+        key = RunKey(task, Token(Epoch(1, 1), self._runs))
         run = StagingContext(
             command=changed(
                 CoreHarness().command(**self.resources),
                 task=task,
+                token=key.token,
                 execution=execution,
                 cache_keys={"run.image": execution.image},
             ),
-            directories=RunTrees(self.directories).create(
-                RunKey(task, Token(Epoch(1, 1), self._runs)), 0
-            ),
+            directories=RunTrees(self.directories).create(key, 0),
             uid=None,
             progress=lambda _: None,
             secrets={"LOGIN": secret},
@@ -102,7 +103,7 @@ class SoftwareNode:
 
     @property
     def cached_mib(self) -> int:
-        return disk_usage(self.directories.trees) // MIB
+        return scan_tree(self.directories.trees).size // MIB
 
 
 @contextlib.contextmanager

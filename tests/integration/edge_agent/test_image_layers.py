@@ -103,7 +103,7 @@ async def test_only_unused_layers_are_evicted(node: SoftwareNode, registry: Regi
     await node.stage(image=first)
     node.end_runs()
     await node.stage(image=push(registry, other))
-    assert node.cache.summary()[first] < MIB
+    assert node.cache.summary().get(first, 0) < MIB
     node.end_runs()
     again = await node.stage(image=first)
     assert read_marker(again)[0] == "a"

@@ -1,5 +1,6 @@
 """What a node builds and downloads again after a change of a task's code or requirements."""
 
+import asyncio
 import hashlib
 import json
 import platform
@@ -12,12 +13,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from edge_agent.run_files.directory_cache import disk_usage
+from edge_agent.run_files.tree_scan import scan_tree
 from edge_agent.software import planner
 from intertie.base.values import changed
+from intertie.errors import CallerError
 from intertie.model.spec import PythonSpec
 from tests.support.python_builds import BuildNode, build_node, tiny_project, write_files
 from tests.support.registry import SYSTEM_PYTHON, package_index, write_wheel
+from tests.support.waiting import eventually
 
 EDITABLE = PythonSpec(requirements=("-e .",))
 
@@ -126,6 +129,26 @@ async def test_a_build_that_runs_code_reuses_downloads(
 
 
 @pytest.mark.heavy
+async def test_downloads_outlast_a_concurrent_build_and_a_failed_one(
+    node: BuildNode, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await node.build(PythonSpec(requirements=("alpha",)), {})
+    download = 'GET /alpha/alpha-1.0-py3-none-any.whl HTTP/1.1" 200'
+    assert download in capsys.readouterr().err
+    files = tiny_project("")
+    files["backend.py"] += "os.system('touch wait; while test -e wait; do sleep 0.1; done'); 1 / 0"
+    failing = asyncio.create_task(node.build(EDITABLE, files))
+    [marker] = await eventually(lambda: list(node.trees.glob("*/source/wait")))
+    await node.build(PythonSpec(requirements=("beta",)), {})
+    marker.unlink()
+    with pytest.raises(CallerError, match="ZeroDivisionError"):
+        await failing
+    assert len(list(node.trees.glob("*/content/cache"))) == 1
+    await node.build(PythonSpec(requirements=("alpha", "beta")), {})
+    assert download not in capsys.readouterr().err
+
+
+@pytest.mark.heavy
 async def test_progress_names_the_package(node: BuildNode) -> None:
     files = tiny_project("")
     files["pyproject.toml"] += '\nproject = {name = "app", version = "1"}'
@@ -183,7 +206,7 @@ async def test_hard_links_of_a_build_do_not_multiply_on_disk(node: BuildNode) ->
     files = tiny_project("")
     files["backend.py"] += PLANT_LINKS
     run = await node.build(EDITABLE, files)
-    assert disk_usage(Path(run.directories.work)) >> 20 == 1
+    assert scan_tree(Path(run.directories.work)).size >> 20 == 1
 
 
 @pytest.mark.heavy
@@ -202,7 +225,7 @@ def test_uploaded_hard_links_do_not_multiply_on_disk(tmp_path: Path) -> None:
     )
     command = [sys.executable, "-m", planner.__name__]
     subprocess.run(command, input=msgspec.json.encode(request), check=True)
-    assert disk_usage(tmp_path / "source") >> 20 == 1
+    assert scan_tree(tmp_path / "source").size >> 20 == 1
 
 
 @pytest.mark.heavy

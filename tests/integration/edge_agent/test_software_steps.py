@@ -92,7 +92,7 @@ async def test_bad_images_are_the_users_error(node: SoftwareNode, registry: Regi
     }.items():
         with pytest.raises(CallerError, match=f"run.image: .*{message}"):
             await node.stage(image=f"{registry.address}/bad:{tag}")
-    assert not list(node.directories.trees.iterdir())
+    assert {path.name for path in node.directories.trees.glob("*/content/*")} == {"image.json"}
 
 
 async def test_a_layer_cannot_write_outside_its_root(

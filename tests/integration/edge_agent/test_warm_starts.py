@@ -89,7 +89,8 @@ async def test_a_restore_downloads_only_what_the_node_lacks(
     _, restored, downloaded = await run(task, second)
     assert restored == edited
     assert CHUNK_BYTES < downloaded < CHUNK_BYTES + 600_000
-    assert agent.live.directory_cache.task_directory(task)[1] < 18_000_000, "old chunks are dropped"
+    [size] = agent.live.directory_cache.list_family(task, [task]).values()
+    assert size < 18_000_000, "old chunks are dropped"
 
     trees = agent.live.directories.trees
     damage(trees)

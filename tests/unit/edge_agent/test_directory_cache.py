@@ -4,6 +4,8 @@ import asyncio
 import os
 import shutil
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -11,9 +13,9 @@ from unittest import mock
 import pytest
 
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files import directory_cache
+from edge_agent.run_files import tree_scan
 from edge_agent.run_files.directories import LOGS, Directories
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import RunTrees, remove_tree
 from edge_agent.supervisor.machine.walk import walk
@@ -26,6 +28,8 @@ from tests.support.waiting import eventually
 MIB = 1 << 20
 TASK_ID = TASK.rpartition("/")[2]
 OTHER_ID = f"{TASK_ID[:-4]}beef"
+USER_CACHE = DirectorySpec("run.caches[0]", ["cache"])
+LAYER = DirectorySpec("run.image", ["x"], is_sealed=True)
 
 
 class Node:
@@ -44,7 +48,9 @@ class Node:
         task = f"projects/{project}/tasks/{task_id}"
         key = RunKey(task, Token(Epoch(1, 1), self._runs))
         return StagingContext(
-            command=changed(CoreHarness().command(), task=task),
+            command=changed(
+                CoreHarness().command(), task=task, token=key.token, cache_keys={"data[0]": "tag"}
+            ),
             directories=RunTrees(self.directories).create(key, 0),
             uid=None,
             progress=lambda _: None,
@@ -55,7 +61,7 @@ class Node:
             self.builds += 1
             await asyncio.to_thread((directory / name).write_bytes, bytes(MIB))
 
-        return await self.cache.get(run, "data[0]", [name], build, shared=shared)
+        return await self.cache.get(run, DirectorySpec("data[0]", [name], is_shared=shared), build)
 
 
 @pytest.fixture
@@ -127,23 +133,30 @@ async def test_failed_build_is_kept_only_to_resume(node: Node, resume: bool) -> 
 
     for _ in range(2):
         with pytest.raises(IntertieError, match="lost"):
-            await node.cache.get(node.run(), "data[0]", ["x"], build, resume=resume)
+            await node.cache.get(
+                node.run(), DirectorySpec("data[0]", ["x"], is_resumable=resume), build
+            )
+        node.restart("boot-1")
     assert found == [False, resume]
     assert any(node.directories.trees.iterdir()) == resume
 
 
-async def test_a_build_is_deleted_with_the_last_task_that_uses_it(node: Node) -> None:
+async def test_the_build_of_a_deleted_task_goes_with_its_last_run(node: Node) -> None:
     async def build(directory: Path) -> None:
         await asyncio.to_thread((directory / "code").touch)
 
     builder, user = node.run(), node.run(task_id=OTHER_ID)
     for run in (builder, user):
-        path = await node.cache.get(run, "run.python", ["x"], build, owned=True)
-    unrelated = await node.get(builder, "x")
-    node.cache.discard((), [builder.command.task])
+        path = await node.cache.get(
+            run, DirectorySpec("run.python", ["x"], owner=run.command.task), build
+        )
+    unrelated = await node.get(builder, "y")
+    remove_tree(builder.directories.root)
+    node.cache.discard([builder.command.task])
     assert path.exists()
     node.restart("boot-1")
-    node.cache.discard((), [user.command.task])
+    remove_tree(user.directories.root)
+    node.cache.discard()
     await eventually(lambda: list(node.directories.trees.iterdir()) == [unrelated.parent])
 
 
@@ -156,35 +169,40 @@ def test_removal_does_not_follow_a_link_that_a_build_left(tmp_path: Path) -> Non
     assert (tmp_path / "host/key").stat().st_mode & 0o777 == 0o400
 
 
-async def build_with_borrowed(
+async def build_with_packages(
     node: Node, fill: Callable[[Path, Path], Awaitable[None]], task_id: str = TASK_ID
 ) -> Path:
-    """Build a new entry for a run that then ends. `fill` gets the borrowed directory first."""
+    """Build a new entry for a run that then ends. `fill` gets the package cache first."""
     run = node.run(task_id=task_id)
+    node.builds += 1
 
     async def build(built: Path) -> None:
-        async with node.cache.borrow(run, "run.python", [], MIB, built) as (path, _):
+        spec = DirectorySpec("run.python", ["packages"], owner=run.command.task, is_private=True)
+        async with node.cache.write(run.command, spec) as (path, _):
             await fill(path, built)
+            with suppress(IntertieError):
+                await node.cache.commit(path, MIB + 1)
 
-    built = await node.cache.get(run, "run.python", [run.directories.root], build)
+    spec = DirectorySpec("run.python", [str(node.builds)], family=["packages"])
+    built = await node.cache.get(run, spec, build)
     remove_tree(run.directories.root)
     return built
 
 
-async def borrow(node: Node, name: str, size: int = 1, task_id: str = TASK_ID) -> list[str]:
-    """Add a file to the borrowed directory, and return the names that it had before."""
+async def add_package(node: Node, name: str, size: int = 1, task_id: str = TASK_ID) -> list[str]:
+    """Add a file to the package cache, and return the names that it had before."""
     found: list[str] = []
 
     async def fill(path: Path, _: Path) -> None:
         found.extend(await asyncio.to_thread(os.listdir, path))
         (path / name).write_bytes(bytes(size))
 
-    await node.cache.remove(await build_with_borrowed(node, fill, task_id))
+    await node.cache.evict(await build_with_packages(node, fill, task_id))
     return sorted(found)
 
 
 async def link(node: Node, names: str) -> Path:
-    """Build an entry with links to borrowed files of a quarter MiB, one for each letter."""
+    """Build an entry with links to cached files of a quarter MiB, one for each letter."""
 
     async def fill(path: Path, built: Path) -> None:
         for name in names:
@@ -192,7 +210,7 @@ async def link(node: Node, names: str) -> Path:
                 (path / name).write_bytes(bytes(MIB // 4))
             (built / name).hardlink_to(path / name)
 
-    return await build_with_borrowed(node, fill)
+    return await build_with_packages(node, fill)
 
 
 @pytest.mark.parametrize("order", [(0, 1, 2, 3), (3, 2, 1, 0), (2, 0, 3, 1)])
@@ -205,7 +223,7 @@ async def test_linked_files_count_once_until_their_last_entry_goes(
     for index in order:
         names = {path.name for path in node.directories.trees.glob("*/content/*")}
         assert node.cache.used_bytes() == len(names) * MIB // 4
-        await node.cache.remove(entries[index])
+        await node.cache.evict(entries[index])
 
 
 async def test_a_build_cannot_hide_data_or_privileges_in_an_earlier_entry(node: Node) -> None:
@@ -215,7 +233,8 @@ async def test_a_build_cannot_hide_data_or_privileges_in_an_earlier_entry(node: 
         (path / "a").unlink()
 
     earlier = await link(node, "a")
-    await build_with_borrowed(node, fill)
+    assert await node.cache.find(node.run(), DirectorySpec("run.python", ["1"]))
+    await build_with_packages(node, fill)
     assert node.cache.used_bytes() == MIB
     assert (earlier / "a").stat().st_mode & 0o7777 == 0o755
 
@@ -225,106 +244,107 @@ async def test_only_the_last_unused_entries_stay_linked(node: Node) -> None:
     assert [each.exists() for each in entries] == [False] + [True] * 9
 
 
-async def test_a_borrowed_directory_is_kept_within_its_limit_and_the_caches(node: Node) -> None:
-    await borrow(node, "a")
+async def test_a_package_cache_is_kept_within_its_limit_and_the_caches(node: Node) -> None:
+    await add_package(node, "a")
     node.restart("boot-1")
-    assert await borrow(node, "large", MIB) == ["a"]
-    assert await borrow(node, "b") == []
+    assert await add_package(node, "large", MIB) == ["a"]
+    assert await add_package(node, "b") == []
     await node.get(node.run(), "x")
     await node.get(node.run(), "y")
-    assert await borrow(node, "c") == []
+    assert await add_package(node, "c") == []
 
 
-async def test_a_second_borrower_neither_waits_nor_shares(node: Node) -> None:
-    await borrow(node, "a")
-
-    async def borrow_again(*_: Path) -> None:
-        assert await borrow(node, "b") == []
-
-    await node.cache.remove(await build_with_borrowed(node, borrow_again))
-    assert await borrow(node, "c") == ["a"]
-    assert len(list(node.directories.trees.iterdir())) == 1
+async def test_a_crash_removes_a_half_written_version(node: Node) -> None:
+    await write_version(node, "a", 1)
+    async with node.cache.write(node.run().command, USER_CACHE) as (draft, _):
+        assert (draft / "a").exists()
+        node.restart("boot-1")
+        assert not any(node.directories.trees.iterdir())
 
 
-async def test_a_borrowed_directory_is_deleted_with_any_of_its_tasks(node: Node) -> None:
-    await borrow(node, "a")
-    await borrow(node, "b", task_id=OTHER_ID)
-    node.cache.discard((), [TASK])
-    assert await borrow(node, "c") == []
+async def test_summary_has_what_the_last_builder_of_a_name_uses(node: Node) -> None:
+    await node.get(node.run(), "old")
+    run = node.run()
+    await node.get(run, "new")
+    assert node.cache.summary() == {"tag": MIB}
+    await node.get(run, "old")
+    assert node.cache.summary() == {"tag": 2 * MIB}
+
+
+async def test_a_package_cache_is_deleted_with_any_of_its_tasks(node: Node) -> None:
+    await add_package(node, "a")
+    await add_package(node, "b", task_id=OTHER_ID)
+    node.cache.discard([node.run().command.task])
+    assert await add_package(node, "c") == []
 
     async def delete_task(path: Path, _: Path) -> None:
-        node.cache.discard((), [TASK])
+        node.cache.discard([node.run().command.task])
         assert (path / "c").exists()
 
-    await build_with_borrowed(node, delete_task, OTHER_ID)
+    await build_with_packages(node, delete_task, OTHER_ID)
+    await eventually(lambda: not list(node.directories.trees.glob(".*")))
     assert not any(node.directories.trees.glob("*/content/c"))
 
 
 async def write_version(node: Node, name: str, size: int, task_id: str = TASK_ID) -> None:
-    def change(content: Path) -> None:
-        (content / name).unlink(missing_ok=True)
-        (content / name).write_bytes(bytes(size))
+    command = node.run(task_id=task_id).command
+    async with node.cache.write(command, replace(USER_CACHE, owner=command.task)) as (draft, _):
+        (draft / name).unlink(missing_ok=True)
+        (draft / name).write_bytes(bytes(size))
+        await node.cache.commit(draft, MIB)
 
-    await node.cache.update(node.run(task_id=task_id), "run.caches[0]", ["cache"], change)
 
-
-async def test_versions_count_shared_files_once_and_fill_at_most_half(node: Node) -> None:
+async def test_versions_count_shared_files_once_and_share_a_limit(node: Node) -> None:
     await write_version(node, "model", 600_000)
     readers = [node.run() for _ in range(4)]
     for reader in readers:
-        await node.cache.newest(reader, ["cache"])
+        await node.cache.find(reader, USER_CACHE)
         await write_version(node, "lock", 1)
     node.restart("boot-1")
     with pytest.raises(IntertieError, match="has space for only"):
         await write_version(node, "model", 600_000)
-    other = await node.get(node.run("speech"), "x")
     # Evicting the first version does not free the file that the others share.
     remove_tree(readers[0].directories.root)
-    with pytest.raises(IntertieError, match="has space for only"):
-        await node.cache.reserve("data[0]", other, MIB + 600_000, 0)
+    async with node.cache.write(node.run("speech").command, LAYER) as (other, _):
+        await node.cache.reserve(other, MIB, 0)
+        with pytest.raises(IntertieError, match="has space for only"):
+            await node.cache.reserve(other, MIB + 600_000, 0)
 
 
 async def test_new_runs_do_not_get_the_version_of_a_deleted_task(node: Node) -> None:
     await write_version(node, "secret", 1)
     reader = node.run(task_id=OTHER_ID)
-    old = await node.cache.newest(reader, ["cache"])
+    old = await node.cache.find(reader, USER_CACHE)
     assert old is not None
-    node.cache.discard((), [node.run().command.task])
+    node.cache.discard([node.run().command.task])
     node.restart("boot-1")
-    assert await node.cache.newest(node.run(task_id=OTHER_ID), ["cache"]) is None
+    assert await node.cache.find(node.run(task_id=OTHER_ID), USER_CACHE) is None
     await write_version(node, "other", 1, OTHER_ID)
-    assert (old / "secret").exists()
+    assert (old[0] / "secret").exists()
     remove_tree(reader.directories.root)
-    new = await node.cache.newest(node.run(task_id=OTHER_ID), ["cache"])
+    new = await node.cache.find(node.run(task_id=OTHER_ID), USER_CACHE)
     assert new is not None
-    assert [path.name for path in new.iterdir()] == ["other"]
-    assert not old.exists()
+    assert [path.name for path in new[0].iterdir()] == ["other"]
+    node.cache.discard()
+    assert not old[0].exists()
 
 
 async def sealed_entry(run: StagingContext, cache: DirectoryCache) -> Path:
     async def build(directory: Path) -> None:
         (directory / "file").touch()
 
-    return await cache.get(run, "run.image", ["x"], build, sealed=True)
+    return await cache.get(run, LAYER, build)
 
 
 async def test_waiters_share_a_check_and_a_later_start_notices_damage(node: Node) -> None:
     run = node.run()
     content = await sealed_entry(run, node.cache)
-    with mock.patch.object(directory_cache, "walk", wraps=walk) as scans:
-        starts = [node.cache.find(run, ["x"], shared=False) for _ in range(64)]
+    with mock.patch.object(tree_scan, "walk", wraps=walk) as scans:
+        starts = [node.cache.find(run, LAYER) for _ in range(64)]
         assert all(await asyncio.gather(*starts))
     assert scans.call_count == 2
     (content / "damage").touch()
-    assert await node.cache.find(run, ["x"], shared=False) is None
-
-
-async def test_an_entry_may_be_removed_during_its_check(node: Node) -> None:
-    run = node.run()
-    content = await sealed_entry(run, node.cache)
-    check = node.cache.find(run, ["x"], shared=False)
-    await asyncio.gather(check, node.cache.remove(content))
-    assert not content.exists()
+    assert await node.cache.find(run, LAYER) is None
 
 
 @pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("wrong")])
