@@ -93,10 +93,13 @@ class SnapshotReader(TreeReader):
         """Return a new reader of the task's own files."""
         return replace(self, copies={})
 
-    def is_unchanged(self, entry: FileRef) -> bool:
-        """Return whether the file still reads as it did at its scan."""
+    def is_hole(self, entry: FileRef, offset: int, size: int) -> bool:
+        """Return whether a range of a file is known to have no data. Copies have no holes."""
+        return not self.has_copy(entry) and super().is_hole(self.on_disk(entry), offset, size)
+
+    def _is_unchanged(self, parents: ParentCache, entry: FileRef) -> bool:
         try:
-            return self.has_copy(entry) or super().is_unchanged(self.on_disk(entry))
+            return self.has_copy(entry) or super()._is_unchanged(parents, self.on_disk(entry))
         except FileNotFoundError:
             return False
 

@@ -4,10 +4,13 @@ Chunks move in parallel, and one that the receiver already has is not sent again
 """
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 
 CHUNK_BYTES = 8 << 20
 """The size of every chunk but a file's last. It is part of the stored format."""
+
+ZERO_CHUNK = "2daeb1f36095b44b318410b3f4e8b5d989dcc7bb023d1426c492dab0a3053e74"
+"""The digest of a chunk of zeros, such as a hole in a sparse file."""
 
 ChunkLists = Mapping[str, tuple[str, ...]]
 """The digests of the chunks of files, in order, by the digest of the file."""
@@ -18,11 +21,14 @@ def chunk_ranges(size: int) -> list[tuple[int, int]]:
     return [(at, min(CHUNK_BYTES, size - at)) for at in range(0, size, CHUNK_BYTES)]
 
 
-def digest_of_chunks(chunks: Iterable[str]) -> str:
-    """Return the digest of a chunked file of a checkpoint, given the digests of its chunks.
+def digest_of_chunks(chunks: Sequence[str]) -> str:
+    """Return the digest of a file of a tree, given the digests of its chunks.
 
-    The SHA-256 of the content would need a second pass, which only one core could do.
+    For one chunk, that is the SHA-256 of the content. For more, that would need a second pass,
+    which only one core could do.
     """
+    if len(chunks) == 1:
+        return chunks[0]
     return hashlib.sha256("\n".join(["chunked file", *chunks]).encode()).hexdigest()
 
 
@@ -48,5 +54,5 @@ class ChunkedHash:
 
     def hexdigest(self) -> str:
         """Return the digest of the bytes so far."""
-        last = [self._current.hexdigest()] if self._filled else []
+        last = [self._current.hexdigest()] if self._filled or not self._chunks else []
         return digest_of_chunks([*self._chunks, *last])

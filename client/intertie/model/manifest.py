@@ -1,13 +1,6 @@
-"""Manifests: blobs that list the files of a checkpoint or output tree with their digests.
+"""Manifests: the blob whose digest names a tree. docs/internals/trees.md describes the format.
 
-The encoding is JSON with sorted keys and no spaces, so that equal trees have equal digests:
-
-    {"files":[{"mode":420,"path":"model.npz","sha256":"...","size":123}],"version":1}
-
-A manifest with chunked files (`intertie.model.chunks`) has version 2, and also the key `chunks`:
-
-    {"chunks":{"DIGEST OF A FILE":["DIGEST OF ITS FIRST CHUNK",...]},"files":[...],"version":2}
-
+The encoding is JSON with sorted keys and no spaces, so that equal trees have equal digests.
 Agents read manifests written by other machines, so decoding validates every path.
 """
 
@@ -17,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from posixpath import commonprefix
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -27,12 +20,13 @@ from intertie.model.chunks import CHUNK_BYTES, ChunkLists, chunk_ranges
 from intertie.model.spec import FileRef
 from intertie.model.texts import path_conflicts, relative_path_error, text_error
 
-VERSION, CHUNKED_VERSION = 1, 2
+VERSION = 1
 MAX_FILES = 100_000
 MAX_SNAPSHOT_FILES = 2 * MAX_FILES
 """A snapshot has a checkpoint and outputs. Its manifest lists their small files as bundles."""
 MAX_BYTES = 32 << 20
 """Maximum size of an encoded manifest. The chunks of 1 TiB take 8.4 MiB."""
+MAX_ORDERED = 4_096
 OUTPUTS_PREFIX = ".intertie-outputs/"
 WORK_PREFIX = ".intertie-work/"
 """A snapshot has the checkpoint directory at its top. The output directory and the saved parts of
@@ -40,19 +34,40 @@ the work directory are below these prefixes."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)
+_OPTIONAL_KEYS = frozenset({"bundles", "chunks", "live", "order"})
 _MAX_LINK_BYTES = 4095
+
+T = TypeVar("T")
+
+
+class BundleRef(Value, frozen=True, kw_only=True):
+    """Small files, links and directories, in two blobs. Sizes are in bytes.
+
+    `index` is a manifest that has only `files`. `sha256` has their content (`bundle_offsets`), and
+    is not stored if it is empty.
+    """
+
+    index: str
+    index_size: int
+    sha256: str
+    size: int
 
 
 class Manifest(Value, frozen=True, kw_only=True):
-    """The entries of a tree.
+    """The parts of a tree.
 
-    `live` names the logs and databases of a snapshot, which are no part of a save.
-    A file whose digest is in `chunks` has no blob of its own.
+    Attributes:
+        files: The entries that are in no bundle.
+        chunks: The blobs of each file that has several. Any other file is one blob.
+        live: The logs and databases of a snapshot, which are no part of a save.
+        order: The paths that changed last, by change time (ctime), the newest last.
     """
 
-    files: tuple[FileRef, ...]
-    live: tuple[str, ...] = ()
+    bundles: tuple[BundleRef, ...] = ()
+    files: tuple[FileRef, ...] = ()
     chunks: ChunkLists = msgspec.field(default_factory=dict)
+    live: tuple[str, ...] = ()
+    order: tuple[str, ...] = ()
 
     @property
     def size(self) -> int:
@@ -61,8 +76,9 @@ class Manifest(Value, frozen=True, kw_only=True):
 
     @property
     def blobs(self) -> dict[str, int]:
-        """The size in bytes of each blob that holds the content, by digest, in the files' order."""
-        blobs: dict[str, int] = {}
+        """The size in bytes of each other blob of the tree, by digest."""
+        blobs = {bundle.index: bundle.index_size for bundle in self.bundles}
+        blobs |= {bundle.sha256: bundle.size for bundle in self.bundles if bundle.size}
         for sha256, size in {ref.sha256: ref.size for ref in self.files if ref.is_file}.items():
             if sha256 in self.chunks:
                 sizes = (length for _, length in chunk_ranges(size))
@@ -72,17 +88,20 @@ class Manifest(Value, frozen=True, kw_only=True):
         return blobs
 
 
+def bundle_offsets(entries: Iterable[FileRef]) -> dict[tuple[str, int], int]:
+    """Return where each distinct content starts in a bundle, by its digest and size, in order."""
+    contents = dict.fromkeys((entry.sha256, entry.size) for entry in entries if entry.size)
+    return dict(zip(contents, accumulate((size for _, size in contents), initial=0), strict=False))
+
+
 def encode_manifest(manifest: Manifest) -> bytes:
     """Encode a manifest as canonical JSON."""
     files = [
         {"mode": ref.mode, **msgspec.to_builtins(ref)}
         for ref in sorted(manifest.files, key=lambda ref: ref.path)
     ]
-    body: dict[str, object] = {"files": files, "version": VERSION}
-    if manifest.chunks:
-        body |= {"chunks": manifest.chunks, "version": CHUNKED_VERSION}
-    if manifest.live:
-        body["live"] = manifest.live
+    others = msgspec.to_builtins(changed(manifest, files=()))
+    body = {**others, "files": files, "version": VERSION}
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -103,11 +122,10 @@ def decode_manifest(data: bytes) -> Manifest:
         body = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise invalid("manifest", f"is not valid JSON: {error}") from None
-    if not isinstance(body, dict) or set(body) - {"live", "chunks"} != {"files", "version"}:
+    if not isinstance(body, dict) or set(body) - _OPTIONAL_KEYS != {"files", "version"}:
         raise invalid("manifest", "must be an object with the keys files and version")
-    version = CHUNKED_VERSION if "chunks" in body else VERSION
-    if body["version"] != version:
-        raise invalid("manifest.version", f"{body['version']!r} is not {version}")
+    if body["version"] != VERSION:
+        raise invalid("manifest.version", f"{body['version']!r} is not {VERSION}")
     if not isinstance(body["files"], list):
         raise invalid("manifest", "files must be a list")
     if len(body["files"]) > MAX_FILES:
@@ -115,18 +133,31 @@ def decode_manifest(data: bytes) -> Manifest:
     files = tuple(_file(f"manifest.files[{i}]", entry) for i, entry in enumerate(body["files"]))
     for field, problem in tree_errors(files):
         raise invalid(f"manifest.files{field}", problem)
-    chunks = _chunk_lists(body.get("chunks", {}), files)
-    live = body.get("live", [])
-    if not isinstance(live, list) or not all(isinstance(path, str) for path in live):
-        raise invalid("manifest.live", "must be a list of paths")
-    return Manifest(files=files, live=tuple(live), chunks=chunks)
+    manifest = Manifest(
+        bundles=_optional(body, "bundles", tuple[BundleRef, ...]),
+        files=files,
+        chunks=_optional(body, "chunks", dict[str, tuple[str, ...]]),
+        live=_optional(body, "live", tuple[str, ...]),
+        order=_optional(body, "order", tuple[str, ...]),
+    )
+    _check_chunks(manifest.chunks, files)
+    for bundle in manifest.bundles:
+        for sha256, size in ((bundle.index, bundle.index_size), (bundle.sha256, bundle.size)):
+            if not (_SHA256.fullmatch(sha256) and 0 <= size <= CHUNK_BYTES):
+                raise invalid("manifest.bundles", f"needs digests, and sizes up to {CHUNK_BYTES}")
+    if len(manifest.order) > MAX_ORDERED or any(map(relative_path_error, manifest.order)):
+        raise invalid("manifest.order", f"must be at most {MAX_ORDERED} relative paths")
+    return manifest
 
 
-def _chunk_lists(body: object, files: Sequence[FileRef]) -> ChunkLists:
+def _optional(body: dict[str, object], key: str, kind: type[T]) -> T:
     try:
-        lists = msgspec.convert(body, dict[str, tuple[str, ...]])
+        return msgspec.convert(body.get(key, kind()), kind)
     except msgspec.ValidationError as exc:
-        raise invalid("manifest.chunks", str(exc)) from None
+        raise invalid(f"manifest.{key}", str(exc)) from None
+
+
+def _check_chunks(lists: ChunkLists, files: Sequence[FileRef]) -> None:
     sizes = {(ref.sha256, ref.size) for ref in files if ref.is_file and ref.sha256 in lists}
     if not len(sizes) == len(dict(sizes)) == len(lists):
         raise invalid("manifest.chunks", "each key must be the digest of files of one size")
@@ -134,7 +165,6 @@ def _chunk_lists(body: object, files: Sequence[FileRef]) -> ChunkLists:
         count = -(-size // CHUNK_BYTES)
         if len(lists[sha256]) != count or not all(map(_SHA256.fullmatch, lists[sha256])):
             raise invalid("manifest.chunks", f"the file {sha256} needs a list of {count} digests")
-    return lists
 
 
 def _file(field: str, entry: Any) -> FileRef:  # noqa: ANN401 - anything that JSON can hold
@@ -165,7 +195,8 @@ def tree_errors(entries: Sequence[FileRef]) -> Iterator[tuple[str, str]]:
     for i, ref in enumerate(entries):
         for field, problem in entry_errors(ref):
             yield f"[{i}].{field}", problem
-    for i, problem in path_conflicts(ref.path for ref in entries):
+    directories = {ref.path for ref in entries if ref.directory}
+    for i, problem in path_conflicts((ref.path for ref in entries), directories):
         yield f"[{i}].path", problem
 
 
@@ -203,10 +234,13 @@ def merge_trees(trees: Iterable[Sequence[FileRef]]) -> list[FileRef]:
         # Only a parent that is also an entry can conflict. All parents could need gigabytes.
         parents = paths.intersection(accumulate(entry.path.split("/")[:-1], "{}/{}".format))
         below_a_file = any(p in merged and not merged[p].directory for p in parents)
-        if entry.path not in merged and entry.path not in directories and not below_a_file:
+        hides_a_directory = entry.path in directories and not entry.directory
+        if entry.path not in merged and not hides_a_directory and not below_a_file:
             merged[entry.path] = entry
             directories |= parents
-    return _relinked([merged[path] for path in sorted(merged.keys() - directories)])
+    # A directory without a time is listed only to say that it exists.
+    implied = {path for path in directories & merged.keys() if not merged[path].mtime_ns}
+    return _relinked([merged[path] for path in sorted(merged.keys() - implied)])
 
 
 def _relinked(entries: Sequence[FileRef]) -> list[FileRef]:

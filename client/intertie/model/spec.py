@@ -69,10 +69,11 @@ class Isolation(StrEnum):
 
 
 class FileRef(Value, frozen=True, kw_only=True):
-    """An entry of a directory tree: a regular file, a symbolic link or an empty directory.
+    """An entry of a directory tree: a regular file, a symbolic link or a directory.
 
     `symlink` is the target of a link. `hardlink` is the path of another file of the tree with the
-    same inode; both have the digest and size. `mtime_ns` is 0 if unknown.
+    same inode; both have the digest and size. `mtime_ns` is 0 if unknown. A directory without it
+    gets the default mode.
     """
 
     path: str

@@ -4,7 +4,7 @@ Strings must be valid Unicode without NUL bytes. Paths must be relative and norm
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import lru_cache
 
 MAX_PATH_BYTES = 1024
@@ -79,13 +79,20 @@ def shortened(text: str, max_bytes: int) -> str:
     return f"{kept} [{len(text) - len(kept)} more characters]"
 
 
-def path_conflicts(paths: Iterable[str]) -> Sequence[tuple[int, str]]:
-    """Return the index and an error for each path that is a duplicate or is inside another path."""
+def path_conflicts(
+    paths: Iterable[str], directories: Collection[str] = ()
+) -> Sequence[tuple[int, str]]:
+    """Return the index and an error for each path that is a duplicate or is inside another path.
+
+    Paths may be inside `directories`.
+    """
     listed = tuple(paths)
     cacheable = (
         len(listed) <= _MAX_CACHED_PATHS and max(map(len, listed), default=0) <= MAX_NAME_BYTES
     )
-    return _cached_conflicts(listed) if cacheable else sorted(_find_conflicts(listed))
+    if cacheable and not directories:
+        return _cached_conflicts(listed)
+    return sorted(_find_conflicts(listed, directories))
 
 
 @lru_cache(maxsize=4_096)
@@ -94,7 +101,9 @@ def _cached_conflicts(paths: tuple[str, ...]) -> Sequence[tuple[int, str]]:
     return tuple(sorted(_find_conflicts(paths)))
 
 
-def _find_conflicts(paths: Sequence[str]) -> Iterator[tuple[int, str]]:
+def _find_conflicts(
+    paths: Sequence[str], directories: Collection[str] = ()
+) -> Iterator[tuple[int, str]]:
     # In sorted order, the paths inside a directory follow it, so no parent has to be looked up.
     prefixes = [f"{path}/" for path in paths]
     above: list[str] = []
@@ -105,7 +114,7 @@ def _find_conflicts(paths: Sequence[str]) -> Iterator[tuple[int, str]]:
         if above and above[-1] == prefix:
             yield i, f"{paths[i][:120]!r} is listed twice"
             continue
-        if above and above[-1] != "/":
+        if above and above[-1] != "/" and above[-1][:-1] not in directories:
             yield i, f"{paths[i][:120]!r} is inside {above[-1][:-1][:120]!r}, which is listed too"
         above.append(prefix)
 

@@ -21,7 +21,7 @@ from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
 from intertie.tree.paths import local_name
-from intertie.tree.writer import PARTIAL_FILES, TreeWriter
+from intertie.tree.writer import PARTIAL_FILES, TreeWriter, write_sparse
 
 _SMALL_BYTES = 64 << 10
 """Up to this size, switching to a thread costs more than writing the file."""
@@ -149,7 +149,7 @@ async def _receive(
             if entry.size <= _SMALL_BYTES:
                 file.write(chunk)
             else:
-                await asyncio.to_thread(file.write, chunk)
+                await asyncio.to_thread(write_sparse, file, chunk)
     if size != entry.size or digest.hexdigest() != entry.sha256:
         raise error(
             Reason.DIGEST_MISMATCH,

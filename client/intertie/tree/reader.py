@@ -1,10 +1,12 @@
 """List and read a directory tree that a less privileged process may control. All calls block."""
 
+import errno
 import hashlib
 import os
 import posixpath
 import stat
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path, PurePosixPath
@@ -61,8 +63,13 @@ class TreeReader:
         max_entries: int = MAX_FILES,
         pace: Pace = lambda: None,
         on_file: Callable[[str, os.stat_result], None] = lambda _path, _status: None,
+        *,
+        all_directories: bool = False,
     ) -> Listing:
         """List the tree without reading file contents. `on_file` gets the status of each file.
+
+        With `all_directories`, each directory is listed with its mode and time. Otherwise only the
+        empty ones are listed, without these.
 
         Raises:
             RefusedError: there are more than `max_entries` entries.
@@ -93,11 +100,13 @@ class TreeReader:
                         skipped.append(f"{path!r} cannot be read")
                     elif stat.S_ISDIR(status.st_mode):
                         pending.append(f"{path}/")
+                        if all_directories:
+                            entries.append(directory_entry(path, status))
                     else:
                         on_file(path, status)
                         entries.append(_file_entry(path, status, inodes))
                     is_empty = False
-            if prefix and is_empty:
+            if prefix and is_empty and not all_directories:
                 entries.append(FileRef(path=prefix[:-1], directory=True))
             if len(entries) + len(skipped) > max_entries:
                 raise RefusedError(f"there are more than {max_entries} files")
@@ -137,13 +146,49 @@ class TreeReader:
             for entry, offset, limit in ranges:
                 yield self._read(parents, entry, offset, limit)
 
+    def read_files(
+        self, entries: Iterable[FileRef], may_change: Container[str] = ()
+    ) -> Iterator[tuple[FileRef, bytes]]:
+        """Yield small entries with their content. Raises as `read`, also if one has changed."""
+        with ParentCache(self.root) as parents:
+            for entry in entries:
+                data = self._read(parents, entry, 0, entry.size) if entry.size else b""
+                must_rest = entry.is_file and entry.path not in may_change
+                if len(data) != entry.size or (
+                    must_rest and not self._is_unchanged(parents, entry)
+                ):
+                    raise RefusedError(f"{entry.path!r} changed while it was read")
+                yield entry, data
+
+    def read_bundle(self, index: Iterable[FileRef]) -> bytes:
+        """Return the content of a bundle, given its entries with digests. Raises as `read`."""
+        distinct = {entry.sha256: entry for entry in index if entry.size}
+        return b"".join(self.read_ranges((entry, 0, entry.size) for entry in distinct.values()))
+
+    def is_hole(self, entry: FileRef, offset: int, size: int) -> bool:
+        """Return whether a range of a file is known to have no data. Raises as `read`."""
+        with ParentCache(self.root) as parents, self._open(parents, entry) as fd:
+            try:
+                return os.lseek(fd, offset, os.SEEK_DATA) >= offset + size
+            except OSError as exc:
+                return exc.errno == errno.ENXIO  # No data follows.
+
     def is_unchanged(self, entry: FileRef) -> bool:
         """Return whether a file has the size and modification time of its scan. Raises OSError."""
-        with open_parent(self.root, entry.hardlink or entry.path) as (parent, name):
-            now = _file_entry(entry.path, os.lstat(name, dir_fd=parent), {})
-        return (now.size, now.mtime_ns) == (entry.size, entry.mtime_ns)
+        with ParentCache(self.root) as parents:
+            return self._is_unchanged(parents, entry)
+
+    def _is_unchanged(self, parents: ParentCache, entry: FileRef) -> bool:
+        parent, name = parents.open(entry.hardlink or entry.path)
+        status = os.lstat(name, dir_fd=parent)
+        return (status.st_size, portable_mtime(status)) == (entry.size, entry.mtime_ns)
 
     def _read(self, parents: ParentCache, entry: FileRef, offset: int, limit: int) -> bytes:
+        with self._open(parents, entry) as fd:
+            return os.pread(fd, min(limit, entry.size - offset), offset)
+
+    @contextmanager
+    def _open(self, parents: ParentCache, entry: FileRef) -> Iterator[int]:
         parent, name = parents.open(entry.hardlink or entry.path)
         # O_NONBLOCK: opening a named pipe would wait for a writer.
         fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
@@ -152,7 +197,7 @@ class TreeReader:
             is_own = stat.S_ISREG(status.st_mode) and self._owns(status)
             if not is_own or status.st_size < entry.size:
                 raise RefusedError(f"{entry.path!r} changed while it was read")
-            return os.pread(fd, min(limit, entry.size - offset), offset)
+            yield fd
         finally:
             os.close(fd)
 
@@ -220,6 +265,12 @@ def broken_links(entries: Sequence[FileRef], pace: Pace = lambda: None) -> list[
 def portable_mtime(status: os.stat_result) -> int:
     """Return a modification time (ns) within the range of `FileRef.mtime_ns`."""
     return min(max(status.st_mtime_ns, 1), 2**63 - 1)
+
+
+def directory_entry(path: str, status: os.stat_result) -> FileRef:
+    """Return the entry of a directory, with its mode and time."""
+    mode = status.st_mode & 0o777 | stat.S_IRUSR | stat.S_IXUSR
+    return FileRef(path=path, directory=True, mode=mode, mtime_ns=portable_mtime(status))
 
 
 def _file_entry(path: str, status: os.stat_result, inodes: dict[tuple[int, int], str]) -> FileRef:

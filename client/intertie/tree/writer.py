@@ -6,11 +6,14 @@ import os
 import secrets
 import shutil
 import stat
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from posixpath import dirname
 from typing import BinaryIO
 
+from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.manifest import tree_errors
 from intertie.model.spec import FileRef
@@ -19,6 +22,24 @@ from intertie.tree.paths import ParentCache, local_name, open_parent
 PARTIAL_FILES = ".intertie-*.part"
 """Matches the names of files that are not complete."""
 _CHUNK_BYTES = 1 << 20
+_ZERO_BLOCK = bytes(4096)
+_DISTINCT_TIMES = 32
+_MAX_TICK_MS = 10
+
+
+def write_sparse(file: BinaryIO, data: bytes) -> None:
+    """Append to a file, and leave a hole for each block of zeros."""
+    base = file.tell()
+    start = 0
+    for offset in range(0, len(data), len(_ZERO_BLOCK)):
+        if data.startswith(_ZERO_BLOCK, offset):
+            if start < offset:
+                file.seek(base + start)
+                file.write(memoryview(data)[start:offset])
+            start = offset + len(_ZERO_BLOCK)
+    file.seek(base + start)
+    if not file.write(memoryview(data)[start:]):
+        file.truncate()
 
 
 class TreeWriter:
@@ -38,18 +59,31 @@ class TreeWriter:
     """
 
     def __init__(self, root: Path, entries: Sequence[FileRef], uid: int | None = None) -> None:
-        for field, problem in tree_errors(entries):
-            raise invalid(f"files{field}", problem)
         self._root = root
         self._uid = uid
-        self.entries = entries
-        # A hard link is made only to a file that this writer creates; otherwise it is a copy.
-        originals = {(e.path, e.sha256) for e in entries if e.is_file and not e.hardlink}
-        self.files: list[FileRef] = []
+        self._originals: dict[tuple[str, str], str] = {}
         self._others: list[FileRef] = []
+        self.continue_with(entries)
+
+    def continue_with(self, entries: Sequence[FileRef]) -> None:
+        """Replace `entries` and `files` with the next ones of a tree that is written in batches.
+
+        Hard links span batches if the original names itself in `hardlink`.
+        """
+        for field, problem in tree_errors(entries):
+            raise invalid(f"files{field}", problem)
+        self.entries = entries
+        self.files: list[FileRef] = []
+        linked = {entry.hardlink for entry in entries}
         for entry in entries:
-            needs_content = entry.is_file and (entry.hardlink, entry.sha256) not in originals
-            (self.files if needs_content else self._others).append(entry)
+            # A hard link is made only to a file that this writer creates.
+            original = entry.path
+            if entry.is_file and (inode := entry.hardlink or entry.path) in linked:
+                original = self._originals.setdefault((inode, entry.sha256), entry.path)
+            if original != entry.path:
+                self._others.append(changed(entry, hardlink=original))
+            else:
+                (self.files if entry.is_file else self._others).append(entry)
 
     @contextmanager
     def create(self, entry: FileRef) -> Iterator[BinaryIO]:
@@ -90,11 +124,15 @@ class TreeWriter:
             fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)
         except FileExistsError:
             with self.create(entry) as file:
-                file.write(data)
+                write_sparse(file, data)
             return
         try:
-            while data:
-                data = data[os.write(fd, data) :]
+            if _ZERO_BLOCK in data:
+                with os.fdopen(fd, "wb", closefd=False) as file:
+                    write_sparse(file, data)
+            else:
+                while data:
+                    data = data[os.write(fd, data) :]
             self._set_attributes(fd, entry)
         except BaseException:
             os.unlink(name, dir_fd=parent)
@@ -142,7 +180,7 @@ class TreeWriter:
             shutil.copyfileobj(content, file, _CHUNK_BYTES)
 
     def finish(self) -> None:
-        """Create the empty directories, symbolic links and hard links."""
+        """Create the directories and links, and then give directories their modes and times."""
         for entry in self._others:
             if entry.directory:
                 with open_parent(self._root, f"{entry.path}/", create=True, uid=self._uid):
@@ -155,6 +193,11 @@ class TreeWriter:
                     continue
                 with open_parent(self._root, entry.hardlink) as (fd, original):
                     os.link(original, name, src_dir_fd=fd, dst_dir_fd=parent, follow_symlinks=False)
+        for entry in self._others:
+            if entry.directory and entry.mtime_ns:
+                mode = entry.mode | stat.S_IRUSR | stat.S_IXUSR
+                with open_parent(self._root, f"{entry.path}/") as (fd, _):
+                    self._set_attributes(fd, changed(entry, mode=mode))
 
     @contextmanager
     def _replacing(self, entry: FileRef) -> Iterator[tuple[int, str]]:
@@ -167,6 +210,29 @@ class TreeWriter:
             finally:
                 with suppress(FileNotFoundError):
                     os.unlink(temporary, dir_fd=parent)
+
+
+def restore_order(root: Path, order: Sequence[str]) -> None:
+    """Give paths ascending change times, because programs find their last save with `getctime`.
+
+    A change time cannot be set, and advances in ticks of some milliseconds. So only the last paths,
+    and the last one of each of the top directories, wait for a time of their own.
+    """
+    last_of_directory = {dirname(path): path for path in order}
+    top = sorted(last_of_directory.values(), key=lambda path: path.count("/"))
+    distinct = {*order[-_DISTINCT_TIMES:], *top[:_DISTINCT_TIMES]}
+    previous_ns = 0
+    for path in order:
+        with suppress(OSError), open_parent(root, path) as (parent, name):  # It was left out.
+            status = os.lstat(name, dir_fd=parent)
+            times = status.st_atime_ns, status.st_mtime_ns
+            for _ in range(_MAX_TICK_MS + 1):
+                os.utime(name, ns=times, dir_fd=parent, follow_symlinks=False)
+                changed_ns = os.lstat(name, dir_fd=parent).st_ctime_ns
+                if changed_ns > previous_ns or path not in distinct:
+                    break
+                time.sleep(0.001)
+            previous_ns = changed_ns
 
 
 def _remove_unusable(parent: int, prefix: str, partial: str) -> None:

@@ -10,6 +10,7 @@ from collections.abc import (
     Hashable,
     Iterable,
     Mapping,
+    Sequence,
 )
 from contextlib import aclosing
 from itertools import islice
@@ -23,6 +24,7 @@ from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.validate.requests import max_written_bytes
 from intertie.sdk.calls.upload import OnProgress, Progress
+from intertie.tree.contents import TreeContents
 from intertie.tree.download import download_tree
 from intertie.tree.paths import local_name
 
@@ -36,6 +38,41 @@ def max_run_bytes(task: Task) -> int:
     """Return the size limit of a run's outputs, or of a snapshot. Regions cannot change it."""
     assert task.spec is not None, "GetTask returns the spec"
     return max_written_bytes(task.spec)
+
+
+async def download_entries(
+    directory: Path,
+    contents: TreeContents,
+    entries: Sequence[FileRef],
+    on_progress: OnProgress | None,
+    *,
+    force: bool,
+    max_bytes: int,
+    declared: Collection[str] = (),
+) -> list[str]:
+    """Write entries of stored trees below `directory` and return warnings; see `download_tree`."""
+    done, total = 0, tree_size(entries)
+    done_before: dict[str, int] = {}
+
+    async def read(entry: FileRef, offset: int) -> Stream:
+        nonlocal done
+        done = done_before.setdefault(entry.path, done) + offset
+        async with aclosing(contents.read(entry, offset)) as stream:
+            async for chunk in stream:
+                yield chunk
+                done += len(chunk)
+                if on_progress is not None:
+                    on_progress(Progress(done, total))
+
+    return await download_tree(
+        directory,
+        contents.in_stored_order(entries),
+        read,
+        force=force,
+        declared=declared,
+        max_bytes=max_bytes,
+        chunked={entry.sha256 for entry in entries},
+    )
 
 
 async def download_files(
