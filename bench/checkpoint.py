@@ -38,7 +38,6 @@ from bench.harness import Figure, Report
 from bench.processes import federation, peak_mib, pids
 from devcluster import configs
 from devcluster.cluster import Cluster
-from edge_agent.run_files.chunks import WINDOW
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.model.chunks import CHUNK_BYTES, chunk_ranges
@@ -47,6 +46,7 @@ from intertie.model.states import TaskState
 from intertie.model.units import parse_bytes
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.sdk.client import Client
+from intertie.tree.packer import WINDOW
 from tests.support.cluster import User, count_metric
 from tests.support.s3_server import WEED, S3Server
 

@@ -53,11 +53,10 @@ from edge_agent.drivers.watchdog import MemoryWatchdog
 from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
 from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directories import PAUSE_FILE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.trees import RunTrees
 from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.addresses import default_address, local_address
@@ -164,10 +163,10 @@ class Application:
             self.directories, settings.directory_cache_bytes, self._boot_id
         )
         self._remote_inputs: RemoteInputs | None = None
-        self._snapshots: SnapshotCache | None = None
         self._blobs: RegionBlobs | None = None
         self._preparer: Preparer | None = None
-        self._blob_cache = BlobCache(self.directories.cache, settings.cache_bytes)
+        self._chunk_cache = ChunkCache(self.directories.cache, settings.cache_bytes)
+        self.directory_cache.free_disk = self._chunk_cache.trim
         simulation = Simulation(
             devices=settings.fake_gpus, node=settings.node, state_dir=settings.state_dir
         )
@@ -426,7 +425,8 @@ class Application:
         self._disk = DiskMonitor(
             directories=self.directories,
             reserve_bytes=self.settings.disk_reserve,
-            blobs=self._blob_cache,
+            chunks=self._chunk_cache,
+            max_chunk_bytes=self.settings.cache_bytes,
             trees=self.directory_cache,
             supervisor=self.supervisor,
             commands=commands,
@@ -499,7 +499,7 @@ class Application:
         site, blobs = await self._open_site(connection, self.session)
         trees = self._trees = RunTrees(directories, has_quotas=not self.support.disk_quotas)
         trees.start()
-        cache = self._blob_cache
+        cache = self._chunk_cache
         await asyncio.to_thread(cache.load)
         task_settings = self._task_settings(capability)
         assert self.sandbox is not None, "not started"
@@ -514,11 +514,10 @@ class Application:
         self._user_caches = UserCaches(self.directory_cache, directories, self.sandbox)
         specs = StartSpecBuilder(directories, task_settings, self.sandbox)
         driver = ProcessDriver(self.supervisor, trees, specs, self._bulkhead, commit_loop.post)
-        self._snapshots = SnapshotCache(self.directory_cache, blobs)
         checkpoints = CheckpointUploader(
             directories,
             blobs,
-            self._snapshots,
+            cache,
             transfers,
             self._clock,
             self._bulkhead,
@@ -536,9 +535,7 @@ class Application:
             session=self.session,
             driver=driver,
             trees=trees,
-            stager=self._make_stager(
-                connection, blobs, checkpoints.cache, trees, secrets, transfers, task_settings
-            ),
+            stager=self._make_stager(connection, blobs, trees, secrets, transfers, task_settings),
             checkpoints=checkpoints,
             transfers=transfers,
             collector=Collector(
@@ -612,7 +609,6 @@ class Application:
         self,
         connection: RegionConnection,
         blobs: RegionBlobs,
-        snapshots: SnapshotCache,
         trees: RunTrees,
         secrets: RunSecrets,
         transfers: Transfers,
@@ -620,7 +616,7 @@ class Application:
     ) -> Stager:
         assert self.session is not None, "not connected"
         assert self._site is not None, "not connected"
-        settings, cache = self.settings, self._blob_cache
+        settings, cache = self.settings, self._chunk_cache
         uploads = asyncio.Semaphore(MAX_UPLOADS)
         site_input = partial(SiteInput, connection.site_cache_stub, blobs, uploads)
         self._remote_inputs = RemoteInputs(
@@ -641,8 +637,8 @@ class Application:
             self.directories,
             trees,
             cache,
+            self.directory_cache,
             blobs,
-            snapshots,
             secrets,
             transfers,
             steps,
@@ -655,6 +651,7 @@ class Application:
             stager,
             self.directories,
             self.directory_cache,
+            cache,
             secrets,
             self._bulkhead,
             self._live_commands,
@@ -745,9 +742,7 @@ class Application:
             connection.to_error,
             self._hello,
             post,
-            cached=lambda: largest(
-                {**self._blob_cache.summary(), **self.directory_cache.summary()}
-            ),
+            cached=lambda: largest(self.directory_cache.summary()),
             margin=self._margin,
             clock=self._clock,
             backoff=Backoff(
@@ -852,7 +847,7 @@ class Application:
             machine=machine_id(self.supervisor.journal),
         )
 
-    def _purge(self, store: JournalStore, cache: BlobCache, message: PurgeCache) -> None:
+    def _purge(self, store: JournalStore, cache: ChunkCache, message: PurgeCache) -> None:
         async def compact() -> None:
             with suppress(StoreUnavailableError):  # The next commit reports a failing disk.
                 await store.compact()
@@ -860,9 +855,7 @@ class Application:
         if self._preparer is not None:
             for task in self._preparer.cancel(message.tasks):  # It has pins until it has ended.
                 task.add_done_callback(lambda _: self._purge(store, cache, message))
-        cache.discard(message.digests)
-        if self._snapshots is not None:
-            self._snapshots.discard(message.tasks)
+        cache.discard({ChunkOwner(task, each) for task in message.tasks for each in (False, True)})
         self.directory_cache.discard((*message.digests, *message.tasks))
         if self._compaction is None or self._compaction.done():
             self._compaction = asyncio.create_task(compact())

@@ -523,7 +523,12 @@ class Config(Settings):
         description="Number of user IDs, which is also the maximum number of concurrent runs.",
     )
     cache: Bytes = Field(
-        default=4 << 30, ge=0, description="Size of the blob cache in `state_dir`/cache."
+        default=0,
+        ge=0,
+        description=(
+            "Size limit of the cache of uploads and snapshots in `state_dir`/cache. With 0, "
+            "only the disk limits it: it takes at most half of the free space."
+        ),
     )
     directory_cache: Bytes = Field(
         default=0,

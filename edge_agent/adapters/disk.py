@@ -23,7 +23,7 @@ from edge_agent.domain.events import DiskReserveUsed, EventSink, RunKey
 from edge_agent.drivers import translate
 from edge_agent.drivers.start_spec import disk_limit_bytes
 from edge_agent.drivers.supervisor_session import SupervisorSession
-from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import LOGS, PRIVATE, Directories, has_entries
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.supervisor.machine.quota import scan
@@ -106,7 +106,9 @@ class DiskMonitor:
     directories: Directories
     reserve_bytes: int
     """The setting `capacity.disk_reserve`."""
-    blobs: BlobCache
+    chunks: ChunkCache
+    max_chunk_bytes: int
+    """The setting `cache`."""
     trees: DirectoryCache
     supervisor: SupervisorSession
     commands: Callable[[], Sequence[StartRun]]
@@ -147,7 +149,8 @@ class DiskMonitor:
             else:
                 self._checks_without_journal = 0
             reading = await self.check()
-            capacity = min(self.trees.max_bytes, self.trees.used_bytes() + reading.free.size)
+            free_bytes = reading.free.size + self.chunks.used_bytes
+            capacity = min(self.trees.max_bytes, self.trees.used_bytes() + free_bytes)
             if capacity > self.trees.capacity_bytes * _MIN_CACHE_GROWTH:
                 self.trees.capacity_bytes = capacity
                 on_cache_growth()
@@ -171,9 +174,9 @@ class DiskMonitor:
             self.trees.reserve_bytes = before.reserve.size
             reading = await self._shrink_caches(before, min(promised, _MAX_HEADROOM_BYTES))
             evictable = self.trees.used_bytes() - self.trees.pinned_bytes()
-            evictable += self.blobs.evictable_bytes()
+            evictable += self.chunks.used_bytes
             self.capacity_bytes = reading.capacity_bytes(used + evictable)
-            self._update_available(reading, used + self.blobs.bytes + self.trees.used_bytes())
+            self._update_available(reading, used + self.chunks.used_bytes + self.trees.used_bytes())
             shortage = before.problem if before.is_exhausted else reading.problem
             if shortage is None:
                 self._blame_at = -math.inf
@@ -230,10 +233,16 @@ class DiskMonitor:
         return sum(self._used.values())
 
     async def _shrink_caches(self, reading: DiskReading, headroom_bytes: int) -> DiskReading:
+        # Chunks take half of what the runs leave, so they have gone before any directory goes.
+        share = (reading.spare.size + self.chunks.used_bytes - headroom_bytes) // 2
+        self.chunks.max_bytes = 0 if reading.problem else min(share, self.max_chunk_bytes or share)
+        if self.chunks.used_bytes > max(self.chunks.max_bytes, 0):
+            await self.chunks.trim()
+            reading = await self._read()
         try:
             self.trees.discard()  # The last run of a stale entry may have ended.
             while reading.is_writable and (reading.problem or reading.spare.size < headroom_bytes):
-                if not (self.blobs.evict_oldest() or await self.trees.evict()):
+                if not await self.trees.evict():
                     break
                 reading = await self._read()
         except OSError as exc:

@@ -183,11 +183,7 @@ class EffectDispatcher:
         self._secrets.discard(effect.key)
         self._health.discard(effect.key)
         self._driver.destroy(effect)
-        if copying := self._checkpoints.cache.copying(effect.key.task):
-            self._trees.lock(effect.key)
-            copying.add_done_callback(lambda _: self._trees.discard(effect.key))
-        else:
-            self._trees.discard(effect.key)
+        self._trees.discard(effect.key)
 
     async def _stage(self, effect: Stage) -> None:
         result = await self._stager.stage(effect, self._post)

@@ -15,10 +15,9 @@ from edge_agent.data.jobs import (
 )
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.transfers import Transfers
-from edge_agent.data.unpacked import TREE, recover_blob, write_index
 from edge_agent.data.volumes import PathMonitor
 from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import NEEDED_BYTES, DirectoryCache, DirectorySpec
 from edge_agent.run_files.files import FileStager, space_needed
@@ -57,7 +56,7 @@ class InputStep:
 
     Args:
         cache: Keeps the directories and downloads.
-        blobs: Keeps the bundles of uploaded directories, which it fetches from `region`.
+        chunks: Keeps the blobs of trees, which it fetches from `region`.
         region: The region's blob service.
         transfers: Checks the destinations of outputs.
         remote: Fetches remote inputs.
@@ -69,7 +68,7 @@ class InputStep:
     def __init__(
         self,
         cache: DirectoryCache,
-        blobs: BlobCache,
+        chunks: ChunkCache,
         region: RegionBlobs,
         transfers: Transfers,
         remote: RemoteInputs,
@@ -79,9 +78,8 @@ class InputStep:
         has_sandbox: bool = True,
     ) -> None:
         self._cache = cache
-        self._blobs = blobs
+        self._chunks = chunks
         self._region = region
-        self._download = region.download
         self._transfers = transfers
         self._remote = remote
         self._paths = paths
@@ -103,8 +101,8 @@ class InputStep:
                 field = f"{kind}[{i}]"
                 item = changed(item, uri=expand_uri(field, item.uri, run.command.execution.env))
                 if inputs.is_file_blob(item):
-                    self._blobs.tag(inputs.digest_of(item), run.command.cache_keys.get(field, ""))
-                elif only_caches:
+                    continue
+                if only_caches:
                     if item.mode != inputs.MOUNT:
                         await self._cached(run, field, item)
                 elif item.uri.startswith(inputs.VOLUME):
@@ -176,23 +174,13 @@ class InputStep:
         digest = inputs.digest_of(item)
         refs = item.files or [FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)]
         identity = [item.uri, *(ref.sha256 for ref in refs)]
-        spec = DirectorySpec(field, identity, family=["uploads"], owner=digest)
-
-        async def download(sha256: str, size: int, path: Path) -> None:
-            earlier = self._cache.list_family(run.command.task, spec.family)
-            if not await asyncio.to_thread(recover_blob, earlier, sha256, size, path):
-                await self._download(sha256, size, path)
 
         async def build(target: Path) -> None:
             await self._cache.reserve(target, item.size, item.size)
-            (target / TREE).mkdir()
-            with FileStager(
-                self._blobs, download, field, run.progress, run.command.is_preparation
-            ) as files:
-                await self._write(files, target, await files.expand(refs), below=TREE)
-                await asyncio.to_thread(write_index, target, refs, self._blobs)
+            files = FileStager(self._chunks, self._region, run, field)
+            await self._write(files, target, await files.expand(refs))
 
-        return await self._cache.get(run, spec, build) / TREE
+        return await self._cache.get(run, DirectorySpec(field, identity, owner=digest), build)
 
     async def _task_output(self, run: StagingContext, field: str, item: DataItem) -> Path:
         """The outputs of a task that has succeeded never change, so the URI identifies them."""
@@ -200,28 +188,22 @@ class InputStep:
         async def build(target: Path) -> None:
             await self._cache.reserve(target, item.size, item.size)
             entries, bundles, chunk_lists = await self._list_files(run, field, item.uri)
-            with FileStager(
-                self._blobs, self._download, field, run.progress, run.command.is_preparation
-            ) as files:
-                for bundle in bundles:
-                    await files.expand([bundle])
-                for digest in chunk_lists:
-                    data = await self._region.get(digest, MAX_BYTES)
-                    manifest = await asyncio.to_thread(decode_manifest, data)
-                    files.use_chunks(manifest.chunks, self._region.read_chunk)
-                await self._write(files, target, entries)
+            files = FileStager(self._chunks, self._region, run, field)
+            await files.expand(bundles)
+            chunks: dict[str, tuple[str, ...]] = {}
+            for digest in chunk_lists:
+                chunks |= decode_manifest(await self._region.get(digest, MAX_BYTES)).chunks
+            await self._write(files, target, await files.expand(entries, chunks))
             if (target / INPUT_ROOT).is_symlink():
                 raise error(Reason.INVALID_FIELD, f"{field}: the input is a symbolic link.")
 
         return await self._cache.get(run, DirectorySpec(field, [item.uri]), build) / INPUT_ROOT
 
-    async def _write(
-        self, files: FileStager, target: Path, entries: Sequence[FileRef], below: str = ""
-    ) -> None:
+    async def _write(self, files: FileStager, target: Path, entries: Sequence[FileRef]) -> None:
         """Write entries into the cache, readable by every run's user."""
         entries = [changed(e, mode=0o555 if e.mode & 0o100 else inputs.READ_ONLY) for e in entries]
         available = await self._cache.reserve(target, tree_size(entries), 0)
-        await files.write(target / below, entries, None, available, read_only=True)
+        await files.write(target, entries, None, available)
         await asyncio.to_thread(make_searchable, target)
         if self._has_sandbox:  # An overlay shows these modes, with the run's user as the owner.
             await asyncio.to_thread(_set_writable, target, is_writable=True)

@@ -21,13 +21,13 @@ from edge_agent.data.jobs import SourceVersion
 from edge_agent.data.listing import LISTING, ListedFile, read_listing, write_listing
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.progress import ProgressSink, TransferMeter, current_watch
-from edge_agent.run_files.sources import Bytes
 from intertie.api.agent.v1 import site_cache_service_pb2 as pb
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import SiteCacheServiceStub
 from intertie.base.background import in_order, wait_first
 from intertie.base.logs import logger
 from intertie.errors import CallerError, IntertieError
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.tree.sources import Bytes
 from serverlib.blobs.input_index import (
     MAX_INDEX_BYTES,
     InputIndex,

@@ -137,7 +137,7 @@ class RegionBlobs:
         """Return the verified content of a chunk in pieces. An interrupted read resumes.
 
         Raises:
-            IntertieError: NOT_FOUND or DIGEST_MISMATCH.
+            IntertieError: NOT_FOUND; DIGEST_MISMATCH or, for a false size, INVALID_FIELD.
         """
 
         async def receive(pieces: list[bytes], verify: bool) -> None:
@@ -154,6 +154,8 @@ class RegionBlobs:
             await self._retry(partial(receive, pieces, verify))
             if sum(map(len, pieces)) == size and await asyncio.to_thread(_digest, pieces) == sha256:
                 return pieces
+        if sum(map(len, pieces)) > size or await asyncio.to_thread(_digest, pieces) == sha256:
+            raise invalid("files", f"blob {sha256} does not have the stated {size} bytes")
         raise error(Reason.DIGEST_MISMATCH, f"Chunk {sha256} does not match its size and digest.")
 
     async def send_chunk(self, chunk: UploadSource) -> None:

@@ -9,24 +9,15 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from itertools import chain
 
 from edge_agent.run_files.blobs import MESSAGE_BYTES, UploadSource
 from intertie.base.background import in_order
-from intertie.model.chunks import ChunkLists, chunk_ranges
+from intertie.model.chunks import chunk_ranges
 from intertie.model.spec import FileRef
 from intertie.tree.reader import RefusedError, TreeReader
-from intertie.tree.writer import TreeWriter
 
 WINDOW = 6
 """Chunks in flight for one run. It bounds the memory of a transfer."""
-READ_AHEAD = 2 * WINDOW
-"""Chunks that a download holds. Parallel streams end together, so the next ones must start while
-those chunks are written. The node's limit on transfers still bounds the number of streams.
-"""
-
-ReadChunk = Callable[[str, int], Awaitable[Sequence[bytes]]]
-"""Takes a digest and a size, and returns the verified content in pieces."""
 SendChunk = Callable[[UploadSource], Awaitable[None]]
 """Stores a chunk, unless the receiver has it."""
 
@@ -105,30 +96,3 @@ class ChunkReader:
         if sum(map(len, pieces)) != size or not (may_grow or self._tree.is_unchanged(entry)):
             raise RefusedError(f"{entry.path!r} changed while it was read")
         return _LoadedChunk(digest.hexdigest(), size, pieces), time.thread_time() - started_s
-
-
-async def write_chunked(
-    writer: TreeWriter,
-    files: Sequence[FileRef],
-    chunks: ChunkLists,
-    read: ReadChunk,
-    on_written: Callable[[int], None],
-) -> None:
-    """Create files from their chunks. Each gets its name only when it is complete.
-
-    `on_written` receives the size of each chunk.
-
-    Raises:
-        IntertieError: An error of `read`.
-        OSError: A file cannot be written.
-    """
-    reads = chain.from_iterable(
-        map(read, chunks[file.sha256], (size for _, size in chunk_ranges(file.size)))
-        for file in files
-    )
-    async with aclosing(in_order(reads, READ_AHEAD)) as contents:
-        for entry in files:
-            with writer.create(entry) as file:
-                for _, size in chunk_ranges(entry.size):
-                    await asyncio.to_thread(file.writelines, await anext(contents))
-                    on_written(size)

@@ -7,7 +7,7 @@
       ballast/        0700   files that are deleted when the disk is full, for the journals
       crashes         0600   which runs the agent is working on, in case it crashes
       supervisor/     0700   the supervisor's journal and socket
-      cache/          0700   blob cache
+      cache/          0700   chunk cache
       trees/          0711   directory cache: images, environments, remote inputs
       connections/    0700   which run contacted which address
       sandbox/        0711   a mount point for sandboxes, and the files of staging helpers

@@ -156,6 +156,8 @@ class DirectoryCache:
         """The most that the cache could hold, given the disk's free space."""
         self.reserve_bytes = 0
         """The free space that a new entry of a known size must leave."""
+        self.free_disk: Callable[[int], Awaitable[None]] | None = None
+        """Evicts what is cheaper to replace than directories, until so many bytes are free."""
         self.preparations: dict[str, Preparation] = {}
         """The active preparations, by task."""
         self._entries: dict[str, _Entry] = {}
@@ -476,6 +478,8 @@ class DirectoryCache:
             missing += self.reserve_bytes
         if preparation := self._preparation_of(command):
             missing += preparation.reserved_bytes()
+        if missing and self.free_disk is not None:
+            await self.free_disk(missing)
         while True:
             used = self.used_bytes()
             excess = max(used - self.max_bytes, missing - shutil.disk_usage(self.root).free)

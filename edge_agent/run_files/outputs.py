@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 from edge_agent.run_files.blobs import RegionBlobs, UploadSource
 from edge_agent.run_files.chunks import ChunkReader
 from edge_agent.run_files.cpu_allowance import CpuAllowance
-from edge_agent.run_files.sources import Bytes, task_files
+from edge_agent.run_files.sources import task_files
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES
@@ -27,6 +27,7 @@ from intertie.model.task import StoredFile
 from intertie.model.texts import abbreviated, relative_path_error
 from intertie.tree.bundle import Bundle
 from intertie.tree.reader import Pace, RefusedError, TreeReader, broken_links, link_destination
+from intertie.tree.sources import Bytes
 
 _MAX_LISTED = MAX_LISTING_BYTES // 16
 """More entries than this always exceed the size of a listing."""

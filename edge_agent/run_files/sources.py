@@ -12,57 +12,22 @@ from edge_agent.supervisor.logs import LogReader
 from intertie.model.chunks import ChunkLists, chunk_ranges
 from intertie.model.spec import FileRef
 from intertie.tree.reader import TreeReader
+from intertie.tree.sources import FileChunk
 
 _STEP_BYTES = 256 << 10
 
 
-@dataclass(frozen=True, slots=True)
-class Bytes:
-    """Bytes in memory. Pass `sha256` only if it has been verified."""
-
-    data: bytes
-    sha256: str = ""
-
-    def __post_init__(self) -> None:
-        if not self.sha256:
-            object.__setattr__(self, "sha256", hashlib.sha256(self.data).hexdigest())
-
-    @property
-    def size(self) -> int:
-        """Length in bytes."""
-        return len(self.data)
-
-    def read(self, offset: int, limit: int) -> bytes:
-        """Return up to `limit` bytes, starting at `offset`."""
-        return self.data[offset : offset + limit]
-
-
-@dataclass(frozen=True, slots=True)
-class TaskFile:
-    """A file of a run, or its chunk at `start`. It holds no file descriptor between reads."""
-
-    tree: TreeReader
-    entry: FileRef
-    sha256: str
-    size: int
-    start: int = 0
-
-    def read(self, offset: int, limit: int) -> bytes:
-        """Return up to `limit` bytes, starting at `offset`."""
-        return self.tree.read(self.entry, self.start + offset, min(limit, self.size - offset))
-
-
 def task_files(
     tree: TreeReader, entries: Sequence[FileRef], chunks: ChunkLists | None = None
-) -> list[TaskFile]:
+) -> list[FileChunk]:
     """Return the blobs to upload for hashed entries."""
     blobs = []
     for entry in entries:
         if chunks and entry.sha256 in chunks:
             ranges = zip(chunks[entry.sha256], chunk_ranges(entry.size), strict=True)
-            blobs += [TaskFile(tree, entry, digest, size, at) for digest, (at, size) in ranges]
+            blobs += [FileChunk(tree, entry, digest, size, at) for digest, (at, size) in ranges]
         elif entry.is_file:
-            blobs.append(TaskFile(tree, entry, entry.sha256, entry.size))
+            blobs.append(FileChunk(tree, entry, entry.sha256, entry.size))
     return blobs
 
 

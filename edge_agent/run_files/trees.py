@@ -82,11 +82,6 @@ class RunTrees:
             os.rename(tree.root, directories.root)
         return directories
 
-    def lock(self, key: RunKey) -> None:
-        """Close the tree of an ended run to its user ID, which the next run may get."""
-        with suppress(OSError):
-            os.chmod(self._directories.for_run(key).root, PRIVATE)
-
     def discard(self, key: RunKey) -> None:
         """Queue a run's tree for removal. All processes of the run must be dead."""
         self._queue.put(self._directories.for_run(key).root)

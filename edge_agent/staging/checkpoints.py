@@ -12,7 +12,6 @@ from typing import BinaryIO
 
 import msgspec
 
-from edge_agent.data.checkpoints import S3Snapshots
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import (
     EventSink,
@@ -30,12 +29,12 @@ from edge_agent.domain.snapshot import (
     SnapshotPolicy,
 )
 from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.observer import DirectoryScan, Observer
 from edge_agent.run_files.progress import report_blocked
 from edge_agent.run_files.results import FindWork, WorkDirectory
-from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import SnapshotTree, without_outputs
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.home_save import HomeSaver
@@ -49,9 +48,10 @@ from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.manifest import MAX_FILES
+from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.spec import FileRef
 from intertie.model.task import SaveState
+from intertie.tree.packer import PackedTree
 from intertie.tree.reader import RefusedError
 
 POLL_S = 0.2
@@ -82,7 +82,7 @@ class CheckpointUploader:
         self,
         directories: Directories,
         blobs: RegionBlobs,
-        cache: SnapshotCache,
+        cache: ChunkCache,
         transfers: Transfers,
         clock: Clock,
         bulkhead: Bulkhead,
@@ -94,7 +94,7 @@ class CheckpointUploader:
         self._directories = directories
         self._transfers = transfers
         self._blobs = blobs
-        self.cache = cache
+        self._cache = cache
         self._clock = clock
         self._find_work = find_work
         self._freeze = freeze
@@ -109,9 +109,7 @@ class CheckpointUploader:
             work = self._find_work(
                 request.command, directories, self._directories.uid(request.slot)
             )
-            uploader = SnapshotUploader(
-                request.command, self._blobs, S3Snapshots(self._transfers), self.cache
-            )
+            uploader = SnapshotUploader(request.command, self._blobs, self._transfers, self._cache)
             self._runs[request.key] = Snapshotter(
                 request, work, uploader, self._clock, self._bulkhead, self._freeze, self._post
             )
@@ -121,7 +119,7 @@ class CheckpointUploader:
         """Like `for_run`, for a workspace."""
         if key not in self._homes:
             tree = run_tree(self._directories.for_run(key).checkpoint, self._directories.uid(slot))
-            self._homes[key] = HomeSaver(tree, self._blobs, self.cache, self._clock)
+            self._homes[key] = HomeSaver(tree, self._blobs, self._cache, self._clock)
         return self._homes[key]
 
     def release(self, key: RunKey) -> None:
@@ -132,7 +130,6 @@ class CheckpointUploader:
 
     def close(self) -> None:
         """Stop observing all runs."""
-        self.cache.close()
         for key in list(self._runs):
             self.release(key)
 
@@ -378,7 +375,7 @@ class Snapshotter:
             saved = await self._upload_last_save(request, cut, end)
             saved = _final_offer(saved, await self._upload(request, cut, is_final=True))
             if end.is_success and self._stored.own:
-                self._uploader.cache(())
+                self._uploader.keep_cached(())
             if not end.is_success:
                 warnings += await asyncio.to_thread(self._work.unsaved_settings, self._command)
             warnings += await asyncio.to_thread(
@@ -441,7 +438,8 @@ class Snapshotter:
         if not (files or in_gang):
             return None
         started_ns = self._clock.now().boot_ns
-        entries = await self._hash(cut, files)
+        full = snapshot = await self._pack(cut, files)
+        entries = tuple(await asyncio.to_thread(full.entries))
         marks = cut.marks
         usable = tuple(entry for entry in entries if entry.path not in marks.unfinished)
         must_offer = in_gang or request.is_forced or self._stored.step > request.above_step
@@ -449,20 +447,16 @@ class Snapshotter:
             self._safe = set(files)
             return None
         logs_only = await asyncio.to_thread(self._has_same_saves, cut, usable)
-        now_ms = self._clock.now().utc_ms
-        snapshot = await asyncio.to_thread(uploader.pack, cut.tree, usable, marks.live)
-        await uploader.upload(
-            cut.tree,
-            snapshot,
-            now_ms,
-            logs_only=logs_only,
-            is_complete=marks.state is SaveState.COMPLETE,
-        )
+        await uploader.upload(cut.tree, full)
+        if len(usable) < len(entries):
+            snapshot = await self._pack(cut, [f for f in files if f.path not in marks.unfinished])
+            await uploader.upload(cut.tree, snapshot)
+        uploader.keep_cached(snapshot.blobs)
         newest_ms = await asyncio.to_thread(cut.saved_ms)
         saved = SavedCheckpoint(
             step=request.above_step + 1,
             manifest=snapshot.manifest.sha256,
-            size=snapshot.size,
+            size=await asyncio.to_thread(tree_size, usable),
             written_ns=cut.saves.boot_ns(min(newest_ms, cut.saves.at_ms)),
             logs_only=logs_only,
             valid_from_ns=cut.saves.boot_ns(newest_ms) if cut.has_save() else 0,
@@ -474,16 +468,14 @@ class Snapshotter:
             upload_ms=1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS,
         )
         if len(usable) < len(entries):
-            full = await asyncio.to_thread(uploader.pack, cut.tree, entries, marks.live)
-            await uploader.upload(cut.tree, full, now_ms, logs_only=True, is_complete=False)
-            saved = changed(saved, full_manifest=full.manifest.sha256, full_size=full.size)
+            saved = changed(saved, full_manifest=full.manifest.sha256, full_size=tree_size(entries))
         await asyncio.to_thread(self._remember, saved.step, cut, usable)
         self._safe = set(files)
         self._behind.clear()
         return saved
 
-    async def _hash(self, cut: SnapshotCut, files: Sequence[ObservedFile]) -> tuple[FileRef, ...]:
-        """Hash the files. Those in use that were too large to copy are read as they are.
+    async def _pack(self, cut: SnapshotCut, files: Sequence[ObservedFile]) -> PackedTree:
+        """Pack the files. Those in use that were too large to copy are read as they are.
 
         If one changes in place meanwhile, the snapshot is doubtful. That is better than none, but
         must not replace a snapshot with an exact copy.
@@ -493,9 +485,9 @@ class Snapshotter:
             f for f in files if (f.is_open or f.path in cut.marks.live) and f.path not in exact
         ]
         may_change = {file.path for file in files if file.only_grows} | {f.path for f in in_use}
-        entries = await self._uploader.hash(cut.tree, files, may_change)
+        packed = await self._uploader.pack(cut, files, may_change)
         await asyncio.to_thread(cut.find_inexact, in_use, cut.tree)
-        return entries
+        return packed
 
     def _is_confirmed(self, marks: SnapshotMarks) -> bool:
         return self._is_doubtful and marks.state is SaveState.COMPLETE

@@ -1,37 +1,24 @@
 """List and read the home of a workspace while its user changes it. All calls block."""
 
-import hashlib
 import os
 import stat
-import zlib
+import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import NamedTuple
 
-from edge_agent.run_files.sources import Bytes
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
-from intertie.base.values import changed
 from intertie.model.chunks import CHUNK_BYTES
-from intertie.model.manifest import Manifest, encode_manifest
-from intertie.model.outputs import BUNDLE_PREFIX, bundle_layout
 from intertie.model.spec import FileRef
 from intertie.model.workspaces import MAX_HOME_ENTRIES
+from intertie.tree.packer import SMALL_BYTES, Listed
 from intertie.tree.paths import ParentCache, open_parent, portable_name
-from intertie.tree.reader import RefusedError, TreeReader
+from intertie.tree.reader import RefusedError, TreeReader, directory_entry, portable_mtime
 
-_ENTRY_WEIGHT = 8 << 10
-"""Counts towards the size of a group for each entry, which bounds the length of its manifest."""
-_MAX_GROUP_BYTES = 3 * CHUNK_BYTES
 _MAX_PROBLEMS = 100
 _READS = 3
-
-
-class HomeEntry(NamedTuple):
-    """An entry without its digest. All names of a hard-linked file have the same `hardlink`."""
-
-    ref: FileRef
-    ctime_ns: int
+_REST_FACTOR = 3
 
 
 class HomeReader:
@@ -45,7 +32,7 @@ class HomeReader:
     """
 
     def __init__(self, tree: TreeReader, disk_bytes: int) -> None:
-        self._tree = tree
+        self.tree = tree
         self._disk_bytes = disk_bytes
         # A run exceeds its limit before it is stopped, and each name of a small file is stored.
         self._bytes_left = 4 * disk_bytes + (16 << 30)
@@ -55,58 +42,38 @@ class HomeReader:
         self.size = 0
         self.has_vanished = False
 
-    def groups(self) -> Iterator[list[HomeEntry]]:
-        """Yield the entries of each bundle, and each file over `CHUNK_BYTES` alone.
+    def entries(self, settled_ns: int, *, is_urgent: bool) -> Iterator[Listed]:
+        """Yield all entries. All names of a hard-linked file have the same `hardlink`.
 
-        A group ends depending on its last entry, so a change leaves most groups as they are.
         Shallow paths come first, so the limits cut off installed packages rather than projects.
+
+        Args:
+            settled_ns: Files that have changed since this UTC time are read again next time.
+            is_urgent: Do not leave most of the agent's CPU time to the node's other runs.
 
         Raises:
             OSError: The home itself cannot be read.
         """
-        prefixes = [""]
+        prefixes = deque([""])
         while prefixes:
-            # A manifest cannot list both a directory and its content, so a group has one depth.
-            entries = (entry for prefix in prefixes for entry in self._list(prefix))
-            prefixes = []
-            group: list[HomeEntry] = []
-            group_bytes = 0
-            for entry in entries:
-                if entry.ref.size > CHUNK_BYTES:
-                    yield [entry]
-                    continue
-                if entry.ref.directory:
-                    prefixes.append(f"{entry.ref.path}/")
-                group.append(entry)
-                weight = entry.ref.size + _ENTRY_WEIGHT
-                group_bytes += weight
-                is_boundary = zlib.crc32(entry.ref.path.encode()) % CHUNK_BYTES < weight
-                if is_boundary or group_bytes > _MAX_GROUP_BYTES:
-                    yield group
-                    group = []
-                    group_bytes = 0
-            if group:
-                yield group
+            started_s = time.thread_time()
+            for ref, ctime_ns in self._list(prefixes.popleft()):
+                if ref.directory:
+                    prefixes.append(f"{ref.path}/")
+                yield Listed(ref, str(ctime_ns) if ctime_ns < settled_ns else "", ctime_ns)
+            if not is_urgent:
+                time.sleep(_REST_FACTOR * (time.thread_time() - started_s))
 
-    def bundle(self, group: Sequence[HomeEntry]) -> tuple[Bytes, bool]:
-        """Return a bundle (`intertie.tree.bundle`), and whether it has all entries of the group."""
-        refs: list[FileRef] = []
-        contents: dict[str, bytes] = {}
-        bytes_left = 3 * _MAX_GROUP_BYTES  # The files may have grown.
-        with ParentCache(self._tree.root) as parents:
-            for ref in sorted((entry.ref for entry in group), key=lambda ref: ref.path):
-                if not ref.is_file:
-                    refs.append(ref)
-                    continue
+    def read_small(self, entries: Sequence[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
+        """Yield those entries of a bundle that can be read, with their present content."""
+        spare_bytes = CHUNK_BYTES - sum(ref.size for ref in entries)  # The files may have grown.
+        with ParentCache(self.tree.root) as parents:
+            for ref in entries:
                 with self.skip_on_error(ref.path):
-                    data = self._read(parents, ref.path, bytes_left)
-                    bytes_left -= len(data)
-                    digest = hashlib.sha256(data).hexdigest()
-                    contents[digest] = data
-                    refs.append(changed(ref, sha256=digest, size=len(data)))
-        header = encode_manifest(Manifest(files=tuple(refs))) + b"\n"
-        parts = [contents[ref.sha256] for _, ref in bundle_layout(refs, len(header))]
-        return Bytes(b"".join([header, *parts])), len(refs) == len(group)
+                    max_bytes = ref.size + spare_bytes
+                    data = self._read(parents, ref.path, max_bytes) if ref.is_file else b""
+                    spare_bytes = max_bytes - len(data)
+                    yield ref, data
 
     @contextmanager
     def skip_on_error(self, path: str) -> Iterator[None]:
@@ -127,8 +94,8 @@ class HomeReader:
         if len(self.problems) < _MAX_PROBLEMS:
             self.problems.append(problem)
 
-    def _list(self, prefix: str) -> Iterator[HomeEntry]:
-        with self.skip_on_error(prefix), open_parent(self._tree.root, prefix) as (fd, _):
+    def _list(self, prefix: str) -> Iterator[tuple[FileRef, int]]:
+        with self.skip_on_error(prefix), open_parent(self.tree.root, prefix) as (fd, _):
             with os.scandir(fd) as found:
                 names = sorted(each.name for each in islice(found, self._entries_left + 1))
             if len(names) > self._entries_left:
@@ -141,20 +108,16 @@ class HomeReader:
                     status = os.lstat(name, dir_fd=fd)
                     # These have no content, and their programs create them again.
                     if not (stat.S_ISSOCK(status.st_mode) or stat.S_ISFIFO(status.st_mode)):
-                        yield HomeEntry(self._describe(fd, name, path, status), status.st_ctime_ns)
+                        yield self._describe(fd, name, path, status), status.st_ctime_ns
 
     def _describe(self, parent: int, name: str, path: str, status: os.stat_result) -> FileRef:
-        if problem := self._tree.problem(path, status):
+        if problem := self.tree.problem(path, status):
             raise RefusedError(problem)
         self.size += ENTRY_BYTES
         if stat.S_ISLNK(status.st_mode):
             return FileRef(path=path, symlink=portable_name(os.readlink(name, dir_fd=parent)))
-        mtime_ns = min(max(status.st_mtime_ns, 1), 2**63 - 1)
-        ref = FileRef(path=path, mode=status.st_mode & 0o777 | stat.S_IRUSR, mtime_ns=mtime_ns)
         if stat.S_ISDIR(status.st_mode):
-            return changed(ref, directory=True, mode=ref.mode | stat.S_IXUSR)
-        if path.startswith(BUNDLE_PREFIX):
-            raise RefusedError(f"{path!r} has a reserved name")
+            return directory_entry(path, status)
         size = status.st_size
         if size > self._bytes_left or size - status.st_blocks * 512 > self._disk_bytes:
             raise RefusedError(f"{path!r} is too large for resources.disk")
@@ -162,9 +125,12 @@ class HomeReader:
         if first in ("", path):
             further_blocks = max(size - 1, 0) // ENTRY_BYTES
             self.size += further_blocks * ENTRY_BYTES
-        if first in ("", path) or size <= CHUNK_BYTES:
+        if first in ("", path) or size <= SMALL_BYTES:
             self._bytes_left -= size
-        return changed(ref, size=size, hardlink=first)
+        mode = status.st_mode & 0o777 | stat.S_IRUSR
+        return FileRef(
+            path=path, size=size, mode=mode, mtime_ns=portable_mtime(status), hardlink=first
+        )
 
     def _read(self, parents: ParentCache, path: str, max_bytes: int) -> bytes:
         """Read a whole file. One that never rests is returned as a power cut would leave it."""
@@ -173,7 +139,7 @@ class HomeReader:
         try:
             for _ in range(_READS):
                 status = os.fstat(fd)
-                if self._tree.problem(path, status) or status.st_size > max_bytes:
+                if self.tree.problem(path, status) or status.st_size > max_bytes:
                     raise RefusedError(f"{path!r} changed while it was read")
                 data = os.pread(fd, status.st_size, 0)
                 if os.fstat(fd).st_ctime_ns == status.st_ctime_ns:

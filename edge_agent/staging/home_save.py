@@ -1,34 +1,25 @@
 """Save the home of a workspace as a snapshot.
 
 The rules for the checkpoints of training do not apply: every file is saved, whatever its name, and
-an empty home is a valid state. Only one bundle is in memory at a time.
+an empty home is a valid state.
 """
 
 import asyncio
-import hashlib
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
-
-import msgspec
 
 from edge_agent.domain.events import SavedCheckpoint, SnapshotTaken, TakeSnapshot
 from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.chunks import ChunkReader
-from edge_agent.run_files.snapshot_cache import SnapshotCache
-from edge_agent.run_files.sources import Bytes, task_files
-from edge_agent.staging.home_reader import HomeEntry, HomeReader
-from intertie.base.background import wait_all
-from intertie.base.interfaces import NS_PER_MS, NS_PER_S, Clock
-from intertie.base.values import changed
+from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
+from edge_agent.staging.home_reader import HomeReader
+from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
-from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
-from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
-from intertie.tree.bundle import bundle_path
+from intertie.tree.packer import Packer, PackMemo, SendBlob, plan_tree
 from intertie.tree.reader import RefusedError, TreeReader
+from intertie.tree.sources import Bytes
 
 _PASSES = 3
 _FINAL_RETRIES_S = (0, 5, 15, 45, 120)
@@ -36,28 +27,51 @@ _RECENT_MS = 60_000
 """A file that changed this recently is read again next time. Further writes within a clock tick,
 or to a mapped page before its writeback, do not change its times."""
 
+_ChunkedFile = tuple[FileRef, tuple[str, ...]]
 
-class _Part(NamedTuple):
-    """An uploaded bundle or large file."""
 
-    ref: FileRef
-    chunks: tuple[str, ...] = ()
+class _HomePacker(Packer):
+    """Leaves out what it cannot read. `complete` has the last whole version of each large file."""
+
+    def __init__(self, home: HomeReader, send: SendBlob, complete: dict[str, _ChunkedFile]) -> None:
+        self._without_version: set[str] = set()
+        super().__init__(home.tree, send, may_change=self._without_version)
+        self._home = home
+        self._complete = complete
+
+    def read_small(self, entries: Sequence[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
+        return self._home.read_small(entries)
+
+    async def pack_file(self, entry: FileRef) -> _ChunkedFile | None:
+        """If a file is changing, prefer its last whole version."""
+        previous = self._complete.get(entry.path)
+        if previous is None:
+            self._without_version.add(entry.path)
+        with self._home.skip_on_error(entry.path):
+            try:
+                packed = await super().pack_file(entry)
+            except RefusedError:
+                if previous is None:
+                    raise
+                return previous
+            if packed and await asyncio.to_thread(self._reader.is_unchanged, entry):
+                self._complete[entry.path] = packed
+            return packed
+        return None
 
 
 class HomeSaver:
     """Uploads what has changed in the home of one run."""
 
     def __init__(
-        self, tree: TreeReader, blobs: RegionBlobs, cache: SnapshotCache, clock: Clock
+        self, tree: TreeReader, blobs: RegionBlobs, cache: ChunkCache, clock: Clock
     ) -> None:
         self._tree = tree
         self._blobs = blobs
         self._cache = cache
         self._clock = clock
-        self._parts: dict[bytes, _Part] = {}
-        """By a digest of the names, sizes and times of their entries."""
-        self._large: dict[str, _Part] = {}
-        """The large files of the last snapshot that did not change while they were read."""
+        self._memo: PackMemo = {}
+        self._complete: dict[str, _ChunkedFile] = {}
 
     async def save(self, request: TakeSnapshot) -> SnapshotTaken:
         """Save the home of a running workspace, if it has changed or the request is forced."""
@@ -90,8 +104,7 @@ class HomeSaver:
             reader = HomeReader(self._tree, request.command.disk)
             started_ns = self._clock.now().boot_ns
             try:
-                parts = await self._upload_parts(request.command, reader, is_final)
-                digest = await self._upload_manifest(request.command, parts)
+                digest = await self._upload(request.command, reader, is_final)
             except (RefusedError, IntertieError, OSError) as exc:
                 problem = str(exc)
                 continue
@@ -108,75 +121,25 @@ class HomeSaver:
                 break
         return saved, problem
 
-    async def _upload_parts(
-        self, command: StartRun, reader: HomeReader, is_final: bool
-    ) -> list[_Part]:
-        groups = reader.groups()
-        parts: dict[bytes, _Part] = {}
-        inodes: dict[str, _Part] = {}
-        recent_ns = (self._clock.now().utc_ms - _RECENT_MS) * NS_PER_MS
-        while group := await self._next_group(groups, is_final):
-            key = hashlib.sha256(msgspec.msgpack.encode(group)).digest()
-            first = group[0].ref
-            is_exact = False
-            if key in self._parts:
-                parts[key] = self._parts[key]
-            elif first.size <= CHUNK_BYTES:
-                bundle, is_exact = await asyncio.to_thread(reader.bundle, group)
-                await wait_all(self._blobs.send_chunk(bundle), self._cache.add(command, [bundle]))
-                path = bundle_path(bundle.sha256, bundle.data)
-                parts[key] = _Part(FileRef(path=path, sha256=bundle.sha256, size=bundle.size))
-            elif original := inodes.get(first.hardlink):
-                parts[key] = _Part(changed(original.ref, path=first.path), original.chunks)
-            else:
-                with reader.skip_on_error(first.path):
-                    parts[key], is_exact = await self._upload_large(first)
-            if first.size > CHUNK_BYTES and first.hardlink and key in parts:
-                inodes[first.hardlink] = parts[key]
-            if is_exact and all(entry.ctime_ns < recent_ns for entry in group):
-                self._parts[key] = parts[key]
-        self._parts = {key: part for key, part in self._parts.items() if key in parts}
-        by_path = {part.ref.path: part for part in parts.values()}
-        self._large = {path: part for path, part in self._large.items() if path in by_path}
-        return list(by_path.values())
+    async def _upload(self, command: StartRun, reader: HomeReader, is_final: bool) -> str:
+        owner = ChunkOwner(command.task, is_snapshot=True)
 
-    async def _next_group(
-        self, groups: Iterator[list[HomeEntry]], is_final: bool
-    ) -> list[HomeEntry]:
-        started_ns = self._clock.now().boot_ns
-        group = await asyncio.to_thread(lambda: next(groups, []))
-        if not is_final:  # Leave most of the agent's CPU time to the node's other runs.
-            await asyncio.sleep(3 * (self._clock.now().boot_ns - started_ns) / NS_PER_S)
-        return group
+        async def send(blob: Bytes) -> None:
+            self._cache.put(owner, blob.sha256, blob.data)
+            await self._blobs.send_chunk(blob)
 
-    async def _upload_large(self, ref: FileRef) -> tuple[_Part, bool]:
-        """Upload a file. If it is changing, prefer its last complete version, and return False."""
-        own = changed(ref, hardlink="")
-        previous = self._large.get(ref.path)
-        reader = ChunkReader(self._tree, self._blobs.send_chunk)
-        try:
-            chunks = await reader.digests(own, may_grow=previous is None)
-        except RefusedError:
-            if previous is None:
-                raise
-            return previous, False
-        part = _Part(changed(ref, sha256=digest_of_chunks(chunks)), chunks)
-        is_exact = await asyncio.to_thread(self._tree.is_unchanged, own)
-        if is_exact:
-            self._large[ref.path] = part
-        return part, is_exact
-
-    async def _upload_manifest(self, command: StartRun, parts: Sequence[_Part]) -> str:
-        chunks = {part.ref.sha256: part.chunks for part in parts if part.chunks}
-        manifest = Manifest(files=tuple(part.ref for part in parts), chunks=chunks)
-        encoded = Bytes(await asyncio.to_thread(encode_manifest, manifest))
-        if len(parts) > MAX_FILES or encoded.size > MAX_BYTES:
-            raise RefusedError("the home has too many large files; pack or delete some")
-        if not await self._blobs.has_all(list(manifest.blobs)):
-            self._parts.clear()
-            self._large.clear()
+        settled_ns = (self._clock.now().utc_ms - _RECENT_MS) * NS_PER_MS
+        listing = reader.entries(settled_ns, is_urgent=is_final)
+        plan = await asyncio.to_thread(plan_tree, listing, self._memo)
+        self._memo = plan.memo
+        tree = await _HomePacker(reader, send, self._complete).pack(plan)
+        if not await self._blobs.has_all(list(tree.blobs)):
+            self._memo.clear()
+            self._complete.clear()
             raise RefusedError("the region has lost a part of the home")
-        await self._blobs.upload([encoded])
-        large = [changed(part.ref, hardlink="") for part in parts if part.chunks]
-        self._cache.replace(command, manifest.blobs, task_files(self._tree, large, chunks))
-        return encoded.sha256
+        await self._blobs.upload([tree.manifest])
+        self._cache.discard({owner}, keep=tree.blobs)
+        for path, (_, chunks) in list(self._complete.items()):
+            if not all(chunk in tree.blobs for chunk in chunks):
+                del self._complete[path]
+        return tree.manifest.sha256

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from edge_agent.domain.events import RunKey
 from edge_agent.fingerprint.limits import available_memory_bytes
+from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import LOGS, PRIVATE, Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.preparation import Preparation
@@ -64,6 +65,7 @@ class Preparer:
         stager: Stager,
         directories: Directories,
         cache: DirectoryCache,
+        chunks: ChunkCache,
         secrets: RunSecrets,
         bulkhead: Bulkhead,
         live_runs: Callable[[], Sequence[StartRun]],
@@ -71,6 +73,7 @@ class Preparer:
         self._stager = stager
         self._directories = directories
         self._cache = cache
+        self._chunks = chunks
         self._secrets = secrets
         self._bulkhead = bulkhead
         self._live_runs = live_runs
@@ -192,6 +195,7 @@ class Preparer:
     def _is_node_short(self, needed_memory_bytes: int = 0) -> bool:
         memory = available_memory_bytes() - MIN_FREE_MEMORY_BYTES - needed_memory_bytes
         disk = shutil.disk_usage(self._directories.trees).free - self._reserved_bytes()
+        disk += self._chunks.used_bytes  # They yield to runs.
         is_short = min(memory, disk) < 0
         if is_short:
             _log.info("no resources for a preparation", spare_memory=memory, spare_disk=disk)

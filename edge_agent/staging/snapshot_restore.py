@@ -21,7 +21,8 @@ from intertie.base.values import Value
 from intertie.errors import IntertieError
 from intertie.model.manifest import WORK_PREFIX, count_directories, tree_size
 from intertie.model.spec import FileRef
-from intertie.tree.paths import open_parent
+from intertie.tree.paths import local_name, open_parent
+from intertie.tree.writer import restore_order
 
 
 class Restored(Value, frozen=True, kw_only=True):
@@ -82,13 +83,15 @@ class SnapshotWriter:
     async def write(self, files: Sequence[FileRef]) -> None:
         """Write entries of a snapshot. Raises as `FileStager.write`."""
         left_bytes = self._max_bytes
+        work = [self.reader.on_disk(f) for f in files if prefix_of(f.path) == WORK_PREFIX]
+        created = await asyncio.to_thread(_missing_paths, self.reader.root, work)
         try:
             for root, entries in await asyncio.to_thread(self._by_directory, files):
                 await self._stager.write(root, entries, self._work.tree.uid, left_bytes)
                 left_bytes -= tree_size(entries)
         except IntertieError:
             # The caller may try another snapshot, which must not be mixed with this one.
-            await asyncio.to_thread(self._clear)
+            await asyncio.to_thread(self._clear, created)
             raise
 
     def replaced_uploads(self, files: Sequence[FileRef]) -> tuple[str, ...]:
@@ -103,7 +106,7 @@ class SnapshotWriter:
         return (f"the snapshot replaced the uploaded {quoted(replaced)}",) if replaced else ()
 
     def _by_directory(self, files: Sequence[FileRef]) -> list[tuple[Path, list[FileRef]]]:
-        """The work directory comes last, because `_clear` cannot tell its files from uploads."""
+        """The work directory comes last, because `_clear` cannot bring back replaced uploads."""
         trees = defaultdict[Path, list[FileRef]](list)
         for entry in sorted(files, key=lambda entry: prefix_of(entry.path) == WORK_PREFIX):
             root, located = self.reader.locate(entry)
@@ -112,8 +115,30 @@ class SnapshotWriter:
             root.mkdir(exist_ok=True)
         return list(trees.items())
 
-    def _clear(self) -> None:
+    def restore_order(self, order: Sequence[str]) -> None:
+        """Apply `Manifest.order` to the written files. Blocks."""
+        paths = [self.reader.on_disk(FileRef(path=path)).path for path in order]
+        restore_order(self.reader.root, paths)
+
+    def _clear(self, created: Iterable[Path]) -> None:
+        for path in created:
+            remove_tree(str(path))
         directories = self._work.directories
         for directory in (directories.checkpoint, directories.out, directories.restored_layer):
             for path in Path(directory).glob("*"):
                 remove_tree(str(path))
+
+
+def _missing_paths(root: Path, files: Iterable[FileRef]) -> set[Path]:
+    """Return the outermost paths that writing the files would create. Blocks."""
+    missing = set()
+    for file in files:
+        path = root
+        for name in local_name(file.path).split("/"):
+            path /= name
+            if path.is_symlink():
+                break
+            if not path.exists():
+                missing.add(path)
+                break
+    return missing

@@ -1,44 +1,24 @@
-"""Hash the files of a snapshot, and upload what its store does not have."""
+"""Pack the files of a snapshot, and upload what its store does not have."""
 
 import asyncio
-import time
-from collections.abc import Container, Sequence
-from dataclasses import dataclass
+import os
+from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
 
-from edge_agent.data.checkpoints import S3Snapshots
+from edge_agent.data.checkpoints import snapshot_location, upload_snapshot
+from edge_agent.data.transfers import Transfers
 from edge_agent.domain.file_history import ObservedFile
-from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.chunks import ChunkReader
-from edge_agent.run_files.snapshot_cache import SnapshotCache
+from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.snapshot_tree import SnapshotReader
-from edge_agent.run_files.sources import Bytes, TaskFile, task_files
-from intertie.base.values import changed
+from edge_agent.staging.snapshot_cut import SnapshotCut
+from intertie.base.interfaces import NS_PER_MS
 from intertie.model.agent_session import StartRun
-from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
-from intertie.model.manifest import (
-    MAX_BYTES,
-    MAX_FILES,
-    MAX_SNAPSHOT_FILES,
-    Manifest,
-    encode_manifest,
-    tree_size,
-)
-from intertie.model.spec import FileRef
-from intertie.tree.bundle import MAX_UNBUNDLED, Bundle, bundle_small_files
+from intertie.model.manifest import MAX_SNAPSHOT_FILES, tree_size
+from intertie.tree.packer import Listed, PackedTree, Packer, PackMemo, plan_tree
+from intertie.tree.paths import ParentCache
 from intertie.tree.reader import RefusedError
-
-_BUNDLE_BYTES = 4 << 20
-"""A new small file costs one bundle of about this size in the next snapshot."""
-
-
-@dataclass(frozen=True, slots=True)
-class PackedSnapshot:
-    """A manifest and the blobs that it refers to. `size` is that of the files in bytes."""
-
-    manifest: Bytes
-    blobs: Sequence[TaskFile | Bundle]
-    size: int
+from intertie.tree.sources import Bytes
 
 
 class SnapshotUploader:
@@ -48,120 +28,63 @@ class SnapshotUploader:
     """
 
     def __init__(
-        self, command: StartRun, blobs: RegionBlobs, s3: S3Snapshots, cache: SnapshotCache
+        self, command: StartRun, blobs: RegionBlobs, transfers: Transfers, cache: ChunkCache
     ) -> None:
         self._cache = cache
+        self._owner = ChunkOwner(command.task, is_snapshot=True)
         self._command = command
         self._blobs = blobs
-        self._s3 = s3
-        self._digests: dict[ObservedFile, FileRef] = {}
-        self._chunks: dict[str, tuple[str, ...]] = {}
+        self._transfers = transfers
+        self._memo: PackMemo = {}
         self.cpu_s = 0.0
 
-    async def hash(
-        self, tree: SnapshotReader, files: Sequence[ObservedFile], may_change: Container[str]
-    ) -> tuple[FileRef, ...]:
-        """Return the entries with digests, reading only files that changed.
+    async def pack(
+        self, cut: SnapshotCut, files: Sequence[ObservedFile], may_change: Container[str]
+    ) -> PackedTree:
+        """Read the files that have changed, and meanwhile send their blobs to the region.
 
-        The chunks of large files go to the region while they are read. It is an error if a file
-        changes meanwhile, unless its path is in `may_change`.
+        It is an error if a file changes meanwhile, unless its path is in `may_change`.
         """
-        new = await asyncio.to_thread(self._find_new, files)
-        digests = await asyncio.to_thread(self._hash_small, tree, new)
-        send = None if self._command.checkpoint_uri else self._blobs.send_chunk
-        reader = ChunkReader(tree, send)
-        inodes: dict[str, str] = {}
+        plan = await asyncio.to_thread(plan_tree, self._listing(cut.tree, files), self._memo)
+        self._memo = plan.memo
+        packer = Packer(cut.tree, self._send, may_change)
+        location = snapshot_location(self._command) if self._command.checkpoint_uri else ""
         try:
-            for file in (file for file in new if file.entry.size > CHUNK_BYTES):
-                if (inode := file.entry.hardlink or file.path) not in inodes:
-                    chunks = await reader.digests(file.entry, may_grow=file.path in may_change)
-                    inodes[inode] = digest_of_chunks(chunks)
-                    self._chunks[inodes[inode]] = chunks
-                digests[file] = changed(file.entry, sha256=inodes[inode])
+            return await packer.pack(plan, cut.marks.live, location)
         finally:
-            self.cpu_s += reader.cpu_s
-        await asyncio.to_thread(self._keep_unchanged, tree, digests, may_change)
-        return await asyncio.to_thread(tuple, map(self._digests.__getitem__, files))
+            self.cpu_s += packer.cpu_s
 
-    def _find_new(self, files: Sequence[ObservedFile]) -> list[ObservedFile]:
+    def _listing(self, tree: SnapshotReader, files: Sequence[ObservedFile]) -> Iterator[Listed]:
         if len(files) > MAX_SNAPSHOT_FILES:
             raise RefusedError(f"there are more than {MAX_SNAPSHOT_FILES} files")
         disk = self._command.disk
         if (size := tree_size(file.entry for file in files)) > disk:
             raise RefusedError(f"the files have {size} bytes; resources.disk allows {disk}")
-        # Writes through a memory map need not change a timestamp, so open files are read again.
-        known = self._digests
-        self._digests = {file: known[file] for file in files if file in known and not file.is_open}
-        self._chunks = self._chunks_of(list(self._digests.values()))
-        return [file for file in files if file not in self._digests]
+        with ParentCache(tree.root) as parents:
+            for file in files:
+                ctime_ns = int(file.changed_ms * NS_PER_MS)
+                if not ctime_ns:  # It was restored, in the order of the snapshot.
+                    with suppress(OSError):
+                        parent, name = parents.open(tree.on_disk(file.entry).path)
+                        ctime_ns = os.lstat(name, dir_fd=parent).st_ctime_ns
+                # Writes through a memory map need not change a time, so open files are read again.
+                yield Listed(file.entry, "" if file.is_open else str(hash(file)), ctime_ns)
 
-    def _hash_small(
-        self, tree: SnapshotReader, files: Sequence[ObservedFile]
-    ) -> dict[ObservedFile, FileRef]:
-        small = [file for file in files if file.entry.size <= CHUNK_BYTES]
-        started_s = time.thread_time()
-        try:
-            return dict(zip(small, tree.with_digests(file.entry for file in small), strict=True))
-        finally:
-            self.cpu_s += time.thread_time() - started_s
+    async def _send(self, blob: Bytes) -> None:
+        self._cache.put(self._owner, blob.sha256, blob.data)
+        if not self._command.checkpoint_uri:
+            await self._blobs.send_chunk(blob)
 
-    def _keep_unchanged(
-        self, tree: SnapshotReader, digests: dict[ObservedFile, FileRef], may_change: Container[str]
-    ) -> None:
-        stale = []
-        for file, entry in digests.items():
-            if not entry.is_file or file.path in may_change or tree.is_unchanged(entry):
-                self._digests[file] = entry
-            else:
-                stale.append(file.path)
-        if stale:
-            raise RefusedError(f"{quoted(stale)} changed while it was read")
+    async def upload(self, tree: SnapshotReader, snapshot: PackedTree) -> None:
+        """Complete a snapshot. Digests are verified, so a file that has changed fails the upload.
 
-    def _chunks_of(self, entries: Sequence[FileRef]) -> dict[str, tuple[str, ...]]:
-        return {e.sha256: self._chunks[e.sha256] for e in entries if e.sha256 in self._chunks}
-
-    def pack(
-        self, tree: SnapshotReader, entries: Sequence[FileRef], live: frozenset[str]
-    ) -> PackedSnapshot:
-        """Make the manifest of hashed entries. Blocks."""
-        # A log in a bundle would make the whole bundle new each time.
-        logs = live if len(live) <= MAX_UNBUNDLED else ()
-        listed, bundles = bundle_small_files(tree, entries, logs, _BUNDLE_BYTES)
-        chunks = self._chunks_of(entries)
-        manifest = Manifest(files=tuple(listed), live=tuple(sorted(live)), chunks=chunks)
-        encoded = Bytes(encode_manifest(manifest))
-        if encoded.size > MAX_BYTES or len(listed) > MAX_FILES:
-            raise RefusedError(f"the list of {len(entries)} files is too long")
-        separate = task_files(tree, listed[len(bundles) :], chunks)
-        return PackedSnapshot(encoded, [*bundles, *separate], tree_size(entries))
-
-    async def upload(
-        self,
-        tree: SnapshotReader,
-        snapshot: PackedSnapshot,
-        now_ms: int,
-        *,
-        logs_only: bool,
-        is_complete: bool,
-    ) -> None:
-        """Upload a snapshot. Digests are verified, so a file that has changed fails the upload.
-
-        The chunks that `hash` has sent are read again only if the region has lost them.
+        The blobs that `pack` has sent are read again only if the region has lost them.
         """
         if self._command.checkpoint_uri:
-            await self._s3.upload(
-                self._command,
-                tree,
-                snapshot.manifest,
-                snapshot.blobs,
-                now_ms,
-                logs_only=logs_only,
-                is_complete=is_complete,
-            )
+            await upload_snapshot(self._transfers, self._command, tree, snapshot)
         else:
-            await self._blobs.upload([*snapshot.blobs, snapshot.manifest])
-        self.cache(snapshot.blobs)
+            await self._blobs.upload(await asyncio.to_thread(snapshot.sources))
 
-    def cache(self, blobs: Sequence[TaskFile | Bundle]) -> None:
+    def keep_cached(self, digests: Container[str]) -> None:
         """Keep only these blobs on the node, for the task's next run."""
-        self._cache.replace(self._command, {blob.sha256 for blob in blobs}, blobs)
+        self._cache.discard({self._owner}, keep=digests)

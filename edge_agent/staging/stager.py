@@ -8,11 +8,11 @@ import asyncio
 import errno
 import shutil
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
-from edge_agent.data.checkpoints import already_fetched, open_snapshot, read_fetched
+from edge_agent.data.checkpoints import SnapshotStager
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import (
     EventSink,
@@ -25,8 +25,9 @@ from edge_agent.domain.events import (
 from edge_agent.domain.frameworks import missing_last_ckpt
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.files import FileStager
 from edge_agent.run_files.image_users import share_checkpoint
 from edge_agent.run_files.progress import (
@@ -37,15 +38,14 @@ from edge_agent.run_files.progress import (
 )
 from edge_agent.run_files.results import FindWork, mark_staged
 from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.snapshot_cache import SnapshotCache
 from edge_agent.run_files.snapshot_tree import moved, prefix_of, without_outputs
-from edge_agent.run_files.sources import task_files
 from edge_agent.run_files.steps import DriverMismatchError, Prepared, StagingContext
 from edge_agent.run_files.trees import RunTrees
-from edge_agent.staging.home_restore import HomeRestorer
+from edge_agent.staging.home_restore import restore_home
 from edge_agent.staging.overlap import Overlap, StagingSteps
 from edge_agent.staging.snapshot_restore import Restored, SnapshotWriter
 from edge_agent.staging.time_limit import with_time_limit
+from edge_agent.staging.uploads import write_uploads
 from edge_agent.supervisor.machine.quota import scan
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.logs import logger
@@ -54,12 +54,10 @@ from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.manifest import (
-    MAX_BYTES,
     MAX_SNAPSHOT_FILES,
     OUTPUTS_PREFIX,
     WORK_PREFIX,
     Manifest,
-    decode_manifest,
     merge_trees,
     tree_size,
 )
@@ -89,9 +87,9 @@ class Stager:
         self,
         directories: Directories,
         trees: RunTrees,
-        cache: BlobCache,
+        cache: ChunkCache,
+        directory_cache: DirectoryCache,
         blobs: RegionBlobs,
-        snapshots: SnapshotCache,
         secrets: RunSecrets,
         transfers: Transfers,
         steps: StagingSteps,
@@ -111,7 +109,7 @@ class Stager:
         self._trees = trees
         self._cache = cache
         self._blobs = blobs
-        self._snapshots = snapshots
+        self._write_files = partial(write_uploads, cache, directory_cache, blobs)
 
     async def stage(self, request: Stage, post: EventSink) -> Staged | StagingFailed:
         """Stage a run and return the event that reports the result. `post` gets its progress."""
@@ -146,7 +144,7 @@ class Stager:
 
     async def fill_caches(self, run: StagingContext) -> None:
         """Cache the files, image, inputs and environment of a preparation. See `StagingStep`."""
-        await self._write_files(run, read_only=True)
+        await self._write_files(run)
         await Overlap(replace(run, secrets=await self._secrets.get(run.command))).run(self._steps)
 
     async def prefetch_snapshot(self, run: StagingContext) -> None:
@@ -156,34 +154,13 @@ class Stager:
         snapshot = next(iter(snapshots), None)
         if snapshot is None:
             return
-        digests = _manifests_to_restore(snapshot, start)
+        async with aclosing(self._snapshot_stager(run)) as files:
+            ranks = await files.manifests(_manifests_to_restore(snapshot, start))
+            await files.prefetch(await asyncio.to_thread(_blobs_to_restore, snapshot, ranks, start))
 
-        async def missing(ranks: Sequence[Manifest]) -> dict[str, int]:
-            sizes = await asyncio.to_thread(_blobs_to_restore, snapshot, ranks, start)
-            return await self._snapshots.missing(start.task, sizes)
-
-        if start.checkpoint_uri and start.workspace is None:
-            async with open_snapshot(self._transfers, run, digests, self._directories.trees) as s3:
-                if s3 is not None:
-                    await s3.prefetch(start, await missing(s3.ranks), self._snapshots)
-                    return
-        ranks = await self._read_manifests(digests, start.task)
-        await self._snapshots.prefetch(start, await missing(ranks), self._blobs.read_chunk)
-
-    async def _read_manifests(self, digests: Sequence[str], task: str) -> list[Manifest]:
-        ranks = []
-        for digest in digests:
-            manifest = await self._blobs.get(digest, MAX_BYTES, task)
-            ranks.append(await asyncio.to_thread(decode_manifest, manifest))
-        return ranks
-
-    async def _write_files(self, run: StagingContext, *, read_only: bool = False) -> None:
-        work = Path(run.directories.work)
-        with FileStager(
-            self._cache, self._blobs.download, "run.files", run.progress, run.command.is_preparation
-        ) as files:
-            entries = await files.expand(run.command.execution.files)
-            await files.write(work, entries, run.uid, run.command.disk, read_only=read_only)
+    def _snapshot_stager(self, run: StagingContext) -> SnapshotStager:
+        scratch = self._directories.trees
+        return SnapshotStager(self._cache, self._blobs, self._transfers, run, scratch)
 
     async def _stage(
         self, request: Stage, progress: ProgressSink, post: EventSink
@@ -243,9 +220,6 @@ class Stager:
             why = mask_text(exc.message, secrets.values())
             message = f"the checkpoint could not be restored; {why}"
             return StagingFailed(key=request.key, message=message, evidence=Evidence.CHECKPOINT)
-        has_owners = prepared.image is not None and prepared.image.has_owners
-        if uid is not None and has_owners and start.workspace is None:  # ssh checks modes.
-            await asyncio.to_thread(share_checkpoint, directories, uid)
         await asyncio.to_thread(restored.write, directories)
         return Staged(key=request.key, resumed_step=restored.step)
 
@@ -267,61 +241,48 @@ class Stager:
         raise error(Reason.NOT_FOUND, " ".join(warnings))
 
     async def _restore_snapshot(self, run: StagingContext, snapshot: Snapshot) -> Restored:
-        digests = _manifests_to_restore(snapshot, run.command)
-        if run.command.workspace is not None or HOME_COPY_VARIABLE in run.command.execution.env:
-            await HomeRestorer(run, self._blobs, self._snapshots).restore(snapshot)
-            if run.command.workspace is None:  # Any task can set the variable: no extra disk space.
-                return Restored(step=snapshot.step)
-            home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
-            return Restored(step=snapshot.step, home_bytes=home_bytes)
-        if run.command.checkpoint_uri:
-            async with open_snapshot(self._transfers, run, digests, self._directories.trees) as s3:
-                if s3 is not None:
-                    await s3.fetch(run.command.task, self._snapshots)
-                    stager = FileStager(s3.blobs, already_fetched, "checkpoint", run.progress)
-                    for rank in s3.ranks:
-                        stager.use_chunks(rank.chunks, partial(read_fetched, s3.blobs))
-                    return await self._write_snapshot(run, snapshot, s3.ranks, stager)
-        run.progress(StagingProgress(ProgressStep.WAITING_FOR_REGION, "checkpoint"))
-        ranks = await self._read_manifests(digests, run.command.task)
-        download = partial(self._snapshots.download, run.command.task)
-        stager = FileStager(self._cache, download, "checkpoint", run.progress)
-        for rank in ranks:
-            stager.use_chunks(rank.chunks, partial(self._snapshots.read_chunk, run.command.task))
-        return await self._write_snapshot(run, snapshot, ranks, stager)
+        start = run.command
+        async with aclosing(self._snapshot_stager(run)) as files:
+            ranks = await files.manifests(_manifests_to_restore(snapshot, start))
+            digests = {digest for rank in ranks for digest in rank.blobs}
+            self._cache.discard({ChunkOwner(start.task, is_snapshot=True)}, keep=digests)
+            if start.workspace is None and HOME_COPY_VARIABLE not in start.execution.env:
+                return await self._write_snapshot(run, snapshot, ranks, files)
+            await restore_home(run, ranks, files)
+        if start.workspace is None:  # Any task can set the variable: no extra disk space.
+            return Restored(step=snapshot.step)
+        home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
+        return Restored(step=snapshot.step, home_bytes=home_bytes)
 
     async def _write_snapshot(
         self, run: StagingContext, snapshot: Snapshot, ranks: Sequence[Manifest], stager: FileStager
     ) -> Restored:
-        with stager:
-            trees = [await stager.expand(rank.files, MAX_SNAPSHOT_FILES) for rank in ranks]
-            own_trees = trees[: len(_own_manifests(snapshot, run.command))]
-            own = await asyncio.to_thread(_merge_own, own_trees, run.command)
-            files = own
-            if len(trees) > 1 or not own:
-                shared = await asyncio.to_thread(_shared_files, trees, run.command)
-                files = await asyncio.to_thread(merge_trees, [own, *shared])
-            restored = Restored(
-                step=snapshot.step,
-                own=tuple(own),
-                borrowed=tuple(set(files) - set(own)),
-                live=tuple(
-                    {path for rank in ranks for path in rank.live} & {f.path for f in files}
-                ),
-            )
-            max_bytes = await asyncio.to_thread(_space_for, run, restored, len(trees))
-            work = await asyncio.to_thread(self._find_work, run.command, run.directories, run.uid)
-            writer = SnapshotWriter(work, stager, max_bytes)
-            if run.command.checkpoint is not None and run.command.checkpoint.is_inherited:
-                warnings = await asyncio.to_thread(writer.replaced_uploads, files)
-                restored = changed(restored, warnings=warnings)
-            await writer.write(files)
-            restored = await _add_last_ckpt(restored, writer, run.command)
-        # The run may end before its first save. The blob cache has the smaller files.
-        chunks = {digest: each for rank in ranks for digest, each in rank.chunks.items()}
-        large = [changed(file, hardlink="") for file in files if file.sha256 in chunks]
-        digests = {digest for rank in ranks for digest in rank.blobs}
-        self._snapshots.replace(run.command, digests, task_files(writer.reader, large, chunks))
+        trees = [await stager.add(rank, MAX_SNAPSHOT_FILES) for rank in ranks]
+        own_trees = trees[: len(_own_manifests(snapshot, run.command))]
+        own = await asyncio.to_thread(_merge_own, own_trees, run.command)
+        files = own
+        if len(trees) > 1 or not own:
+            shared = await asyncio.to_thread(_shared_files, trees, run.command)
+            files = await asyncio.to_thread(merge_trees, [own, *shared])
+        restored = Restored(
+            step=snapshot.step,
+            own=tuple(own),
+            borrowed=tuple(set(files) - set(own)),
+            live=tuple({path for rank in ranks for path in rank.live} & {f.path for f in files}),
+        )
+        await self._cache.trim(free_bytes=await asyncio.to_thread(tree_size, files))
+        max_bytes = await asyncio.to_thread(_space_for, run, restored, len(trees))
+        work = await asyncio.to_thread(self._find_work, run.command, run.directories, run.uid)
+        writer = SnapshotWriter(work, stager, max_bytes)
+        if run.command.checkpoint is not None and run.command.checkpoint.is_inherited:
+            warnings = await asyncio.to_thread(writer.replaced_uploads, files)
+            restored = changed(restored, warnings=warnings)
+        await writer.write(files)
+        restored = await _add_last_ckpt(restored, writer, run.command)
+        image = (await asyncio.to_thread(Prepared.read, run.directories)).image
+        if run.uid is not None and image is not None and image.has_owners:
+            await asyncio.to_thread(share_checkpoint, run.directories, run.uid)
+        await asyncio.to_thread(writer.restore_order, ranks[0].order)
         return restored
 
 

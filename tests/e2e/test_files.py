@@ -180,7 +180,6 @@ async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_p
     script = 'cp -a "$INTERTIE_CHECKPOINT_DIR"/. "$INTERTIE_OUTPUT_DIR"'
     second = await user.wait(await user.submit(script, resume_from=first.id))
     checkpoint = await user.client.get_checkpoint(str(first.name))
-    assert len({bundle for bundle, _ in checkpoint.bundled.values()}) == 1
     await user.client.download_checkpoint(checkpoint, tmp_path / "checkpoint")
     await user.client.download_outputs(str(second.name), tmp_path / "outputs")
     for copy in ("checkpoint", "outputs"):

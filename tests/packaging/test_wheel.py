@@ -40,9 +40,9 @@ except IntertieError as refused:
 """
 READ_FROM_S3 = """
 import asyncio, intertie
-from intertie.sdk.calls.checkpoints import read_blob
+from intertie.sdk.calls.checkpoints import _read_object
 try:
-    asyncio.run(read_blob(None, None, "digest", 0, {"digest": "s3://bucket/key"}).__anext__())
+    asyncio.run(_read_object("s3://bucket/key").__anext__())
 except intertie.IntertieError as refused:
     print(refused.remedy)
 """

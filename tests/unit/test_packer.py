@@ -34,6 +34,7 @@ class Store:
     async def pack(self, root: Path) -> Manifest:
         self.sent = 0
         plan = plan_tree((Listed(entry, "1") for entry in listing(root)), self.memo)
+        self.memo = plan.memo
         tree = await Packer(TreeReader(root), self.send).pack(plan)
         assert self.sent + tree.manifest.size <= plan.new_bytes
         again = {blob.sha256: blob.read(0, blob.size) for blob in tree.sources()[:-1]}

@@ -56,7 +56,7 @@ from intertie.rules.residency import Policy
 from intertie.rules.residency.cache_keys import source_digests
 from intertie.rules.residency.payload import with_payload, without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
-from intertie.sdk.calls.checkpoints import Checkpoint, read_checkpoint, read_content
+from intertie.sdk.calls.checkpoints import Checkpoint, open_trees, read_checkpoint
 from intertie.sdk.calls.debug import (
     ExecOutput,
     Terminal,
@@ -65,7 +65,7 @@ from intertie.sdk.calls.debug import (
     read_history,
     read_stats,
 )
-from intertie.sdk.calls.download import download_files, max_run_bytes
+from intertie.sdk.calls.download import download_entries, max_run_bytes
 from intertie.sdk.calls.latency import measure, needs_measuring, with_measurements
 from intertie.sdk.calls.log_follow import follow
 from intertie.sdk.calls.log_gaps import mark_gaps
@@ -961,14 +961,14 @@ class Client(WorkspaceCalls, ServiceCalls):
             checkpoint.run,
             passed_over=checkpoint.is_passed_over,
         )
-        return await download_files(
+        contents, _ = await open_trees(self.connection, task, checkpoint.manifests)
+        return await download_entries(
             directory,
-            {f: checkpoint.bundled.get(f.sha256, (f.sha256, 0)) for f in checkpoint.files},
-            lambda sha256, offset: read_content(self.connection, task, checkpoint, sha256, offset),
+            contents,
+            checkpoint.files,
             on_progress,
             force=force,
             max_bytes=max_run_bytes(task),
-            chunked=checkpoint.chunks,
         )
 
     # --- secrets ---------------------------------------------------------------------------------

@@ -84,11 +84,12 @@ class TreePlan:
     """The parts of a tree that has not been read yet.
 
     Attributes:
+        memo: Its parts that are already packed. Packing adds the others, for the next plan.
         parts: The key in `memo`, which may be empty, and the compressed entries of each.
         new_bytes: The most that packing sends, with the manifest, unless files grow.
     """
 
-    memo: PackMemo
+    memo: PackMemo = field(default_factory=dict)
     parts: list[tuple[bytes, bytes]] = field(default_factory=list)
     order: tuple[str, ...] = ()
     new_bytes: int = _LISTING_BYTES
@@ -97,9 +98,9 @@ class TreePlan:
 def plan_tree(listing: Iterable[Listed], memo: PackMemo | None = None) -> TreePlan:
     """Divide entries, which must come in a repeatable order, into parts. Blocks.
 
-    Parts that are in `memo` will be neither read nor sent. All others are removed from it.
+    Parts that are in `memo` will be neither read nor sent.
     """
-    plan = TreePlan({} if memo is None else memo)
+    plan = TreePlan()
     newest: list[tuple[int, str]] = []
     inodes: set[str] = set()
     for group in _groups(listing):
@@ -110,7 +111,9 @@ def plan_tree(listing: Iterable[Listed], memo: PackMemo | None = None) -> TreePl
         plan.parts.append((key, _compress(entries)))
         first = entries[0]
         plan.new_bytes += _listing_bytes(first) + first.size // CHUNK_BYTES * _LISTING_BYTES
-        if key not in plan.memo and (first.hardlink or first.path) not in inodes:
+        if memo and (known := memo.get(key)):
+            plan.memo[key] = known
+        elif (first.hardlink or first.path) not in inodes:
             plan.new_bytes += sum(entry.size + _listing_bytes(entry) for entry in entries)
         if first.size > SMALL_BYTES:
             inodes.add(first.hardlink or first.path)
@@ -121,8 +124,6 @@ def plan_tree(listing: Iterable[Listed], memo: PackMemo | None = None) -> TreePl
             newest = nlargest(MAX_ORDERED, newest)
     plan.order = tuple(path for _, path in sorted(newest)[-MAX_ORDERED:])
     plan.new_bytes += len(msgspec.json.encode(plan.order))
-    for key in plan.memo.keys() - {key for key, _ in plan.parts}:
-        del plan.memo[key]
     return plan
 
 
@@ -215,8 +216,10 @@ class Packer:
         self._inode_chunks: dict[tuple[str, int], tuple[str, ...]] = {}
         self.cpu_s = 0.0
 
-    async def pack(self, plan: TreePlan, live: Iterable[str] = ()) -> PackedTree:
-        """Read, hash and send the new parts of a plan. For `live`, see `Manifest`.
+    async def pack(
+        self, plan: TreePlan, live: Iterable[str] = (), location: str = ""
+    ) -> PackedTree:
+        """Read, hash and send the new parts of a plan. For the other arguments, see `Manifest`.
 
         Raises:
             RefusedError: A file has changed since it was listed, or the manifest is too long.
@@ -226,7 +229,7 @@ class Packer:
         jobs = (self._part(plan.memo, key, entries) for key, entries in plan.parts)
         async with aclosing(in_order(jobs, WINDOW)) as results:
             parts = [part async for part in results if part is not None]
-        return await self._in_thread(lambda: self._finish(parts, plan.order, live))
+        return await self._in_thread(lambda: self._finish(parts, plan.order, live, location))
 
     def read_small(self, entries: Sequence[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
         """Yield the entries of a bundle with their content. A subclass may omit some. Blocks."""
@@ -299,7 +302,11 @@ class Packer:
             await self._sink(blob)
 
     def _finish(
-        self, parts: Sequence[PackedPart], order: tuple[str, ...], live: Iterable[str]
+        self,
+        parts: Sequence[PackedPart],
+        order: tuple[str, ...],
+        live: Iterable[str],
+        location: str,
     ) -> PackedTree:
         files = {_expand(part.entries)[0]: part.chunks for part in parts if part.chunks}
         manifest = Manifest(
@@ -308,6 +315,7 @@ class Packer:
             chunks={file.sha256: chunks for file, chunks in files.items() if len(chunks) > 1},
             live=tuple(sorted(live)),
             order=order,
+            location=location if parts else "",
         )
         encoded = Bytes(encode_manifest(manifest))
         if encoded.size > MAX_BYTES or len(files) > MAX_FILES:

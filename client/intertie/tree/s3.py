@@ -1,9 +1,10 @@
 """Open S3 buckets with the usual AWS variables, and the layout of checkpoints in a bucket.
 
-    PREFIX/manifests/DIGEST    `TASK/RANK`, a newline, and the manifest with that digest
-    PREFIX/TASK/RANK/DIGEST    a file, a chunk or a bundle
+    PREFIX/manifests/DIGEST                   a manifest, whose `location` is TASK/TOKEN/RANK
+    PREFIX/TASK/TOKEN/RANK/DIGEST             a chunk, or a blob of a bundle
+    PREFIX/TASK/TOKEN/RANK/DIGEST.manifest    empty; says that this rank wrote that manifest
 
-Each rank has its own blobs, so it can delete them without asking the others.
+No two runs or ranks share an object, so one that was fenced cannot delete those of a newer one.
 """
 
 import hashlib
@@ -15,13 +16,14 @@ from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 from intertie.base.system_trust import system_tls_context
-from intertie.errors import Reason, error
+from intertie.errors import Reason, error, invalid
 from intertie.model.manifest import Manifest, decode_manifest
 
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
 
-_LOCATION = re.compile(rb"[\w-]{1,64}/\d{1,6}")
+MANIFEST_MARKER = ".manifest"
+_LOCATION = re.compile(r"[\w-]{1,64}/\d+-\d+\.\d+/\d{1,6}")
 ADDRESSING_STYLE = "AWS_S3_ADDRESSING_STYLE"
 """Has the values of `addressing_style` in the AWS configuration: auto, virtual or path."""
 _VIRTUAL_HOSTED_DOMAINS = (
@@ -136,19 +138,21 @@ def sign_again(method: str, url: str, secret_key: str, headers: Mapping[str, str
     return parts._replace(query=f"{query}&X-Amz-Signature={signature}").geturl()
 
 
-def index_uri(prefix: str, digest: str) -> str:
+def manifest_uri(prefix: str, digest: str) -> str:
     """Return where a manifest is stored."""
     return f"{prefix}/manifests/{digest}"
 
 
-def encode_index(location: str, manifest: bytes) -> bytes:
-    """Return the object that holds a manifest and the location of its blobs."""
-    return location.encode() + b"\n" + manifest
-
-
-def decode_index(digest: str, data: bytes) -> tuple[str, Manifest]:
-    """Return the location and the manifest. Raises DIGEST_MISMATCH or INVALID_FIELD."""
-    location, _, manifest = data.partition(b"\n")
-    if not _LOCATION.fullmatch(location) or hashlib.sha256(manifest).hexdigest() != digest:
+def verified_manifest(digest: str, data: bytes) -> Manifest:
+    """Decode a manifest from a bucket. Raises DIGEST_MISMATCH or INVALID_FIELD."""
+    if hashlib.sha256(data).hexdigest() != digest:
         raise error(Reason.DIGEST_MISMATCH, f"The manifest {digest} in S3 is damaged.")
-    return location.decode(), decode_manifest(manifest)
+    return decode_manifest(data)
+
+
+def blob_uris(prefix: str, manifest: Manifest) -> dict[str, str]:
+    """Return where each blob of a manifest is stored, by digest. Raises INVALID_FIELD."""
+    uris = {sha256: f"{prefix}/{manifest.location}/{sha256}" for sha256 in manifest.blobs}
+    if uris and not _LOCATION.fullmatch(manifest.location):
+        raise invalid("manifest.location", "must be TASK/TOKEN/RANK")
+    return uris

@@ -7,7 +7,7 @@ import secrets
 import shutil
 import stat
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from posixpath import dirname
@@ -143,18 +143,6 @@ class TreeWriter:
     def parents(self) -> ParentCache:
         """Return the context that `put` needs."""
         return ParentCache(self._root, create=True, uid=self._uid)
-
-    def extract(self, bundle: Path, members: Iterable[tuple[FileRef, int]]) -> None:
-        """Create files from their offsets in a bundle."""
-        with bundle.open("rb") as source, self.parents() as parents:
-            for entry, offset in members:
-                source.seek(offset)
-                if entry.size <= _CHUNK_BYTES:
-                    self.put(parents, entry, source.read(entry.size))
-                    continue
-                with self.create(entry) as file:
-                    while data := source.read(min(_CHUNK_BYTES, entry.size - file.tell())):
-                        file.write(data)
 
     def _set_attributes(self, fd: int, entry: FileRef) -> None:
         with suppress(PermissionError):  # FAT and SMB mounts have no permission bits.

@@ -25,7 +25,7 @@ from tests.support.waiting import WAIT_TIMEOUT_S
 
 WRITE = "echo a > $INTERTIE_OUTPUT_DIR/a; echo b > $INTERTIE_CHECKPOINT_DIR/b; echo done; "
 BUGS = {
-    "edge_agent.run_files.files.FileStager.expand": ("staging", "true"),
+    "edge_agent.staging.stager.mark_staged": ("staging", "true"),
     "edge_agent.drivers.start_spec.task_argv": ("start", "true"),
     "edge_agent.supervisor.spec.StartSpec.to_body": ("start", "true"),
     "edge_agent.run_files.observer.Observer.scan": ("snapshot", "sleep 1000"),
@@ -116,7 +116,7 @@ CRASHING_AGENT = """
 import os, signal, sys
 from edge_agent import __main__ as program
 from edge_agent.run_files.files import FileStager
-FileStager._write = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
+FileStager.write = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
 os.execv = lambda _, command: program.exit_process(program.main(command[3:]))
 program.main(sys.argv[4:])
 """

@@ -10,12 +10,11 @@ import pytest
 from edge_agent.domain import snapshot
 from edge_agent.staging import snapshot_cut, snapshot_timing
 from intertie.model.agent_session import AgentRunUpdate, StartRun
-from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.evidence import Evidence
-from intertie.model.manifest import decode_manifest
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.task import SaveState
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.stored_trees import read_tree
 from tests.support.waiting import eventually
 
 WRITER = """
@@ -49,10 +48,8 @@ async def test_checkpoints_are_committed_while_task_runs(site: Site, agent: Agen
     site.region.send("n1", command)
     first = await site.region.committed(command, 1)
     later = await site.region.committed(command, first.step + 1)
-    manifest = decode_manifest(await site.region.blobs.get(later.manifest, 1 << 20))
-    newest = manifest.files[-1]
-    content = await site.region.blobs.get(newest.sha256, 100)
-    assert content == f"state {newest.path.split('/')[0].removesuffix('.tmp')}".encode()
+    path, content = max((await read_tree(site.region.blobs.get, later.manifest)).items())
+    assert content == f"state {path.split('/')[0].removesuffix('.tmp')}".encode()
     offers = site.region.record(command).offers
     # The agent repeats an offer if its verdict is late.
     assert [o.step for o in offers] == sorted(o.step for o in offers)
@@ -128,9 +125,8 @@ async def test_a_busy_database_is_saved_with_the_outputs_that_it_counts(
     site.region.send("n1", command)
     ref = await site.region.committed(command, 3)
     site.region.stop_run("n1", command)
-    for entry in decode_manifest(await site.region.blobs.get(ref.manifest, 1 << 20)).files:
-        content = await site.region.blobs.get(entry.sha256, CHUNK_BYTES)
-        (tmp_path / Path(entry.path).name).write_bytes(content)
+    for path, content in (await read_tree(site.region.blobs.get, ref.manifest)).items():
+        (tmp_path / Path(path).name).write_bytes(content)
     with closing(sqlite3.connect(tmp_path / "study")) as database:
         assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
         (count,) = database.execute("select count(*) from t").fetchone()

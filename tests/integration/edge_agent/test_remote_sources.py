@@ -8,26 +8,18 @@ import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from typing import Any, cast
 
 import pytest
 
-from edge_agent.data.checkpoints import KEPT_MS, S3Snapshots
-from edge_agent.data.jobs import Download, Job, PutObjects, Resolve, SourceVersion
+from edge_agent.data.jobs import Download, Job, Resolve, SourceVersion
 from edge_agent.data.listing import read_listing
-from edge_agent.data.transfers import Transfers
 from edge_agent.data.worker import sources, transfer
 from edge_agent.data.worker.sources import Sources
 from edge_agent.data.worker.transfer import Transfer
 from edge_agent.data.worker.web import WebFile
-from edge_agent.run_files.snapshot_tree import SnapshotReader
-from edge_agent.run_files.sources import Bytes, task_files
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason
-from intertie.model.spec import FileRef
-from intertie.tree.reader import TreeReader
-from tests.support.edge_agent import CoreHarness
 from tests.support.waiting import eventually
 from tests.support.web_server import WebServer
 
@@ -196,36 +188,6 @@ def test_unreachable_server_is_not_the_users_error() -> None:
         run(Resolve(uri="https://127.0.0.1:1/x?token=hidden"))
     assert caught.value.reason is Reason.UNREACHABLE
     assert "hidden" not in str(caught.value)
-
-
-@pytest.mark.parametrize("are_complete", [True, False])
-async def test_old_snapshots_are_deleted_but_not_shared_files_or_the_last_complete_one(
-    tmp_path: Path, are_complete: bool
-) -> None:
-    stored: set[str] = set()
-
-    class Bucket:
-        async def run(self, _command: object, _field: str, job: PutObjects) -> None:
-            stored.update(each.uri for each in job.objects)
-            stored.difference_update(job.delete)
-
-    snapshots = S3Snapshots(cast(Transfers, cast(Any, Bucket())))
-    command = changed(CoreHarness().command(), checkpoint_uri="s3://bucket/")
-    for step, now_ms in enumerate([0, 1, 2, 3, 4, KEPT_MS + 3]):
-        refs = [FileRef(path="config", sha256="same"), FileRef(path="w", sha256=f"step{step}")]
-        files = task_files(TreeReader(tmp_path), refs)
-        await snapshots.upload(
-            command,
-            SnapshotReader(tmp_path),
-            Bytes(bytes([step])),
-            files,
-            now_ms,
-            logs_only=False,
-            is_complete=are_complete or not step,
-        )
-        assert any("step0" in uri for uri in stored) == (now_ms < KEPT_MS or not are_complete)
-    blobs = {uri.rpartition("/")[2] for uri in stored if "manifests" not in uri}
-    assert blobs - {"step0"} == {"same", "step1", "step2", "step3", "step4", "step5"}
 
 
 def test_a_stream_does_not_resume_with_another_version(web: WebServer) -> None:

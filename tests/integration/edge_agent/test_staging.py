@@ -3,6 +3,9 @@
 import asyncio
 from collections.abc import Callable
 
+import pytest
+
+from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.evidence import Evidence
 from intertie.model.inputs import BLOB
 from intertie.model.manifest import Manifest, encode_manifest
@@ -28,14 +31,17 @@ async def test_staged_files_keep_modes_and_belong_to_task(site: Site, agent: Age
     assert RunState.STAGING in site.region.record(command).states
 
 
-async def test_read_only_files_are_hard_links_to_cache(site: Site, agent: Agent) -> None:
-    digest = await site.region.blobs.put(b"weights")
-    code = "set +e; cat w; (echo spoiled > w) 2>/dev/null; chmod u+w w 2>/dev/null; stat -c %h w"
-    command = site.command(code, shell=True, **site.files(("w", digest, 7, 0o444)))
+@pytest.mark.parametrize(("cache", "links"), [("9MiB", 2), ("8MiB", 1)])
+async def test_a_large_read_only_file_is_a_hard_link_if_it_fits_the_cache(
+    site: Site, cache: str, links: int
+) -> None:
+    await site.agent(directory_cache=cache).up()
+    size = CHUNK_BYTES + 1
+    digest = await site.region.blobs.put(bytes(size))
+    code = "set +e; (chmod u+w w; echo spoiled > w) 2>/dev/null; stat -c '%h %s' w"
+    command = site.command(code, shell=True, **site.files(("w", digest, size, 0o444)))
     site.region.send("n1", command)
-    await site.region.ended(command)
-    assert await site.output(command) == b"weights2\n"
-    assert (agent.live.directories.cache / digest[:2] / digest).read_bytes() == b"weights"
+    assert await site.output(command) == f"{links} {size}\n".encode()
 
 
 async def test_blob_is_fetched_once_for_many_runs(site: Site, agent: Agent) -> None:
@@ -49,28 +55,6 @@ async def test_blob_is_fetched_once_for_many_runs(site: Site, agent: Agent) -> N
     again = site.command("cat", "a", **site.files(("a", digest, 6, 0o644)))
     site.region.send("n1", again)
     assert await site.output(again) == b"shared"
-
-
-async def test_corrupt_cache_files_are_fetched_again(site: Site, agent: Agent) -> None:
-    partial, whole = b"begun before the crash", b"whole before the crash"
-    cache = agent.live.directories.cache
-    commands = []
-    for text in (partial, whole):
-        digest = await site.region.blobs.put(text)
-        files = site.files(("a", digest, len(text), 0o444))
-        commands.append((text, digest, site.command("cat a", shell=True, **files)))
-    (cache / "parts" / commands[0][1]).write_bytes(b"torn")
-    text, digest, first = commands[1]
-    site.region.send("n1", first)
-    assert await site.output(first) == text
-    cached = cache / digest[:2] / digest
-    cached.chmod(0o644)
-    cached.write_bytes(bytes(3))
-    files = site.files(("a", digest, len(text), 0o444))
-    commands[1] = (text, digest, site.command("cat a", shell=True, **files))
-    for text, _, command in commands:
-        site.region.send("n1", command)
-        assert await site.output(command) == text
 
 
 async def test_missing_blob_ends_run_with_evidence(site: Site, agent: Agent) -> None:

@@ -76,14 +76,14 @@ async def test_a_restore_downloads_only_what_the_node_lacks(
         await eventually(lambda: not any(agent.live.directories.runs.iterdir()))
         return site.region.record(command).checkpoint, await site.output(command), downloaded
 
-    task, other = site.task(), site.task()
+    task, other = site.task(), site.task().replace("projects/", "projects/other")
     first, written, _ = await run(task, None, FILL)
     assert b"17000000 d/large" in written
     _, restored, downloaded = await run(task, first)
     assert restored == written
     assert downloaded < 10_000
 
-    # Another task shares nothing, so it stands for a run on another node.
+    # Another project shares nothing, so it stands for a run on another node.
     second, edited, downloaded = await run(other, first, EDIT)
     assert downloaded > 17_000_000
     _, restored, downloaded = await run(task, second)
@@ -92,21 +92,19 @@ async def test_a_restore_downloads_only_what_the_node_lacks(
     [size] = agent.live.directory_cache.list_family(task, [task]).values()
     assert size < 18_000_000, "old chunks are dropped"
 
-    trees = agent.live.directories.trees
+    trees = agent.live.directories.cache
     damage(trees)
     _, restored, downloaded = await run(task, second)
     assert restored == edited
     assert downloaded > 17_000_000
 
     site.region.send("n1", PurgeCache(tasks=(task, other)))
-    await eventually(lambda: not any(trees.iterdir()))
+    await eventually(lambda: not any(cache.iterdir()))
 
 
 @pytest.mark.heavy
-async def test_an_input_that_exceeds_the_blob_cache_is_updated_from_its_last_version(
-    site: Site, tmp_path: Path
-) -> None:
-    agent = site.agent(cache=0)
+async def test_an_input_is_updated_from_its_last_version(site: Site, tmp_path: Path) -> None:
+    agent = site.agent()
     await agent.up()
     traffic = await use_store(site, str(tmp_path / "store"), tmp_path)
     data = tmp_path / "d"
@@ -137,4 +135,4 @@ async def test_an_input_that_exceeds_the_blob_cache_is_updated_from_its_last_ver
     assert await downloaded_bytes() < 3_000_000
     damage(agent.live.directories.trees)
     (data / "77").write_text("new")
-    assert 5_000_000 < await downloaded_bytes() < 8_000_000
+    assert await downloaded_bytes() > 14_000_000

@@ -14,5 +14,5 @@ def test_small_files_count_with_their_disk_space(tmp_path: Path, size: int, bloc
     for name in range(10):
         (tmp_path / str(name)).write_bytes(b"x" * size)
     reader = HomeReader(TreeReader(tmp_path, os.geteuid()), 1 << 20)
-    list(reader.groups())
+    list(reader.entries(0, is_urgent=True))
     assert reader.size == 10 * blocks * 4096

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import nullcontext
 from itertools import count
 from pathlib import Path
-from unittest.mock import MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -23,6 +23,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.model.agent_session import OUT_OF_STEP, AgentLease, CheckpointOffer, CheckpointVerdict
+from intertie.tree import packer
 from intertie.tree.reader import TreeReader
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import TASK, CoreHarness, key_of
@@ -92,7 +93,7 @@ def test_an_offer_has_its_period_on_the_clock_of_the_region(
 def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapshotter:
     """Return one whose uploads all fail."""
     work = WorkDirectory(directories=directories, tree=TreeReader(Path(directories.work)))
-    blobs = Mock(upload=Mock(side_effect=OSError))
+    blobs = AsyncMock(upload=Mock(side_effect=OSError))
     uploader = snapshot_upload.SnapshotUploader(request.command, blobs, Mock(), Mock())
     frozen = Mock(return_value=nullcontext(lambda: True))
     return Snapshotter(request, work, uploader, SystemClock(), MagicMock(), frozen, Mock())
@@ -114,7 +115,7 @@ async def test_useless_hashing_is_followed_by_a_rest(
         await asyncio.sleep(0)
 
     monkeypatch.setattr(checkpoints, "asyncio", Mock(wraps=asyncio, sleep=sleep))
-    monkeypatch.setattr(snapshot_upload, "time", Mock(thread_time=count(step=7).__next__))
+    monkeypatch.setattr(packer, "time", Mock(thread_time=count(step=3.5).__next__))
     command = start_command(TASK, ["true"], cpu=500, checkpoint_settle_ms=1)
     request = TakeSnapshot(key_of(command), 0, 1, command, "")
     snapshotter = snapshotter_of(request, directories)

@@ -18,7 +18,7 @@ from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.site_cache import SiteInput
 from edge_agent.run_files import files
 from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.files import FileStager
@@ -26,7 +26,7 @@ from edge_agent.run_files.steps import Prepared, StagingContext
 from edge_agent.run_files.trees import RunTrees
 from intertie.api.federation.v1.blob_service_pb2 import ReadBlobResponse
 from intertie.errors import IntertieError, Reason
-from intertie.model.manifest import count_directories, merge_trees
+from intertie.model.manifest import Manifest, count_directories, merge_trees
 from intertie.model.spec import DataItem, FileRef
 from tests.support.edge_agent import TASK, key_of
 from tests.support.fakes.region_server import start_command
@@ -49,11 +49,11 @@ async def write(state: Path, entries: Sequence[FileRef], max_bytes: int = MIB) -
         yield ReadBlobResponse(data=CONTENT[request.offset :])
 
     stub = Mock(ReadBlob=lambda request: Mock(__aiter__=lambda _: read_blob(request)))
-    cache, blobs = BlobCache(state / "cache", MIB), RegionBlobs(lambda: stub, random.Random(1))
-    cache.load()
+    cache, blobs = ChunkCache(state, 0), RegionBlobs(lambda: stub, random.Random(1))
     (state / "work").mkdir(exist_ok=True)
-    with FileStager(cache, blobs.download, "run.files", lambda _: None) as stager:
-        await stager.write(state / "work", entries, None, max_bytes)
+    stager = FileStager(cache, blobs, Mock(command=start_command(TASK, ["true"])), "run.files")
+    listed = await stager.add(Manifest(files=tuple(entries)))
+    await stager.write(state / "work", listed, None, max_bytes)
 
 
 def test_each_directory_is_counted_once() -> None:
@@ -76,19 +76,12 @@ async def test_directories_are_limited_on_any_disk(
         await write(tmp_path, deep(2), 1 << 40)
 
 
-@pytest.mark.parametrize("sizes", [[0, 0, 0, len(CONTENT)], [1], [len(CONTENT) + 1]])
+@pytest.mark.parametrize("sizes", [[1, 1, 1, len(CONTENT)], [1], [len(CONTENT) + 1]])
 async def test_a_false_size_is_the_error_of_the_user(tmp_path: Path, sizes: list[int]) -> None:
     with pytest.raises(IntertieError) as raised:
         await write(tmp_path, [blob(f"f{n}", size) for n, size in enumerate(sizes)])
     assert raised.value.reason is Reason.INVALID_FIELD
     assert not list((tmp_path / "work").iterdir())
-
-
-async def test_a_false_size_does_not_evict_the_blob_of_another_run(tmp_path: Path) -> None:
-    await write(tmp_path, [blob("honest", len(CONTENT))])
-    with pytest.raises(IntertieError, match="not 1"):
-        await write(tmp_path, [blob("false", 1)])
-    assert (tmp_path / "cache" / DIGEST[:2] / DIGEST).exists()
 
 
 def test_merging_deep_trees_needs_little_memory() -> None:

@@ -106,7 +106,7 @@ def test_the_chunks_of_a_terabyte_fit_into_a_manifest() -> None:
 )
 def test_chunks_must_match_their_file(chunks: object) -> None:
     with pytest.raises(CallerError) as caught:
-        decode_manifest(json.dumps(json.loads(body(version=2)) | {"chunks": chunks}).encode())
+        decode_manifest(json.dumps(json.loads(body()) | {"chunks": chunks}).encode())
     assert caught.value.fields[0].field == "manifest.chunks"
 
 

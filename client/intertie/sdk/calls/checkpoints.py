@@ -1,23 +1,19 @@
 """List and download the checkpoint of a task."""
 
 import asyncio
-import hashlib
 import os
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
-from itertools import filterfalse
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import Value, changed, field
 from intertie.errors import Reason, error, invalid
 from intertie.model.arrays import INDEX_VARIABLE, parameters_of
-from intertie.model.chunks import CHUNK_BYTES, ChunkLists
 from intertie.model.manifest import (
     MAX_BYTES,
     MAX_SNAPSHOT_FILES,
     OUTPUTS_PREFIX,
     WORK_PREFIX,
-    Manifest,
     decode_manifest,
     merge_trees,
 )
@@ -27,11 +23,10 @@ from intertie.model.uris import parse_s3
 from intertie.model.variables import expand_uri
 from intertie.model.variants import VARIANT_VARIABLE, required_variant, variant_name, with_variant
 from intertie.model.workspaces import MAX_HOME_ENTRIES
-from intertie.sdk.calls.download import join_chunks
 from intertie.sdk.calls.payloads import read_result, read_spec
 from intertie.sdk.connection import Connection
-from intertie.tree.bundle import is_bundle, read_bundle_header
-from intertie.tree.s3 import decode_index, index_uri, open_bucket
+from intertie.tree.contents import TreeContents, read_verified
+from intertie.tree.s3 import blob_uris, manifest_uri, open_bucket
 
 _SAVED_DIRECTORIES = (
     (OUTPUTS_PREFIX, "outputs/", "$INTERTIE_OUTPUT_DIR"),
@@ -44,19 +39,16 @@ class Checkpoint(Value, frozen=True, kw_only=True):
 
     `task` is a full name and `snapshot` a sequence number. `shadowed` lists the paths for which
     another rank has a different version. `directories` names the source of `outputs/` and
-    `work/`. These get a leading `_` if the checkpoint directory has the same name.
+    `work/`. These get a leading `_` if the checkpoint directory has the same name. The digest of a file
+    over 8 MiB is computed from those of its chunks (docs/internals/trees.md).
     """
 
     task: str
     snapshot: int
     files: tuple[FileRef, ...]
     shadowed: tuple[str, ...]
-    bundled: Mapping[str, tuple[str, int]] = field(default_factory=dict)
-    """The bundle and offset of each digest that is not a blob of its own."""
-    objects: Mapping[str, str] = field(default_factory=dict)
-    """The s3:// URI of each blob, if the task has a `checkpoint.uri`."""
-    chunks: ChunkLists = field(default_factory=dict)
-    """The chunks of each large file. Its digest is computed from theirs, not from its content."""
+    manifests: tuple[str, ...] = ()
+    """The digest of each rank's tree."""
     run: int = 0
     """The run that wrote it, if it was selected by its run."""
     is_passed_over: bool = False
@@ -80,25 +72,7 @@ async def read_checkpoint(
     name, manifests = str(task.name), snapshots[0].manifests
     if not 0 <= rank < len(manifests):
         raise invalid("rank", f"{rank} is not between 0 and {len(manifests) - 1}")
-    objects: dict[str, str] = {}
-    ranks = [await _manifest(connection, task, digest, objects) for digest in manifests]
-    trees = [list(manifest.files) for manifest in ranks]
-    bundled: dict[str, tuple[str, int]] = {}
-    max_files = MAX_HOME_ENTRIES if task.is_workspace else MAX_SNAPSHOT_FILES
-    for tree in trees:
-        bundles = list(filter(is_bundle, tree))
-        tree[:] = filterfalse(is_bundle, tree)
-        for bundle in bundles:
-            stream = read_blob(connection, task, bundle.sha256, 0, objects)
-            entries, offsets = await read_bundle_header(stream, bundle.path, bundle.sha256)
-            bundled |= {sha256: (bundle.sha256, offset) for sha256, offset in offsets.items()}
-            tree.extend(entries)
-            if len(tree) > max_files:
-                raise error(
-                    Reason.TOO_LARGE,
-                    f"The checkpoint of {task.name} lists more than {max_files} files.",
-                    remedy="Try the previous snapshot, and report this to the region's operator.",
-                )
+    _, trees = await open_trees(connection, task, manifests)
     files = merge_trees([trees[rank], *trees])
     versions = {(f.path, f.sha256, f.symlink) for tree in trees for f in tree if not f.directory}
     versions -= {(f.path, f.sha256, f.symlink) for f in files}
@@ -108,9 +82,7 @@ async def read_checkpoint(
         snapshot=snapshots[0].step,
         files=tuple(files),
         shadowed=shadowed,
-        bundled=bundled,
-        objects=objects,
-        chunks={file: chunks for each in ranks for file, chunks in each.chunks.items()},
+        manifests=manifests,
     )
     return _with_visible_names(merged)
 
@@ -141,30 +113,29 @@ def _with_visible_names(snapshot: Checkpoint) -> Checkpoint:
     )
 
 
-async def _manifest(
-    connection: Connection, task: Task, sha256: str, objects: dict[str, str]
-) -> Manifest:
-    """Return a manifest, and add the URIs of its blobs in S3 to `objects`."""
+async def open_trees(
+    connection: Connection, task: Task, digests: Sequence[str]
+) -> tuple[TreeContents, list[list[FileRef]]]:
+    """Return a reader of a snapshot in S3 or in its region, and the entries of each rank."""
     prefix = await _s3_prefix(connection, task)
-    if prefix:
-        objects[sha256] = index_uri(prefix, sha256)
-    data = bytearray()
-    async with aclosing(read_blob(connection, task, sha256, 0, objects, is_brief=True)) as chunks:
-        async for chunk in chunks:
-            data += chunk
-            if len(data) > MAX_BYTES:
-                break
-    if prefix:
-        location, manifest = decode_index(sha256, bytes(data))
-        objects |= {blob: f"{prefix}/{location}/{blob}" for blob in manifest.blobs}
-        return manifest
-    if hashlib.sha256(data).hexdigest() != sha256:
-        raise error(
-            Reason.DIGEST_MISMATCH,
-            f"The checkpoint manifest of {task.name} does not match its digest.",
-            remedy="Try the previous snapshot, and report this to the region's operator.",
-        )
-    return decode_manifest(bytes(data))
+    uris = {digest: manifest_uri(prefix, digest) for digest in digests if prefix}
+
+    async def read(sha256: str, max_bytes: int) -> bytes:
+        if prefix:
+            return await read_verified(_read_object(uris[sha256]), sha256, max_bytes)
+        # At first, an unreachable region is reported soon. A download waits for it instead.
+        stream = _read_from_region(connection, task, sha256, is_brief=sha256 in digests)
+        return await read_verified(stream, sha256, max_bytes)
+
+    contents = TreeContents()
+    max_entries = MAX_HOME_ENTRIES if task.is_workspace else MAX_SNAPSHOT_FILES
+    trees = []
+    for digest in digests:
+        manifest = decode_manifest(await read(digest, MAX_BYTES))
+        if prefix:
+            uris |= blob_uris(prefix, manifest)
+        trees.append(await contents.add(manifest, read, max_entries))
+    return contents, trees
 
 
 async def _s3_prefix(connection: Connection, task: Task) -> str:
@@ -180,7 +151,7 @@ async def _s3_prefix(connection: Connection, task: Task) -> str:
     return expand_uri("checkpoint", spec.checkpoint.uri, env).removesuffix("/")
 
 
-async def _read_object(uri: str, offset: int) -> AsyncGenerator[bytes, None]:
+async def _read_object(uri: str) -> AsyncGenerator[bytes, None]:
     """Read from S3 with the caller's variables. The task's own secrets are never revealed."""
     try:
         from obstore.exceptions import BaseError  # optional
@@ -191,7 +162,7 @@ async def _read_object(uri: str, offset: int) -> AsyncGenerator[bytes, None]:
     bucket, key = parse_s3(uri)
     try:
         store = await asyncio.to_thread(open_bucket, bucket, os.environ)
-        result = await store.get_async(key, options={"range": {"offset": offset}})
+        result = await store.get_async(key)
         async for data in result.stream(1 << 20):
             yield bytes(data)
     except (BaseError, OSError) as exc:
@@ -202,47 +173,13 @@ async def _read_object(uri: str, offset: int) -> AsyncGenerator[bytes, None]:
         ) from None
 
 
-def read_content(
-    connection: Connection, task: Task, checkpoint: Checkpoint, sha256: str, offset: int
-) -> AsyncGenerator[bytes, None]:
-    """Stream a blob or a chunked file from an offset. The caller verifies it."""
-    objects = checkpoint.objects
-    if sha256 not in checkpoint.chunks:
-        return read_blob(connection, task, sha256, offset, objects)
-    first, start = divmod(offset, CHUNK_BYTES)
-    return join_chunks(
-        read_blob(connection, task, chunk, 0 if number else start, objects)
-        for number, chunk in enumerate(checkpoint.chunks[sha256][first:])
-    )
-
-
-def read_blob(
-    connection: Connection,
-    task: Task,
-    sha256: str,
-    offset: int,
-    objects: Mapping[str, str],
-    *,
-    is_brief: bool = False,
-) -> AsyncGenerator[bytes, None]:
-    """Stream a checkpoint blob from S3 or from its region. The caller verifies the digest.
-
-    With `is_brief`, an unreachable region is reported soon. A download waits for it instead.
-    """
-    if sha256 in objects:
-        return _read_object(objects[sha256], offset)
-    return _read_from_region(connection, task, sha256, offset, is_brief)
-
-
 async def _read_from_region(
-    connection: Connection, task: Task, sha256: str, offset: int, is_brief: bool
+    connection: Connection, task: Task, sha256: str, *, is_brief: bool
 ) -> AsyncGenerator[bytes, None]:
     origin = task.checkpoint_origin
     if origin is None:
         raise error(Reason.NOT_FOUND, f"No run of {task.name} has a checkpoint.")
-    request = pb.ReadTaskCheckpointRequest(
-        name=origin.task, run=origin.run, sha256=sha256, offset=offset
-    )
+    request = pb.ReadTaskCheckpointRequest(name=origin.task, run=origin.run, sha256=sha256)
     stream = connection.resumable_stream(
         lambda: read_result(connection, task, origin.region, "ReadTaskCheckpoint", request),
         is_brief=is_brief,

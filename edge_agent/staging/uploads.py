@@ -1,0 +1,81 @@
+"""Write `run.files` into the work directory.
+
+A plain file is one blob of any size. One that is larger than a chunk does not pass through memory,
+and stays in the directory cache.
+"""
+
+import asyncio
+from functools import partial
+from pathlib import Path
+
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.chunk_cache import ChunkCache
+from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
+from edge_agent.run_files.files import FileStager
+from edge_agent.run_files.steps import StagingContext
+from intertie.errors import IntertieError, Reason
+from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.inputs import READ_ONLY, digest_of, items_of
+from intertie.model.manifest import tree_size
+from intertie.model.spec import FileRef, TaskSpec
+from intertie.tree.bundle import is_bundle
+from intertie.tree.writer import TreeWriter
+
+_FIELD = "run.files"
+
+
+async def write_uploads(
+    chunks: ChunkCache, directories: DirectoryCache, region: RegionBlobs, run: StagingContext
+) -> None:
+    """Write the uploaded work directory and the plain files. Raises as `FileStager.write`."""
+    refs = run.command.execution.files
+    if not refs:
+        return
+    work = Path(run.directories.work)
+    files = FileStager(chunks, region, run, _FIELD)
+    large = [ref for ref in refs if ref.size > CHUNK_BYTES and not is_bundle(ref)]
+    entries = await files.expand([ref for ref in refs if ref.size <= CHUNK_BYTES or is_bundle(ref)])
+    await files.write(work, entries, run.uid, run.command.disk - tree_size(large))
+    if large:
+        writer = TreeWriter(work, large, run.uid)
+        on_written = files.meter(tree_size(large))
+        for ref in writer.files:
+            await _write_large(directories, region, run, writer, ref)
+            on_written(ref.size)
+        await asyncio.to_thread(writer.finish)
+
+
+async def _write_large(
+    cache: DirectoryCache,
+    region: RegionBlobs,
+    run: StagingContext,
+    writer: TreeWriter,
+    ref: FileRef,
+) -> None:
+    async def download(directory: Path) -> None:
+        await region.download(ref.sha256, ref.size, directory / ref.sha256)
+        (directory / ref.sha256).chmod(READ_ONLY)
+
+    async def build(draft: Path) -> None:
+        await cache.reserve(draft, ref.size, ref.size)
+        await download(draft)
+
+    command = run.command
+    items = items_of(
+        TaskSpec(run=command.execution, data=command.data, model_weights=command.model_weights)
+    )
+    field = next((field for field, item in items if digest_of(item) == ref.sha256), _FIELD)
+    # A task with the agent's user could change the cache through a hard link.
+    copy = partial(writer.copy, ref, link=run.uid is not None or command.is_preparation)
+    try:
+        cached = await cache.get(run, DirectorySpec(field, [ref.sha256], owner=ref.sha256), build)
+    except IntertieError as exc:
+        if exc.reason is not Reason.CACHE_FULL or command.is_preparation:
+            raise
+        # The run's own disk has space for it.
+        private = Path(run.directories.restored).parent
+        await download(private)
+        await asyncio.to_thread(copy, private / ref.sha256)
+        (private / ref.sha256).unlink()
+    else:
+        await asyncio.to_thread(copy, cached / ref.sha256)
