@@ -196,6 +196,7 @@ nav:
   - Internals:
       - Architecture: internals/architecture.md
       - Guarantees and their tests: internals/guarantees.md
+      - How files are stored: internals/trees.md
       - What is tested: internals/testing.md
       - Performance: internals/performance.md
       - Data for the benchmarks: internals/benchmark-data.md

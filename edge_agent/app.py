@@ -525,6 +525,7 @@ class Application:
             driver.frozen,
             commit_loop.post,
         )
+        self.session.on_keep_snapshots = checkpoints.on_keep_snapshots
         self._dispatcher = EffectDispatcher(
             health=self.session.health,
             disk_problem=self._make_disk_monitor(commit_loop).explain_failure,

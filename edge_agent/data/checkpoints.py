@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from edge_agent.data.jobs import GetObjects, Object, PutObjects
+from edge_agent.data.jobs import GetObjects, Object, PruneSnapshots, PutObjects
 from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache
@@ -25,6 +25,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest
 from intertie.model.names import TaskName
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.task import KeepSnapshots
 from intertie.model.variables import expand_uri
 from intertie.tree.packer import PackedTree
 from intertie.tree.reader import RefusedError
@@ -168,6 +169,16 @@ class SnapshotStager(FileStager):
     async def _get(self, objects: Iterable[Object]) -> None:
         job = GetObjects(objects=tuple(objects), target=str(self._directory))
         await self._transfers.run(self._command, "checkpoint", job)
+
+
+def prune_job(command: StartRun, kept: KeepSnapshots) -> PruneSnapshots:
+    """Each rank deletes its own snapshots, and rank 0 also those of earlier runs."""
+    return PruneSnapshots(
+        prefix=_prefix(command),
+        location=snapshot_location(command),
+        older_than=None if command.rank else min(kept.written_by, command.token),
+        keep=frozenset(kept.manifests),
+    )
 
 
 def snapshot_location(command: StartRun) -> str:

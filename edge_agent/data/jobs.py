@@ -4,6 +4,7 @@ from intertie.base.values import Value
 from intertie.errors import Reason
 from intertie.model.egress import EgressRule
 from intertie.model.spec import FileRef
+from intertie.model.token import Token
 
 SINGLE_FILE = "file"
 """The name under which a URI that is one file is downloaded."""
@@ -69,7 +70,19 @@ class PutObjects(Value, frozen=True, kw_only=True, tag=True):
     delete: tuple[str, ...] = ()
 
 
-Job = Resolve | CheckMount | Download | GetObjects | PutObjects
+class PruneSnapshots(Value, frozen=True, kw_only=True, tag=True):
+    """Delete the objects below a `checkpoint.uri` that no manifest in `keep` needs.
+
+    It covers `location`, and the task's locations with a token before `older_than`.
+    """
+
+    prefix: str
+    location: str
+    older_than: Token | None
+    keep: frozenset[str]
+
+
+Job = Resolve | CheckMount | Download | GetObjects | PutObjects | PruneSnapshots
 
 
 class TransferRequest(Value, frozen=True, kw_only=True):

@@ -73,6 +73,7 @@ from intertie.model.agent_session import (
 )
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices
+from intertie.model.task import KeepSnapshots
 from intertie.model.workspaces import SetIdleTimeout
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
@@ -272,6 +273,7 @@ class AgentCore:
                 | AgentRead()
                 | DialBack()
                 | PurgeCache()
+                | KeepSnapshots()
                 | CheckDevices()
                 | PrepareRun()
                 | CancelPreparation()

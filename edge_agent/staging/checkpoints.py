@@ -50,7 +50,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.spec import FileRef
-from intertie.model.task import SaveState
+from intertie.model.task import KeepSnapshots, SaveState
 from intertie.tree.packer import PackedTree
 from intertie.tree.reader import RefusedError
 
@@ -122,6 +122,11 @@ class CheckpointUploader:
             self._homes[key] = HomeSaver(tree, self._blobs, self._cache, self._clock)
         return self._homes[key]
 
+    def on_keep_snapshots(self, message: KeepSnapshots) -> None:
+        """Let a run delete its task's other snapshots before it takes the next one."""
+        if snapshotter := self._runs.get(RunKey(message.task, message.token)):
+            snapshotter.kept = message
+
     def release(self, key: RunKey) -> None:
         """Stop observing a run."""
         self._homes.pop(key, None)
@@ -185,6 +190,8 @@ class Snapshotter:
         self._frozen_s = 0.0
         self._cuts: asyncio.Queue[tuple[SnapshotCut, list[ObservedFile]]] = asyncio.Queue(1)
         """The last poll, with the files that the last snapshot lacks."""
+        self.kept: KeepSnapshots | None = None
+        self._delete_error = ""
         self._polling: asyncio.Task[None] | None = None
 
     def close(self) -> None:
@@ -292,6 +299,7 @@ class Snapshotter:
         cores = max(self._command.cpu / 1000, _MIN_CORES)
         failures = 0
         while True:
+            await self._delete_superseded(request)
             poll, unsaved = await self._cuts.get()
             if os.path.lexists(self._notice):
                 continue  # A writer may just have been killed. `upload_final` handles that.
@@ -318,6 +326,20 @@ class Snapshotter:
             await asyncio.sleep(
                 max(rest_s, self._frozen_s * _THAWED_FACTOR, min(failures * POLL_S, 60))
             )
+
+    async def _delete_superseded(self, request: TakeSnapshot) -> None:
+        """Deleting never overlaps an upload, whose objects no manifest would protect yet."""
+        kept = self.kept
+        self.kept = None
+        if kept is None or (request.offered and kept.offered_step < request.above_step):
+            return
+        try:
+            await self._uploader.delete_superseded(kept)
+        except _ERRORS as exc:
+            _log.warning("old snapshots not deleted", run=str(request.key), why=str(exc))
+            self._delete_error = str(exc)
+        else:
+            self._delete_error = ""
 
     async def _capture(
         self, poll: SnapshotCut, spool: BinaryIO, *, may_freeze: bool = True
@@ -358,9 +380,12 @@ class Snapshotter:
 
     # -- after its end -----------------------------------------------------------------------------
 
-    async def upload_final(self, request: TakeSnapshot, end: RunEnding) -> _FinalResult:
+    async def upload_final(
+        self, request: TakeSnapshot, end: RunEnding, *, is_moving: bool = False
+    ) -> _FinalResult:
         """Upload everything that an ended run left. Also returns warnings for the user."""
         self._stop_polling()
+        self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
         # Collecting then adds to the output directory, so a restarted agent must not look again.
         record = Path(self._directories.final_snapshot)
         with suppress(OSError, msgspec.DecodeError):
@@ -368,6 +393,8 @@ class Snapshotter:
                 await asyncio.to_thread(record.read_bytes), type=_FinalResult
             )
         saved, warnings = None, list(self._stored.warnings)
+        if self._delete_error:
+            warnings.append(f"old snapshots were not deleted: {self._delete_error}")
         try:
             end = self._with_notice(end)
             cut = await asyncio.to_thread(self._final_cut, end)

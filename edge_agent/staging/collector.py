@@ -82,9 +82,9 @@ class Collector:
                 result = changed(result, conditions=(condition,))
             else:
                 snapshotter = self._checkpoints.for_run(request.snapshot)
-                saved, warnings = await snapshotter.upload_final(request.snapshot, request.end)
-            if request.is_moving:  # Caching it would only slow the owner and the move.
-                self._checkpoints.cache.discard([key.task])
+                saved, warnings = await snapshotter.upload_final(
+                    request.snapshot, request.end, is_moving=request.is_moving
+                )
             result = changed(result, saved=saved)
             if saved is not None:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))

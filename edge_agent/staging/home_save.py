@@ -54,7 +54,8 @@ class _HomePacker(Packer):
                 if previous is None:
                     raise
                 return previous
-            if packed and await asyncio.to_thread(self._reader.is_unchanged, entry):
+            is_whole = await asyncio.to_thread(self._reader.is_unchanged, entry)
+            if packed and is_whole:
                 self._complete[entry.path] = packed
             return packed
         return None

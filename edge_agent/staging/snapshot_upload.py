@@ -5,7 +5,7 @@ import os
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 
-from edge_agent.data.checkpoints import snapshot_location, upload_snapshot
+from edge_agent.data.checkpoints import prune_job, snapshot_location, upload_snapshot
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.file_history import ObservedFile
 from edge_agent.run_files.blobs import RegionBlobs
@@ -15,6 +15,7 @@ from edge_agent.staging.snapshot_cut import SnapshotCut
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_SNAPSHOT_FILES, tree_size
+from intertie.model.task import KeepSnapshots
 from intertie.tree.packer import Listed, PackedTree, Packer, PackMemo, plan_tree
 from intertie.tree.paths import ParentCache
 from intertie.tree.reader import RefusedError
@@ -36,6 +37,7 @@ class SnapshotUploader:
         self._blobs = blobs
         self._transfers = transfers
         self._memo: PackMemo = {}
+        self.fills_cache = True
         self.cpu_s = 0.0
 
     async def pack(
@@ -71,7 +73,8 @@ class SnapshotUploader:
                 yield Listed(file.entry, "" if file.is_open else str(hash(file)), ctime_ns)
 
     async def _send(self, blob: Bytes) -> None:
-        self._cache.put(self._owner, blob.sha256, blob.data)
+        if self.fills_cache:
+            self._cache.put(self._owner, blob.sha256, blob.data)
         if not self._command.checkpoint_uri:
             await self._blobs.send_chunk(blob)
 
@@ -84,6 +87,10 @@ class SnapshotUploader:
             await upload_snapshot(self._transfers, self._command, tree, snapshot)
         else:
             await self._blobs.upload(await asyncio.to_thread(snapshot.sources))
+
+    async def delete_superseded(self, kept: KeepSnapshots) -> None:
+        """Delete the task's other snapshots below `checkpoint.uri`."""
+        await self._transfers.run(self._command, "checkpoint.uri", prune_job(self._command, kept))
 
     def keep_cached(self, digests: Container[str]) -> None:
         """Keep only these blobs on the node, for the task's next run."""

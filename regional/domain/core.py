@@ -54,6 +54,7 @@ from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
+from intertie.model.task import KeepSnapshots
 from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.assignments import Assignments
@@ -512,6 +513,8 @@ class RegionCore:
                 self._stops.on_start_move(message)
             case SetIdleTimeout():
                 self._assignments.on_idle_timeout(message)
+            case KeepSnapshots():
+                self._progress.on_keep_snapshots(message)
             case GrantRenewal():
                 self._assignments.on_grant_renewal(message)
             case RunClosed():

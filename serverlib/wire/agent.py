@@ -28,6 +28,7 @@ from intertie.model.agent_session import (
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices, DeviceReport
 from intertie.model.pilots import PilotStatus
+from intertie.model.task import KeepSnapshots
 from intertie.model.workspaces import SetIdleTimeout
 from serverlib.wire.oneof import OneOf
 
@@ -64,6 +65,7 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
         "cancel_preparation": CancelPreparation,
         "schedule_stop": ScheduleStop,
         "set_idle_timeout": SetIdleTimeout,
+        "keep_snapshots": KeepSnapshots,
     },
 )
 

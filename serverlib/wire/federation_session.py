@@ -41,6 +41,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.pool import Summary
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
+from intertie.model.task import KeepSnapshots
 from intertie.model.workspaces import SetIdleTimeout
 from serverlib.wire.oneof import OneOf
 
@@ -92,6 +93,7 @@ FROM_FEDERATION: OneOf[FromFederation, session_pb2.FederationMessage] = OneOf(
         "start_move": StartMove,
         "stop_preparation": StopPreparation,
         "set_idle_timeout": SetIdleTimeout,
+        "keep_snapshots": KeepSnapshots,
     },
 )
 

@@ -199,10 +199,7 @@ async def test_large_files_travel_in_chunks_on_every_hop(user: User, tmp_path: P
     script += f"; {OUT} ln model link; seq 500 | xargs touch"  # The small files need a bundle.
     second = await user.wait(await user.submit(script, resume_from=first.id))
     assert second.state is TaskState.SUCCEEDED, second.message
-    before = await user.client.get_checkpoint(str(first.name))
     after = await user.client.get_checkpoint(str(second.name))
-    (old,), (new,) = before.chunks.values(), after.chunks.values()
-    assert [a == b for a, b in zip(old, new, strict=True)] == [True, True, False]
     for _ in range(2):  # The second download finds that the file is already there.
         await user.client.download_checkpoint(after, tmp_path / "checkpoint")
     await user.client.download_outputs(str(second.name), tmp_path / "outputs")

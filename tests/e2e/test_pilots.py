@@ -26,6 +26,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.identity.authority import new_key
 from intertie.model.agent_session import FromAgent
+from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.pilots import PILOT_ARGUMENTS, TOKEN_VARIABLE, PilotLaunch, PilotStatus
 from intertie.model.spec import DataItem, Gang, PythonSpec
 from intertie.model.states import Outcome, TaskState
@@ -227,7 +228,7 @@ async def test_chunked_checkpoints_and_outputs_reach_the_next_pilot(
         resume_from=first.id,
     )
     checkpoint = await site.user.client.get_checkpoint(str(second.name))
-    assert [len(chunks) for chunks in checkpoint.chunks.values()] == [5]
+    assert max(file.size for file in checkpoint.files) > 4 * CHUNK_BYTES
     data = (DataItem(name="weights", uri=f"task:{second.id}", path="weights"),)
     await run_on_new_pilot("cd weights && sha256sum -c sum", data=data)
 

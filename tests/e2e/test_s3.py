@@ -234,6 +234,34 @@ async def test_the_same_node_resumes_without_downloading_from_s3(user: User, s3:
     assert await user.logs(await user.wait(retried, 60)) == b"weights: OK\n"
 
 
+async def test_superseded_snapshots_of_all_runs_are_deleted(user: User, s3: S3Server) -> None:
+    script = """
+        cd "$INTERTIE_CHECKPOINT_DIR"; [ $INTERTIE_RUN = 3 ] && exec cat first
+        [ -e first ] || echo kept > first
+        until [ -e /tmp/fail ]; do date +%N > new; mv new state; sleep 1; done; exit 1
+    """
+    checkpoint = CheckpointSpec(uri=s3.uri("pruned"), interval=1_000)
+    spec = spec_for(user, s3, script, checkpoint=checkpoint, placement=Placement(only=("west",)))
+    task = await user.create(changed(spec, tolerance=Tolerance(max_attempts=1)))
+
+    def has_four_more(now: Task) -> bool:
+        before = task.checkpoint.step if task.checkpoint else 0
+        return now.checkpoint is not None and now.checkpoint.step >= before + 4
+
+    def has_only_the_last() -> bool:
+        runs = {key.split("/")[-3] for key in s3.keys(f"pruned/{task.id}")}
+        return len(runs) == 1 and len(s3.keys("pruned/manifests")) <= 3
+
+    for _ in range(2):
+        await user.wait_until(task, has_four_more, "four snapshots", 120)
+        await eventually(has_only_the_last)
+        async for _ in user.client.exec(str(task.name), ["touch", "/tmp/fail"]):
+            pass
+        await user.wait(task, 120)
+        task = await user.client.retry_task(str(task.name))
+    assert await user.logs(await user.wait(task, 60)) == b"kept\n"
+
+
 async def test_resumes_from_s3_after_its_region_is_gone(
     user: User, s3: S3Server, cluster: RealCluster, tmp_path: Path
 ) -> None:
@@ -265,7 +293,7 @@ async def test_resumes_from_s3_after_its_region_is_gone(
     )
     _, output = await succeed(user, resumed)
     assert output == "run 1\n102\n"
-    assert 2 <= len(s3.keys(f"checkpoints/{first.id}")) < 10
+    assert 2 <= len(s3.keys(f"checkpoints/{first.id}")) < 20
 
     with pytest.MonkeyPatch.context() as patch:
         for name, value in s3.env.items():

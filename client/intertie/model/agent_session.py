@@ -16,7 +16,7 @@ from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.task import CheckpointRef, SaveState, StoredFile
+from intertie.model.task import CheckpointRef, KeepSnapshots, SaveState, StoredFile
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.model.workspaces import SetIdleTimeout
@@ -402,6 +402,7 @@ FromRegionToAgent = (
     | CancelPreparation
     | ScheduleStop
     | SetIdleTimeout
+    | KeepSnapshots
     | StopRun
     | AckRun
     | AckUsage

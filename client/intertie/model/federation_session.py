@@ -16,7 +16,7 @@ from intertie.model.queueing import QueueInfo
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
 from intertie.model.states import FailureClass, Outcome, Party, RunState
-from intertie.model.task import CheckpointOrigin, CheckpointRef, StoredFile, Wait
+from intertie.model.task import CheckpointOrigin, CheckpointRef, KeepSnapshots, StoredFile, Wait
 from intertie.model.token import Epoch, Token
 from intertie.model.workspaces import SetIdleTimeout
 
@@ -551,6 +551,7 @@ FromFederation = (
     | StartMove
     | StopPreparation
     | SetIdleTimeout
+    | KeepSnapshots
     | RunClosed
     | InventoryRequest
     | ReadBytes

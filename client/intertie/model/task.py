@@ -122,6 +122,27 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
         return self.token.epoch == FIRST_EPOCH
 
 
+class KeepSnapshots(Value, frozen=True, kw_only=True):
+    """The snapshots below a task's `checkpoint.uri` that a run may still resume from.
+
+    The federation sends it only to the task's current run, `token`, after it has stored the
+    checkpoint. `written_by` is the token of that checkpoint. The region passes it on to each rank,
+    with the step of that rank's last offer, or 0. A later offer makes the message obsolete.
+    """
+
+    task: str
+    token: Token
+    written_by: Token
+    manifests: tuple[str, ...]
+    offered_step: int = 0
+
+
+def manifests_of(*refs: CheckpointRef | None) -> set[str]:
+    """Return the manifests of all snapshots and ranks of some checkpoints."""
+    snapshots = (snapshot for ref in refs if ref is not None for snapshot in ref.snapshots)
+    return {digest for snapshot in snapshots for digest in snapshot.manifests}
+
+
 class CheckpointOrigin(Value, frozen=True, kw_only=True):
     """The run whose region stores a checkpoint. `task` is a full name.
 

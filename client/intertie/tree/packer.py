@@ -37,7 +37,7 @@ from intertie.model.manifest import (
 )
 from intertie.model.spec import FileRef
 from intertie.tree.reader import RefusedError, TreeReader
-from intertie.tree.sources import BlobSource, Bytes, FileChunk, LazyBlob
+from intertie.tree.sources import BlobContent, Bytes, FileChunk, LazyBlob
 
 SMALL_BYTES = 1 << 20
 """Files up to this size are in bundles."""
@@ -173,12 +173,12 @@ class PackedTree:
         entries = (entry for part in self.parts for entry in _expand(part.entries))
         return sorted(entries, key=lambda entry: entry.path)
 
-    def sources(self) -> list[BlobSource]:
+    def sources(self) -> list[BlobContent]:
         """Return all blobs, the manifest last. They read the files again, and do not verify."""
         sources = {blob.sha256: blob for part in self.parts for blob in self._sources(part)}
         return [*sources.values(), self.manifest]
 
-    def _sources(self, part: PackedPart) -> Iterator[BlobSource]:
+    def _sources(self, part: PackedPart) -> Iterator[BlobContent]:
         def index() -> bytes:
             return encode_manifest(Manifest(files=_expand(part.entries)))
 

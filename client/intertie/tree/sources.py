@@ -9,7 +9,7 @@ from intertie.model.spec import FileRef
 from intertie.tree.reader import TreeReader
 
 
-class BlobSource(Protocol):
+class BlobContent(Protocol):
     """Bytes to upload. `read` may block, and may raise as `TreeReader.read` does."""
 
     @property

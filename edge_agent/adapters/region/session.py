@@ -37,6 +37,7 @@ from intertie.model.agent_session import (
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices
 from intertie.model.site_network import SiteNetwork
+from intertie.model.task import KeepSnapshots
 from intertie.model.telemetry import NodeTelemetry
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_of_call, preserve_status
@@ -105,6 +106,7 @@ class SessionToRegion:
         self._outbox: Outbox[session_pb2.AgentMessage] | None = None
         self._reads: LogReads | None = None
         self._dial_backs: DialBacks | None = None
+        self.on_keep_snapshots: Callable[[KeepSnapshots], None] = lambda _: None
         self.on_purge: Callable[[PurgeCache], None] = lambda _: None
         self.is_final: Callable[[IntertieError], bool] = lambda _: False
         """Receives why a session ended. If it returns true, the caller reports that and exits."""
@@ -309,6 +311,8 @@ class SessionToRegion:
                 self.preparer.handle(message, partial(self.send, self._number))
             elif isinstance(message, PurgeCache):
                 self.on_purge(message)
+            elif isinstance(message, KeepSnapshots):
+                self.on_keep_snapshots(message)
             elif isinstance(message, AgentWelcome):
                 raise PeerError(Reason.INVALID_FIELD, "The region sent a second welcome.")
             else:

@@ -22,6 +22,7 @@ from edge_agent.data.jobs import (
     GetObjects,
     Job,
     Object,
+    PruneSnapshots,
     PutObjects,
     Resolve,
     SourceVersion,
@@ -29,6 +30,7 @@ from edge_agent.data.jobs import (
 from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
 from edge_agent.data.worker.errors import name_error, status_error
 from edge_agent.data.worker.mounts import check_mount
+from edge_agent.data.worker.prune import superseded_keys
 from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
 from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock
@@ -96,6 +98,10 @@ class Transfer:
                 with suppress(exceptions.BaseError, OSError):  # The key may lack that permission.
                     for store, key in map(self._sources.locate, job.delete):
                         store.delete(key)
+            case PruneSnapshots():
+                store, prefix = self._sources.locate(job.prefix)
+                for keys in self._retry(partial(superseded_keys, store, prefix, job)):
+                    _each(lambda key: self._retry(partial(store.delete, key)), keys)
             case _:
                 assert_never(job)
         return SourceVersion()

@@ -33,7 +33,7 @@ from intertie.model.federation_session import (
 from intertie.model.names import TaskName
 from intertie.model.report_limits import MAX_MESSAGE_BYTES, MAX_NAME_BYTES, within_limits
 from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
-from intertie.model.task import Run, Task
+from intertie.model.task import KeepSnapshots, Run, Task, manifests_of
 from intertie.model.texts import shortened
 from intertie.model.token import Epoch, Token
 
@@ -156,6 +156,25 @@ class RunTracker:
             send_cancel(self._effects, after)
         else:
             send_idle_timeout(self._effects, after)
+            self._send_kept_snapshots(region, after, update)
+
+    def _send_kept_snapshots(self, region: str, task: Task, update: RunUpdate) -> None:
+        """Only the federation knows what the next run would get if this region were lost."""
+        settings = task.spec.checkpoint if task.spec else None
+        if not (settings and settings.uri and task.checkpoint and update.state is RunState.RUNNING):
+            return
+        inherited = (
+            other.checkpoint
+            for other in self._tasks.live.values()
+            if other.resumed_from is not None and other.resumed_from.task == update.task
+        )
+        message = KeepSnapshots(
+            task=update.task,
+            token=update.token,
+            written_by=task.checkpoint.token,
+            manifests=tuple(sorted(manifests_of(task.checkpoint, update.passed_over, *inherited))),
+        )
+        self._effects.send(region, message)
 
     def _without_forged_checkpoint(self, task: Task, update: RunUpdate) -> RunUpdate:
         """Remove a new checkpoint that has the token of another run.

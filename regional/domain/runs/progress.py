@@ -17,6 +17,7 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.grid import GridData
+from intertie.model.task import KeepSnapshots, manifests_of
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import LinkTrafficCounted, ReportFailed
 from regional.domain.nodes.pool import NodePool, PoolNode
@@ -196,6 +197,19 @@ class RunProgress:
             elif after.node:
                 self._send_verdict(after.node, offer, rejection=OUT_OF_STEP)
         return True
+
+    def on_keep_snapshots(self, message: KeepSnapshots) -> None:
+        """Pass it on to the nodes, unless the federation has yet to learn of a newer snapshot."""
+        run = self.runs.latest(message.task)
+        stored = set(message.manifests)
+        for rank in self.runs.ranks(run) if run is not None else ():
+            is_current = rank.is_live and rank.node and rank.token == message.token
+            if is_current and manifests_of(rank.checkpoint, rank.passed_over) <= stored:
+                kept = message
+                if offer := rank.placement.offer:  # It may still wait for the other ranks.
+                    manifests = (*message.manifests, offer.manifest)
+                    kept = changed(message, manifests=manifests, offered_step=offer.step)
+                self.pool.send(rank.node, kept)
 
     def _ack_offer(self, run: RegionRun, offer: CheckpointOffer) -> None:
         ref = run.checkpoint

@@ -89,11 +89,11 @@ async def test_a_restore_downloads_only_what_the_node_lacks(
     _, restored, downloaded = await run(task, second)
     assert restored == edited
     assert CHUNK_BYTES < downloaded < CHUNK_BYTES + 600_000
-    [size] = agent.live.directory_cache.list_family(task, [task]).values()
-    assert size < 18_000_000, "old chunks are dropped"
+    cache = agent.live.directories.cache
+    own = cache.glob(f"*{task.rpartition('/')[2]}*")
+    assert sum(path.stat().st_size for path in own) < 18_000_000, "old chunks are dropped"
 
-    trees = agent.live.directories.cache
-    damage(trees)
+    damage(cache)
     _, restored, downloaded = await run(task, second)
     assert restored == edited
     assert downloaded > 17_000_000
@@ -133,6 +133,6 @@ async def test_an_input_is_updated_from_its_last_version(site: Site, tmp_path: P
     assert await downloaded_bytes() > 14_000_000
     (data / "77").unlink()
     assert await downloaded_bytes() < 3_000_000
-    damage(agent.live.directories.trees)
+    damage(agent.live.directories.cache)
     (data / "77").write_text("new")
     assert await downloaded_bytes() > 14_000_000

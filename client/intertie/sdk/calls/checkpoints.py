@@ -39,8 +39,8 @@ class Checkpoint(Value, frozen=True, kw_only=True):
 
     `task` is a full name and `snapshot` a sequence number. `shadowed` lists the paths for which
     another rank has a different version. `directories` names the source of `outputs/` and
-    `work/`. These get a leading `_` if the checkpoint directory has the same name. The digest of a file
-    over 8 MiB is computed from those of its chunks (docs/internals/trees.md).
+    `work/`. These get a leading `_` if the checkpoint directory has the same name. The digest of
+    a file over 8 MiB is computed from those of its chunks (docs/internals/trees.md).
     """
 
     task: str

@@ -23,7 +23,7 @@ from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, Party, RunState
-from intertie.model.task import CheckpointOrigin, CheckpointRef, Snapshot
+from intertie.model.task import CheckpointOrigin, CheckpointRef, KeepSnapshots, Snapshot
 from intertie.model.token import Epoch, Token
 from regional.domain.effects import UsagePending
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, ImportEnded
@@ -214,6 +214,20 @@ def test_checkpoints_are_committed_by_compare_and_swap(
     (late,) = sent(region.checkpoint("n1", start, step=9), CheckpointVerdict)
     assert late.reason == "STALE_TOKEN"
     assert present(region.run(task).checkpoint).step == 5
+
+
+def test_a_node_may_delete_snapshots_only_if_the_federation_has_the_newest(
+    running: tuple[Region, str, StartRun],
+) -> None:
+    region, task, start = running
+    region.checkpoint("n1", start, step=5)
+    kept = KeepSnapshots(
+        task=task, token=start.token, written_by=start.token, manifests=("ab" * 32,)
+    )
+    (passed_on,) = sent(region.from_federation(kept), KeepSnapshots)
+    assert passed_on.offered_step == 5
+    for stale in (changed(kept, manifests=("cd" * 32,)), changed(kept, token=start.token.next())):
+        assert not sent(region.from_federation(stale), KeepSnapshots)
 
 
 def test_checkpoint_of_a_later_run_is_kept(connected: Region) -> None:

@@ -163,6 +163,20 @@ class SetIdleTimeout(_message.Message):
     timeout_ms: int
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
+class KeepSnapshots(_message.Message):
+    __slots__ = ("task", "token", "written_by", "manifests", "offered_step")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_BY_FIELD_NUMBER: _ClassVar[int]
+    MANIFESTS_FIELD_NUMBER: _ClassVar[int]
+    OFFERED_STEP_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    written_by: _token_pb2.Token
+    manifests: _containers.RepeatedScalarFieldContainer[str]
+    offered_step: int
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., written_by: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., manifests: _Optional[_Iterable[str]] = ..., offered_step: _Optional[int] = ...) -> None: ...
+
 class ArrayStatus(_message.Message):
     __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers")
     class ImageDigestsEntry(_message.Message):
