@@ -44,7 +44,7 @@ class TwoRegions:
         eventually_sync(lambda: not self.cluster.supervisors(node))
         for name in ("cache", "trees"):
             shutil.rmtree(self.cluster.layout.process(node) / name)
-        for blob in self.cluster.layout.process(region).glob("blobs/??/*"):
+        for blob in self.cluster.layout.process(region).glob("blobs/projects/*/??/*"):
             if blob.stat().st_size > _MAX_METADATA_BYTES:
                 blob.unlink()
         self.cluster.up()

@@ -85,6 +85,7 @@ from intertie.transport.renewal import Renewal, self_renewal
 from intertie.transport.versions import software
 from serverlib.audit.wiring import Auditing
 from serverlib.blobs.archive import Archive
+from serverlib.blobs.references import References
 from serverlib.blobs.store import BlobStore
 from serverlib.console.sessions import ConsoleSessions
 from serverlib.enrollment.ca_directory import CaDirectory
@@ -262,10 +263,12 @@ class Application(BaseApplication):
         blobs = BlobStore(
             config.blobs_url, staging=config.uploads_path, limits=config.blob.as_limits()
         )
-        await blobs.claim(f"federation of {config.trust_domain}")
+        await blobs.claim(f"federation of {config.trust_domain}", config.state_dir)
+        references = References(self._store, lambda: commit_loop.heads[0].epoch, blobs, self._clock)
+        await references.load()
         egress = self._egress(tasks)
         blob_access = FederationBlobAccess(
-            commit_loop, tasks, blobs, self._clock, config.blob.retention, egress.may_send
+            references, tasks, config.blob.retention, egress.may_send
         )
         new_server = partial(
             open_server, config, self.bans, self._clock, self._ids, self.metrics, auditing.trail
@@ -275,7 +278,7 @@ class Application(BaseApplication):
             new_server(), config.enrollment.listen, config.replica
         )
         deps = self._make_deps(
-            commit_loop, tasks, blobs, blob_access, keys, mirror, origins, prices, egress
+            commit_loop, tasks, blob_access, keys, mirror, origins, prices, egress
         )
         add_services(self._server, deps, auditing.trail)
         self._add_status(self._server, deps, join_listener)
@@ -335,11 +338,12 @@ class Application(BaseApplication):
         self._region_membership.start()
 
     def _start_sweepers(self, deps: ServiceDeps, auditing: Auditing) -> None:
-        commit_loop, release_blob = deps.commit_loop, deps.blob_access.try_release
+        commit_loop = deps.commit_loop
         resend = partial(resend_deletions, commit_loop, self._sessions.send)
         train = partial(train_next, lambda: deps.tasks.core.scalers, commit_loop.post)
         self._sweepers = (
-            *make_sweepers(self.config, commit_loop, deps.blobs, release_blob, self._clock),
+            *make_sweepers(self.config, commit_loop, self._clock),
+            Sweeper("blobs", deps.blob_access.sweep, self.config.blob.gc_interval / 1000),
             Sweeper("secrets of tasks", deps.secrets.sweep),
             Sweeper("deletions at regions", resend, RESEND_DELETIONS_S),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
@@ -633,7 +637,6 @@ class Application(BaseApplication):
         self,
         commit_loop: CommitLoop,
         tasks: TaskReader,
-        blobs: BlobStore,
         blob_access: FederationBlobAccess,
         keys: Keys,
         mirror: Mirror,
@@ -661,7 +664,6 @@ class Application(BaseApplication):
             sessions=self._sessions,
             relay=relay,
             on_chunk=relay.on_response,
-            blobs=blobs,
             blob_access=blob_access,
             tokens=Tokens(keys.tokens),
             principal_of=lambda identity: keys.principal_of(str(identity)),

@@ -32,7 +32,6 @@ from regional.adapters.assignments import AssignmentVerifier
 from regional.adapters.audit import audited_ban_handler, head_exchanger
 from regional.adapters.bans import FederationBans
 from regional.adapters.beacon.monitor import NetworkMonitor
-from regional.adapters.blob_source import BlobSource
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.coalesce import coalesce_run_updates
 from regional.adapters.enrollment import open_authority
@@ -43,12 +42,12 @@ from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
 from regional.adapters.metrics import RegionMetrics
 from regional.adapters.providers.runner import ProviderRunner
-from regional.adapters.retention import make_sweepers, prune_log
+from regional.adapters.retention import prune_log
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.serving.gateway import ServiceGateway
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
-from regional.data_plane import DataPlane, make_site_cache
+from regional.data_plane import DataPlane
 from regional.domain.bulkhead import origin_of, replacement_for
 from regional.domain.core import RegionCore
 from regional.domain.effects import (
@@ -65,8 +64,7 @@ from regional.domain.effects import (
     WakeProvider,
 )
 from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
-from regional.domain.rows import SHARD
-from regional.domain.runs.store import staged_ranks
+from regional.domain.rows import REQUESTS, SHARD
 from regional.metering.publisher import Publisher
 from regional.metering.replay import LogReplayer
 from regional.metering.sequencer import Sequencer
@@ -77,11 +75,10 @@ from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
 from regional.server.enrollment import JoinSettings, NodeEnrollment, add_enrollment
 from regional.server.gateway.listener import GatewayListener
-from regional.server.pilot_access import PilotBlobs, direct_transfers, live_pilot
+from regional.server.node_blobs import live_pilot
 from regional.server.pool.service import PoolServicer
 from regional.server.pool.snapshot import RegionSnapshots
 from regional.server.services import REGION_METHODS, add_services
-from regional.server.site_cache import SiteCacheServicer
 from regional.server.status import FederationState, add_status
 from regional.task_access import TaskAccess
 from serverlib.audit.wiring import Auditing
@@ -107,6 +104,7 @@ from serverlib.runtime.runtime import LoadedRow, LogEntry, Runtime
 from serverlib.store.backup.schedule import BackupSchedule
 from serverlib.store.open import open_store
 from serverlib.store.ownership import claim_directory
+from serverlib.store.request_ids import Retention
 from serverlib.store.sweeper import Sweeper
 from serverlib.telemetry.alarms import (
     INPUT_REPLACED,
@@ -151,10 +149,9 @@ class Application(BaseApplication):
         self._console: ConsoleServer | None = None
         self._gateway: GatewayListener | None = None
         self._access: TaskAccess | None = None
-        self._site_cache: SiteCacheServicer | None = None
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
-        self._source: BlobSource | None = None
+        self.data: DataPlane | None = None
         self._imports: CheckpointImport | None = None
         self._trail: AuditTrail | None = None
         self._sweepers: tuple[Sweeper | Auditing, ...] = ()
@@ -216,18 +213,17 @@ class Application(BaseApplication):
             self._renewal,
             self._backups,
             *self._sweepers,
-            self._site_cache,
             self._telemetry,
         ):
             if part is not None:
                 await part.stop()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
-        for closing in (self._imports, self._source, self._channels, self._store):
+        for closing in (self._imports, self._channels, self._store):
             if closing is not None:
                 await closing.close()
         self._providers = {}
-        self._server = self._commit_loop = self._store = self._channels = self._source = None
+        self._server = self._commit_loop = self._store = self._channels = None
         self.publisher = self._sequencer = self._telemetry = self._console = None
         self._sweepers = ()
 
@@ -255,23 +251,28 @@ class Application(BaseApplication):
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
         await replayer.start(is_standalone=self.publisher is None)
         blobs = BlobStore(config.blobs_url, staging=config.uploads_path, on_bytes=self._count_bytes)
-        await blobs.claim(f"region {config.region} of {config.trust_domain}")
-        data = await self._make_data_plane(commit_loop, blobs, channels, stubs)
-        shared = data.shared
+        await blobs.claim(f"region {config.region} of {config.trust_domain}", config.state_dir)
+        data = self.data = DataPlane(
+            config,
+            commit_loop,
+            blobs,
+            channels,
+            stubs,
+            self.nodes,
+            self._clock,
+            self._network.on_transfer,
+        )
+        await data.load()
+        self._imports = data.checkpoints
         self._trail = auditing.trail
         self.metrics.on_scrape(partial(self._exporter.samples, commit_loop))
-        access = PilotBlobs(shared, commit_loop)
-        self._serve(commit_loop, store, log, keys, access, identity, auditing, data)
+        self._serve(commit_loop, store, log, keys, identity, auditing, data)
         assert self._server is not None, "server is not created"
         self._access = TaskAccess(
-            config, commit_loop, self.nodes, stubs, data, shared, auditing.trail, self._clock
+            config, commit_loop, self.nodes, stubs, data, auditing.trail, self._clock
         )
         self._access.add_to(self._server)
-        data.add_inputs_to(self._server, self._access.staged_ranks, access)
-        self._site_cache = make_site_cache(
-            config, commit_loop, self._access.staged_ranks, access, self._clock, self._server
-        )
-        await self._site_cache.load()
+        await data.add_inputs_to(self._server, self._access.staged_ranks)
         self.port = self._server.listen(config.listen)
         enrollment = await self._add_enrollment(store, keys, identity, auditing.trail)
         await self._server.start()
@@ -294,7 +295,7 @@ class Application(BaseApplication):
             self._connect()
         if self.publisher is not None:
             self.publisher.start()
-        self._start_sweepers(commit_loop, blobs, data, log, auditing)
+        self._start_sweepers(commit_loop, data, log, auditing)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
         self.metrics.gauge(BUILD, software(), "regional").set(1)
@@ -303,43 +304,22 @@ class Application(BaseApplication):
     def _start_sweepers(
         self,
         commit_loop: CommitLoop,
-        blobs: BlobStore,
         data: DataPlane,
         log: LogStore,
         auditing: Auditing,
     ) -> None:
         config = self.config
         assert self._server is not None, "server is not created"
-        assert self._access is not None, "server is not created"
-        assert self._site_cache is not None, "server is not created"
-        self._sweepers = (
-            Sweeper(
-                "old homes",
-                partial(
-                    self._access.deleter.release_old_homes,
-                    data.peers.needed_checkpoints,
-                    data.snapshots,
-                ),
-                config.blob.gc_interval / 1000,
-            ),
-            *make_sweepers(
-                config,
-                commit_loop,
-                blobs,
-                data.payloads,
-                data.snapshots,
-                data.peers.needed_checkpoints,
-                self._clock,
-            ),
-            *data.sweepers,
-            Sweeper("cached inputs", partial(self._site_cache.expire, config.blob.retention)),
-            auditing,
-        )
+        request_ids = Retention(commit_loop.store, self._clock, REQUESTS)
+        self._sweepers = (Sweeper("request ids", request_ids.sweep), *data.sweepers, auditing)
         if self.publisher is not None:
             prune = partial(prune_log, log, self.publisher, self._clock, config.retention)
             self._sweepers += (Sweeper("archived records", prune, config.blob.gc_interval / 1000),)
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
+        self._sweepers += data.collectors
+        for collector in data.collectors:
+            collector.start()
         self._backups.start()
         self._grid.start()
 
@@ -431,13 +411,11 @@ class Application(BaseApplication):
         store: Store,
         log: LogStore,
         keys: Keys,
-        access: PilotBlobs,
         identity: IdentityDirectory,
         auditing: Auditing,
         data: DataPlane,
     ) -> None:
-        config, blobs = self.config, access.store
-        assert self._source is not None, "blob source is not created"
+        config = self.config
         self._server = Server(
             identity,
             PeerCheck(config.trust_domain, self.bans),
@@ -457,13 +435,12 @@ class Application(BaseApplication):
             idle_timeout_s=config.timing.session_timeout / 1000,
             network=config.network.as_settings(),
             has_service_gateway=bool(self._services.address),
-            on_offer=data.snapshots.on_offer,
             before_report=data.link_traffic.flush,
         )
         pool = PoolServicer(
             commit_loop,
             store,
-            blobs,
+            data.uploads,
             log,
             Tokens(keys.tokens),
             self._ids,
@@ -473,14 +450,7 @@ class Application(BaseApplication):
             config.lending(),
             self._add_changes(self._server, commit_loop),
         )
-        served = BlobServicer(
-            blobs,
-            access,
-            self._source.fetch,
-            check_restore=data.checkpoints.check_restore,
-            direct=direct_transfers(blobs, commit_loop),
-        )
-        add_services(self._server, agents, served, pool)
+        add_services(self._server, agents, BlobServicer(data.node_blobs.authorize), pool)
         auditing.add_to(self._server, Tokens(keys.tokens), "regional", config.region)
         add_status(
             self._server,
@@ -508,24 +478,6 @@ class Application(BaseApplication):
 
         ChangeServicer(self._settings, as_change, gate, self._clock).add_to(server)
         return gate
-
-    async def _make_data_plane(
-        self, commit_loop: CommitLoop, blobs: BlobStore, channels: Channels, stubs: FederationStubs
-    ) -> DataPlane:
-        clock = self._clock
-        data = DataPlane(self.config, commit_loop, blobs, channels, stubs, self.nodes.read, clock)
-        await data.load()
-        self._imports = data.checkpoints
-        self._source = BlobSource(
-            blobs,
-            stubs.blobs,
-            clock,
-            data.peers,
-            lambda: staged_ranks(commit_loop.runtime.view.values),
-            data.payloads.has_file,
-            self._network.on_transfer,
-        )
-        return data
 
     async def _start_gateway(
         self, identity: IdentityDirectory, trail: AuditTrail, data: DataPlane

@@ -35,6 +35,7 @@ from intertie.rules.scheduling.settings import (
 )
 from regional.domain.settings import HealthPolicy, Site, Timing
 from regional.provider_config import AnyProviderSection, ProviderName
+from serverlib.blobs.space import PROJECT_SHARE
 from serverlib.config import (
     DEFAULT_MAX_OUTAGE_MS,
     RECONNECT_MS,
@@ -395,8 +396,8 @@ class BlobSection(Section):
         default=millis("14d"),
         ge=millis("1d"),
         description=(
-            "How long a blob that no run needs is kept after it was last requested. Logs, outputs "
-            "and checkpoints are kept as long as their run."
+            "How long uploads, cached inputs and superseded snapshots are kept when no task needs "
+            "them. The last two go earlier if their space is needed."
         ),
     )
     gc_interval: Millis = Field(
@@ -417,23 +418,23 @@ class RetentionSection(Section):
             "longer than the federation keeps tasks, so that every listed task can be read."
         ),
     )
+    max_bytes: Bytes = Field(
+        default=0,
+        ge=0,
+        description="The most that the blob root may hold. 0 means its whole file system except a "
+        "reserve for the database, or no limit in S3.",
+    )
     max_project_bytes: Bytes = Field(
         default=0,
         ge=0,
-        description="A project whose finished runs keep this much in outputs, checkpoints and logs "
-        "gets no new runs. 0 means a quarter of the blob root's file system, or 32 TiB in S3.",
+        description="A project whose finished tasks keep this much in outputs, checkpoints and "
+        "logs gets no new runs. 0 means a quarter of the blob root, or 32 TiB in S3.",
     )
     max_copy_bytes: Bytes | None = Field(
         default=None,
         ge=0,
         description="Space for the checkpoints and results that this region keeps for other "
-        "regions. 0 accepts none. The default is a fifth of the blob root's file system, or "
-        "32 TiB in S3.",
-    )
-    max_project_copy_bytes: Bytes = Field(
-        default=0,
-        ge=0,
-        description="The part of `max_copy_bytes` that one project may use. 0 means half of it.",
+        "regions. 0 accepts none. By default they may use whatever is idle.",
     )
     max_input_bytes: Bytes | None = Field(
         default=None,
@@ -529,18 +530,10 @@ class GatewaySection(Section):
         default=False,
         description="Allow services with `service.public`, which anyone can call without a key.",
     )
-    max_unclaimed: Bytes = Field(
-        default=256 << 30,
-        gt=0,
-        description=(
-            "Maximum size of one project's uploads that no task uses yet. They are deleted after "
-            "a day."
-        ),
-    )
     max_stored: Bytes = Field(
         default=1 << 40,
         gt=0,
-        description="Maximum size of all uploads of one project, including those that tasks use.",
+        description="Maximum size of all uploads of one project.",
     )
 
     @model_validator(mode="after")
@@ -577,6 +570,8 @@ class Config(ServiceSettings):
         "beacon.max_age": "twice beacon.window times beacon.interval, and at least 1m",
         "blob.upload_timeout": "24h",
         "gate.seeds": "5",
+        "gateway.max_unclaimed": "gateway.max_stored",
+        "retention.max_project_copy_bytes": "whatever space is idle",
         "grid.interval": "5s for a file and 5m for a URL",
         "placement.locality_weight": "1",
         "placement.packing_weight": "1",
@@ -668,12 +663,11 @@ class Config(ServiceSettings):
     def max_copy_bytes(self) -> int:
         """Return `retention.max_copy_bytes`, or its default for this blob root."""
         limit = self.retention.max_copy_bytes
-        return self._share_of_blob_root(5) if limit is None else limit
+        return self.project_space() if limit is None else limit
 
-    def max_project_copy_bytes(self) -> int:
-        """Return `retention.max_project_copy_bytes`, or its default."""
-        total = self.max_copy_bytes()
-        return min(total, self.retention.max_project_copy_bytes or total // 2)
+    def project_space(self) -> int:
+        """Return about how many bytes one project can store, including its running tasks."""
+        return int(self._share_of_blob_root(1) * PROJECT_SHARE)
 
     def max_input_bytes(self) -> int:
         """Return `retention.max_input_bytes`, or its default for this blob root."""
@@ -681,6 +675,8 @@ class Config(ServiceSettings):
         return min(self._share_of_blob_root(5), 1 << 40) if limit is None else limit
 
     def _share_of_blob_root(self, divisor: int) -> int:
+        if self.retention.max_bytes:
+            return self.retention.max_bytes // divisor
         if self.blobs_url.startswith("s3://"):
             return 32 << 40
         root = Path(self.blobs_url).absolute()
@@ -697,7 +693,7 @@ class Config(ServiceSettings):
             software=software,
             is_shared=self.store_url.startswith("postgres"),
             max_queue=self.max_queue,
-            max_project_bytes=self.max_project_bytes(),
+            max_project_bytes=self.project_space(),
             queue=self.queue.as_policy(),
             health=self.health.as_policy(),
             declared=self.declared_tags,

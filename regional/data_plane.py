@@ -1,7 +1,6 @@
 """Create the components that move task data: payloads, results and blobs from other regions."""
 
-import shutil
-import sys
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
@@ -10,35 +9,49 @@ from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServ
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.regional.v1.payload_service_pb2_grpc import add_PayloadServiceServicer_to_server
 from intertie.base.interfaces import Clock
+from intertie.base.timeouts import scaled
+from intertie.errors import Reason, error
+from intertie.model.inputs import uploaded_digests
+from intertie.model.units import format_size
 from intertie.transport.channels import Channels
 from regional.adapters.assignments import PayloadLoader
+from regional.adapters.blob_source import BlobSource
 from regional.adapters.checkpoint_import import CheckpointImport
-from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.copies.holder import CopyHolder
 from regional.adapters.copies.proofs import CopyProofs
-from regional.adapters.copies.reader import CopyReader
-from regional.adapters.copies.space import SWEEP_S, CopySpace
+from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.peers import Peers
-from regional.adapters.retention import BlobReferences
-from regional.adapters.run_reader import ReadFromNode, RunReader
-from regional.adapters.snapshot_transfer import SnapshotTransfer
-from regional.adapters.snapshots import Snapshots
+from regional.adapters.pull import Puller
+from regional.adapters.retention import RunRetention
+from regional.adapters.run_reader import RunReader
 from regional.adapters.stubs import FederationStubs
+from regional.adapters.task_data import TaskData
 from regional.config import Config
-from regional.server.gateway.payloads import GatewayBlobServicer, PayloadServicer
+from regional.domain.core import RegionCore
+from regional.domain.events import StorageChanged
+from regional.domain.rows import RESTORED, SHARD, SINGLETON_KEY
+from regional.domain.runs.store import staged_ranks
+from regional.server.agent.sessions import AgentSessions
+from regional.server.gateway.payloads import PayloadServicer
 from regional.server.gateway.results import ResultServicer
 from regional.server.links.traffic import LinkTraffic
-from regional.server.pilot_access import PilotBlobs
+from regional.server.node_blobs import NodeBlobs
 from regional.server.secrets import Ranks
 from regional.server.site_cache import SiteCacheServicer
 from regional.server.task_inputs import InputServicer
-from serverlib.blobs.service import SharedBlobs
+from serverlib.blobs.client_uploads import UPLOADS, ClientUploads
+from serverlib.blobs.references import MIN_BLOB_BYTES, Reference, References, StorageClass
+from serverlib.blobs.service import BlobServicer
+from serverlib.blobs.space import StoreSpace
 from serverlib.blobs.store import BlobStore
 from serverlib.rpc.server import Server
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.sweeper import Sweeper
+
+SYNC_S = scaled(1.0)
+EXPIRE_S = 60.0
 
 
 class DataPlane:
@@ -51,103 +64,119 @@ class DataPlane:
         blobs: BlobStore,
         channels: Channels,
         stubs: FederationStubs,
-        read_from_node: ReadFromNode,
+        nodes: AgentSessions,
         clock: Clock,
+        on_transfer: Callable[[int, int], None],
     ) -> None:
-        self._region = config.region
-        self._blobs = blobs
+        self._config = config
+        self._commit_loop = commit_loop
+        store, keep_ms = commit_loop.store, config.blob.retention
         self._egress = RegionEgress(commit_loop, config.jurisdiction, clock)
-        self.peers = Peers(channels, config.trust_domain, stubs.tasks, blobs, clock)
+        self.peers = Peers(channels, config.trust_domain, stubs.tasks, clock)
         self.link_traffic = LinkTraffic(commit_loop.post)
-        self.payloads = PayloadStore(config, blobs, clock, self.peers.claimed_payloads)
+        self.references = References(store, lambda: commit_loop.heads[SHARD].epoch, blobs, clock)
+        self.references.may_collect = self._knows_its_runs
+        self.tasks = TaskData(commit_loop, self.references, config.retention.runs)
+        self._review = DataReview(config.region, self.tasks, self.peers.check_runs, keep_ms)
+        self._max_project_bytes = config.max_project_bytes()
+        self.space = StoreSpace(
+            self.references,
+            config.retention.max_bytes,
+            config.retention.max_copy_bytes,
+            self._review.redundant,
+        )
+        self._puller = Puller(self.space)
+        self.uploads = ClientUploads(self.space, self._check_upload)
+        self.payloads = PayloadStore(config, self.uploads, clock, self.peers.claimed_payloads)
         self.loader = PayloadLoader(config.region, self.payloads, self.peers)
-        self.snapshots = Snapshots(commit_loop, blobs, clock, config.blob.retention)
-        self.shared = SharedBlobs(blobs, clock)
-        self._references = BlobReferences(commit_loop.store, blobs)
-        space = CopySpace(
-            commit_loop,
-            self.shared,
-            self._unneeded,
-            clock,
-            config.max_copy_bytes(),
-            config.max_project_copy_bytes(),
+        self.source = BlobSource(self._puller, stubs.blobs, self.peers, keep_ms, on_transfer)
+        self.node_blobs = NodeBlobs(
+            config.region, commit_loop, self.tasks, self.uploads, self.source, nodes.is_attached
         )
-        index = CheckpointIndex(blobs, self.snapshots.keep, self.snapshots.keep_for_copy)
-        copies = CopyReader(space, blobs, self._egress)
-        store = commit_loop.store
-        self.reader = RunReader(store, blobs, read_from_node, self._egress, index, copies)
-        self.transfer = SnapshotTransfer(commit_loop, blobs, clock)
-        self.checkpoints = CheckpointImport(
-            config.region,
-            commit_loop,
-            blobs,
-            self.transfer,
-            self.peers,
-            clock,
-            self.reader.checkpoint_blobs,
-        )
+        self.reader = RunReader(store, self.tasks, nodes.read, self._egress)
+        self.checkpoints = CheckpointImport(commit_loop, self.tasks, self._puller, self.peers)
         proofs = CopyProofs(blobs, self.reader.report)
-        self.copies = CopyHolder(
-            space, blobs, self.transfer, self.peers.gateways, self._egress, proofs
-        )
-        expire = partial(space.expire, config.retention.runs, self.peers.needed_checkpoints)
+        self.copies = CopyHolder(self.tasks, self._puller, self.peers, self._egress, proofs)
         interval_s = config.blob.gc_interval / 1000
+        expire = partial(self.references.expire, self._review_due)
         self.sweepers = (
-            Sweeper("receipts of blobs", self.transfer.sweep),
-            Sweeper("expired copies", expire, interval_s),
-            Sweeper("blobs of copies", space.sweep, min(interval_s, SWEEP_S)),
+            Sweeper("expired references", expire, min(interval_s, EXPIRE_S)),
+            Sweeper("unfinished uploads", self.references.sweep_root, interval_s),
+            Sweeper("payloads", self.payloads.expire, interval_s),
+            Sweeper(
+                "ended runs",
+                RunRetention(commit_loop, clock, config.retention.runs, self.tasks).sweep,
+            ),
         )
+        self.collectors = (
+            Sweeper("blobs", self._collect, SYNC_S),
+            Sweeper("superseded snapshots", self._review.drop_superseded, SYNC_S),
+        )
+        """Unlike `sweepers`, these do not depend on the clock."""
 
     async def load(self) -> None:
-        """Read the stored payloads and copies."""
-        await self.payloads.load()
-        await self.copies.space.load()
+        """Read what is stored."""
+        for part in (self.references, self.tasks, self.payloads, self.copies):
+            await part.load()
 
-    async def _unneeded(self, digests: set[str]) -> set[str]:
-        unneeded = digests - await self._references.needed()
-        return {sha256 for sha256 in unneeded if not self.payloads.has_file(sha256)}
-
-    def add_inputs_to(self, server: Server, ranks: Ranks, access: PilotBlobs) -> None:
-        """Add the service for `task:` inputs to the server that nodes call."""
+    async def add_inputs_to(self, server: Server, ranks: Ranks) -> None:
+        """Add the services for `task:` inputs and remote inputs to the server that nodes call."""
+        config, access = self._config, self.node_blobs
         inputs = InputServicer(
-            self._region,
-            ranks,
-            self.reader.report,
-            self.peers,
-            self._blobs,
-            self.transfer,
-            access.grant,
+            config.region, ranks, self.reader.report, self.peers, self._puller, access.grant
         )
         add_InputServiceServicer_to_server(inputs, server)
+        clock, keep_ms = self.references.clock, config.blob.retention
+        cache = SiteCacheServicer(
+            self._commit_loop, ranks, access, clock, config.max_input_bytes(), keep_ms
+        )
+        await cache.load()
+        add_SiteCacheServiceServicer_to_server(cache, server)
 
     def add_to(self, gateway: Server) -> None:
         """Add the services for payloads and results to a gateway before it starts."""
-        payloads = PayloadServicer(self.payloads, self._egress.check_payload)
+        payloads = PayloadServicer(self.payloads, self.uploads, self._egress.check_payload)
         add_PayloadServiceServicer_to_server(payloads, gateway)
-        blobs = GatewayBlobServicer(self._blobs, payloads, self.payloads)
-        add_BlobServiceServicer_to_server(blobs, gateway)
+        add_BlobServiceServicer_to_server(BlobServicer(payloads.authorize), gateway)
         results = ResultServicer(self.reader.stream, self.peers.locate_runs)
         add_TaskServiceServicer_to_server(results, gateway)
 
+    def _knows_its_runs(self) -> bool:
+        """A region that was restored from a backup first learns of its newer runs."""
+        marker = self._commit_loop.runtime.view.get(RESTORED, SINGLETON_KEY)
+        return self._commit_loop.is_loaded and marker is None
 
-def make_site_cache(
-    config: Config,
-    commit_loop: CommitLoop,
-    ranks: Ranks,
-    access: PilotBlobs,
-    clock: Clock,
-    server: Server,
-) -> SiteCacheServicer:
-    """Add the cache of remote inputs to the server that nodes call."""
+    async def _collect(self) -> int:
+        if self._knows_its_runs():
+            await self.tasks.sync_changed()
+        refusals = {
+            project: f"project {project} keeps {format_size(used)} of finished tasks there, and "
+            f"`retention.max_project_bytes` is {format_size(self._max_project_bytes)}; "
+            "`intertie task delete` frees space"
+            for project, usage in self.references.usage.items()
+            if (used := usage[StorageClass.RESULT]) >= self._max_project_bytes
+        }
+        core = self._commit_loop.runtime.core
+        if isinstance(core, RegionCore) and core.runs.storage_refusals != refusals:
+            self._commit_loop.post(StorageChanged(refusals))
+        return await self.references.collect()
 
-    def free_bytes() -> int:
-        if access.store.bucket is not None:
-            return sys.maxsize
-        usage = shutil.disk_usage(config.blobs_url)
-        return usage.free if usage.total else sys.maxsize  # Some mounts report no size.
+    async def _review_due(self, due: Sequence[Reference]) -> None:
+        if any(each.storage_class is StorageClass.UPLOAD for each in due):
+            await self.payloads.expire()
+            runs = staged_ranks(self._commit_loop.runtime.view.values)
+            await self.uploads.review(
+                due, {each for run in runs for each in uploaded_digests(run.spec)}
+            )
+        await self._review.review([each for each in due if each.owner != UPLOADS])
 
-    cache = SiteCacheServicer(
-        commit_loop, ranks, access, clock, config.max_input_bytes(), free_bytes
-    )
-    add_SiteCacheServiceServicer_to_server(cache, server)
-    return cache
+    def _check_upload(self, project: str, size: int, stored: int, pending: int) -> None:
+        region, limit = self._config.region, self._config.gateway.max_stored
+        if project != region and stored + pending + max(size, MIN_BLOB_BYTES) > limit:
+            raise error(
+                Reason.QUOTA_EXCEEDED,
+                f"Project {project} has {format_size(stored)} of uploads at {region}, and "
+                f"{format_size(pending)} of unfinished or failed uploads; {format_size(size)} more "
+                f"would exceed the limit of {format_size(limit)}.",
+                remedy="Delete old tasks, or ask the operator to raise `gateway.max_stored`.",
+            )

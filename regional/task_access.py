@@ -23,7 +23,6 @@ from regional.server.links.forwarder import LinkForwarder
 from regional.server.links.routes import LinkRoutes
 from regional.server.run_calls import RunCallForwarder
 from regional.server.secrets import SecretServicer
-from serverlib.blobs.service import SharedBlobs
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.server import Server
 from serverlib.rpc.tunnels import DialBacks, Tunnels
@@ -42,7 +41,6 @@ class TaskAccess:
         nodes: AgentSessions,
         stubs: FederationStubs,
         data: DataPlane,
-        blobs: SharedBlobs,
         trail: AuditTrail,
         clock: Clock,
     ) -> None:
@@ -73,7 +71,7 @@ class TaskAccess:
             config.region,
             config.store_url,
             commit_loop,
-            blobs,
+            data.tasks,
             data.payloads,
             ciphertexts,
             data.copies,

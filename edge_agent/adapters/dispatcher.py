@@ -33,6 +33,7 @@ from edge_agent.domain.events import (
     ToRegion,
 )
 from edge_agent.drivers.base import TaskDriver
+from edge_agent.run_files.blobs import enter_run
 from edge_agent.run_files.progress import TransferWatch, current_watch
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.trees import RunTrees
@@ -234,6 +235,7 @@ class EffectDispatcher:
         project = project_of(key.task)
         workers = self._workers.setdefault(project, ProjectWorkers(project))
         context.run(current_workers.set, workers)
+        context.run(enter_run, key)
         on_error = partial(self._fail_collection, key) if isinstance(effect, Collect) else None
 
         async def transfer() -> None:

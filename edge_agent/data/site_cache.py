@@ -19,10 +19,11 @@ from edge_agent.data.input_parts import InputPart, part_key, split_input
 from edge_agent.data.input_tree import InputTree
 from edge_agent.data.jobs import SourceVersion
 from edge_agent.data.listing import LISTING, ListedFile, read_listing, write_listing
-from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.blobs import RegionBlobs, current_scope
 from edge_agent.run_files.progress import ProgressSink, TransferMeter, current_watch
 from intertie.api.agent.v1 import site_cache_service_pb2 as pb
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import SiteCacheServiceStub
+from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.base.background import in_order, wait_first
 from intertie.base.logs import logger
 from intertie.errors import CallerError, IntertieError
@@ -262,8 +263,14 @@ class SiteInput:
 
     @contextmanager
     def _optional(self, action: str) -> Iterator[None]:
+        request = self._request
+        outer = current_scope.set(
+            BlobScope(task=request.task, run=request.run, claim=request.claim)
+        )
         try:
             yield
         except (grpc.aio.AioRpcError, IntertieError, OSError, ValueError) as exc:
             why = exc.details() if isinstance(exc, grpc.aio.AioRpcError) else type(exc).__name__
-            _log.warning("site cache not used", action=action, task=self._request.task, why=why)
+            _log.warning("site cache not used", action=action, task=request.task, why=why)
+        finally:
+            current_scope.reset(outer)

@@ -4,8 +4,8 @@ The first snapshot is requested when the run starts. Each later one is requested
 the last verdict. The ranks of a gang receive their verdicts together, so they also take their next
 snapshots together. `SnapshotWanted` brings the next snapshot forward.
 
-The region keeps superseded snapshots for hours. So a token bucket delays the snapshots of a run
-that would otherwise store more than a fixed multiple of its `resources.disk`.
+A token bucket protects the region's links and disks. It delays the snapshots of a run that would
+otherwise upload more than a fixed multiple of its `resources.disk`.
 """
 
 from dataclasses import dataclass

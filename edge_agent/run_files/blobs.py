@@ -10,12 +10,14 @@ import os
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 import grpc.aio
 
+from edge_agent.domain.events import RunKey
 from edge_agent.run_files.direct import DirectStore, StoreRequestError
 from edge_agent.run_files.progress import report_blocked, report_fetching, report_received
 from edge_agent.run_files.workers import MAX_TRANSFERS, current_workers
@@ -43,7 +45,15 @@ T = TypeVar("T")
 Call = Any
 """A grpc.aio.StreamUnaryCall. Its type stubs lack `write`."""
 
+current_scope: ContextVar[pb.BlobScope | None] = ContextVar("intertie_blob_scope", default=None)
+"""The run that the current task transfers for."""
+
 _log = logger(__name__)
+
+
+def enter_run(key: RunKey) -> None:
+    """Make the transfers of the current context belong to a run."""
+    current_scope.set(pb.BlobScope(task=key.task, run=key.token.epoch.n))
 
 
 class UploadSource(Protocol):
@@ -191,7 +201,11 @@ class RegionBlobs:
     ) -> AsyncGenerator[bytes, None]:
         """Stream a blob from the region, or from the URL that it answers with."""
         request = pb.ReadBlobRequest(
-            sha256=sha256, offset=offset, restoring_task=task, verify=verify
+            sha256=sha256,
+            offset=offset,
+            restoring_task=task,
+            verify=verify,
+            scope=current_scope.get(),
         )
         failures = 0
         while True:
@@ -228,6 +242,19 @@ class RegionBlobs:
         finally:
             call.cancel()
 
+    async def reserve(self, size: int, *, replace: bool = False) -> None:
+        """Wait until the region has reserved `size` bytes for the run's next tree.
+
+        With `replace`, it first releases what the run has uploaded and has not reported.
+
+        Raises:
+            IntertieError: TOO_LARGE; QUOTA_EXCEEDED if the region is full and the run is cancelled.
+        """
+        request = pb.ReserveSpaceRequest(
+            scope=current_scope.get(), size_bytes=size, replace=replace
+        )
+        await self._retry(lambda: self._stub().ReserveSpace(request))
+
     async def upload(self, sources: Sequence[UploadSource]) -> None:
         """Upload blobs, skipping those that the region already has.
 
@@ -248,7 +275,7 @@ class RegionBlobs:
                 pass
 
     async def has_all(self, digests: Sequence[str]) -> bool:
-        """Return whether the region has these blobs. Asking also keeps them from expiring."""
+        """Return whether the region has these blobs. Asking adds them to the run's lease."""
         offsets = await self._resume_offsets(digests)
         return all(offsets.get(digest, 0) is None for digest in digests)
 
@@ -257,7 +284,7 @@ class RegionBlobs:
         offsets: dict[str, int | None] = {}
         for start in range(0, len(digests), MAX_STATS):
             request = pb.StatBlobsRequest(
-                sha256=digests[start : start + MAX_STATS], project=_project()
+                sha256=digests[start : start + MAX_STATS], scope=current_scope.get()
             )
             reply = await self._retry(partial(self._stat, request))
             self._accepts_direct = reply.accepts_direct
@@ -366,22 +393,23 @@ async def _requests(
         if offset < source.size and not data:  # A resumed upload may have nothing left to send.
             raise _shrunk_error(source)
         yield pb.UploadBlobRequest(
-            sha256=source.sha256, size_bytes=source.size, offset=offset, data=data
+            sha256=source.sha256,
+            size_bytes=source.size,
+            offset=offset,
+            data=data,
+            scope=current_scope.get(),
         )
         offset += len(data)
         first = False
 
 
-def _project() -> str:
-    workers = current_workers.get()
-    return "" if workers is None else workers.project
-
-
 async def _direct_step(
     source: UploadSource, *, commit: bool
 ) -> AsyncIterator[pb.UploadBlobRequest]:
-    step = pb.DirectUpload(project=_project(), commit=commit)
-    yield pb.UploadBlobRequest(sha256=source.sha256, size_bytes=source.size, direct=step)
+    step = pb.DirectUpload(commit=commit)
+    yield pb.UploadBlobRequest(
+        sha256=source.sha256, size_bytes=source.size, direct=step, scope=current_scope.get()
+    )
 
 
 def _content(source: UploadSource, *, is_verified: bool) -> Iterator[bytes]:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from edge_agent.domain.events import RunKey
 from edge_agent.fingerprint.limits import available_memory_bytes
+from edge_agent.run_files.blobs import enter_run
 from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import LOGS, PRIVATE, Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
@@ -123,6 +124,7 @@ class Preparer:
         try:
             # The project's real runs keep their threads and transfer slots.
             current_workers.set(ProjectWorkers(project_of(key.task)))
+            enter_run(key)
             await self._prepare(key, job)
         except (IntertieError, OSError) as exc:
             # The message could quote a secret. The real run reports it, if it fails too.

@@ -1,4 +1,4 @@
-"""Purge expired request IDs, blobs, finished tasks and routing decisions."""
+"""Purge expired request IDs, finished tasks and routing decisions."""
 
 import asyncio
 from collections import Counter, defaultdict
@@ -17,9 +17,6 @@ from intertie.base.interfaces import Clock, Row
 from intertie.model.decision import Decision
 from intertie.model.federation_session import DeleteData
 from intertie.model.task import Task
-from serverlib.blobs.collector import BlobCollector, ReleaseBlob
-from serverlib.blobs.store import BlobStore
-from serverlib.config import UPLOAD_TIMEOUT_MS
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.request_ids import Retention
 from serverlib.store.sweeper import Sweeper
@@ -134,23 +131,9 @@ async def resend_deletions(commit_loop: CommitLoop, send: Callable[[str, DeleteD
     return 0
 
 
-def make_sweepers(
-    config: Config,
-    commit_loop: CommitLoop,
-    blobs: BlobStore,
-    release_blob: ReleaseBlob,
-    clock: Clock,
-) -> tuple[Sweeper, ...]:
-    """Create the sweepers, not started. `release_blob` decides if a blob can be deleted."""
-    collector = BlobCollector(
-        blobs,
-        clock,
-        upload_ms=UPLOAD_TIMEOUT_MS,
-        keep_ms=config.blob.retention,
-        release_blob=release_blob,
-    )
+def make_sweepers(config: Config, commit_loop: CommitLoop, clock: Clock) -> tuple[Sweeper, ...]:
+    """Create the sweepers, not started."""
     return (
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),
-        Sweeper("blobs", collector.sweep, config.blob.gc_interval / 1000),
         Sweeper("finished tasks", TaskRetention(commit_loop, clock, config.retention.tasks).sweep),
     )

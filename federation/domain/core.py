@@ -69,8 +69,8 @@ from federation.domain.tasks.billing.funds import Funds, Hold
 from federation.domain.tasks.billing.ledger import ReservationLedger, RunTimeReservation, Spent
 from federation.domain.tasks.billing.price_changes import AnnouncedPrices, PublishedTariff, Tariffs
 from federation.domain.tasks.billing.projects import Projects
-from federation.domain.tasks.billing.quotas import QuotaTracker, StoredBytes
-from federation.domain.tasks.blobs import BlobOwners, BlobUsage
+from federation.domain.tasks.billing.quotas import QuotaTracker
+from federation.domain.tasks.blobs import BlobUsage
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
 from federation.domain.tasks.deadlines import Deadlines
 from federation.domain.tasks.dependencies import Dependencies
@@ -461,7 +461,6 @@ class FederationCore:
             self.ledger,
         )
         self.trust = TrustController(effects, tasks, router, self._resync.blocks)
-        self._blob_owners = BlobOwners(effects, self.blob_usage, self.quotas)
         self._tariffs = Tariffs(
             effects,
             tasks,
@@ -544,8 +543,6 @@ class FederationCore:
                     self.members.load(member)
                 case Hold() as hold:
                     self.funds.load(hold)
-                case StoredBytes() as stored_bytes:
-                    self.quotas.load(stored_bytes)
                 case Service() as service:
                     self.catalog.load(service)
                 case ScalerRecord() | LoadDay() as scaler_row:
@@ -648,10 +645,6 @@ class FederationCore:
                 self.catalog.change(event)
             case events.ScalerTrained():
                 self.scalers.on_trained(event)
-            case events.RetainBlob():
-                self._blob_owners.retain(event)
-            case events.PurgeBlob():
-                self._blob_owners.purge(event)
             case events.SessionOpened():
                 self._sessions.open(event)
             case events.SessionClosed():

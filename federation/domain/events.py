@@ -211,31 +211,6 @@ class PurgeDecisions(Value, frozen=True, kw_only=True):
     decisions: tuple[str, ...]
 
 
-# --- blobs ---------------------------------------------------------------------------------------
-
-
-class RetainBlob(Value, frozen=True, kw_only=True):
-    """Record that a project has uploaded a blob or used it again, which extends its retention."""
-
-    correlation_id: int
-    project: str
-    sha256: str
-    size: int
-    is_new: bool = False
-
-
-class PurgeBlob(Value, frozen=True, kw_only=True):
-    """Delete expired owner rows of a blob, unless a live task needs the blob.
-
-    Each of `projects` has a row for `size` bytes. The reply is whether the rows were deleted.
-    """
-
-    correlation_id: int
-    sha256: str
-    projects: tuple[str, ...]
-    size: int = 0
-
-
 # --- regions -------------------------------------------------------------------------------------
 
 
@@ -472,8 +447,6 @@ Event = (
     | NotifyProject
     | ChangeService
     | DeleteTasks
-    | RetainBlob
-    | PurgeBlob
     | SessionOpened
     | SessionClosed
     | MessageReceived

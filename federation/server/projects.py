@@ -1,5 +1,7 @@
 """ProjectService: read and change the settings and quotas of projects."""
 
+from collections.abc import Callable
+
 from federation.domain.events import SetProject, SetProjectTrust
 from federation.server.ownership import require_manager
 from federation.server.spending import SpendingReader
@@ -39,7 +41,9 @@ class ProjectServicer(ProjectServiceServicer):
         tokens: Tokens,
         clock: Clock,
         spending: SpendingReader,
+        stored_bytes: Callable[[str], int],
     ) -> None:
+        self._stored_bytes = stored_bytes
         self._commit_loop = commit_loop
         self._tasks = tasks
         self._tokens = tokens
@@ -111,7 +115,7 @@ class ProjectServicer(ProjectServiceServicer):
         shown = changed(
             core.projects.with_usage(project, now_ms),
             quotas=core.projects.quotas(id_),
-            quota_usage=core.quotas.usage(id_),
+            quota_usage=changed(core.quotas.usage(id_), stored_bytes=self._stored_bytes(id_)),
             spent=Money.of_nanos(currency, core.accounts.spent_nanos(id_, currency, now_ms)),
         )
         return PROJECT.to_pb(shown)

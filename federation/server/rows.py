@@ -33,8 +33,6 @@ from federation.domain.tasks.billing.price_changes import (
     AnnouncedPrices,
     PublishedTariff,
 )
-from federation.domain.tasks.billing.quotas import STORED, StoredBytes
-from federation.domain.tasks.blobs import BLOB
 from federation.server.task.reader import decode_spec, decode_task
 from intertie.base.codec import decoder
 from intertie.model.account import BillingAccount, Spending
@@ -43,7 +41,7 @@ from intertie.model.project import Project
 from intertie.model.services import Service
 
 UNCACHED_KINDS = frozenset(
-    {COPYING, DONE, INDEX, GRANT, BLOB, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
+    {COPYING, DONE, INDEX, GRANT, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
 )
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
@@ -58,7 +56,6 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     SPENDING: decoder(Spending),
     MEMBER: decoder(ProjectMember),
     HOLD: decoder(Hold),
-    STORED: decoder(StoredBytes),
     SERVICE: decoder(Service),
     SCALER: decoder(ScalerRecord),
     LOAD_DAY: decoder(LoadDay),

@@ -95,8 +95,8 @@ from intertie.model.federation_session import ByteChunk
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.rules.scheduling.rehearsal import Change
 from serverlib.blobs.outputs import OutputFiles
-from serverlib.blobs.service import BlobServicer
-from serverlib.blobs.store import BlobStore, Upload
+from serverlib.blobs.service import BlobCaller, BlobServicer
+from serverlib.blobs.store import Upload
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
@@ -127,7 +127,6 @@ class ServiceDeps:
     sessions: RegionSessions
     relay: RegionReader
     on_chunk: Callable[[str, ByteChunk], None]
-    blobs: BlobStore
     blob_access: FederationBlobAccess
     tokens: Tokens
     principal_of: Callable[[Identity], str]
@@ -163,14 +162,14 @@ class _FederationBlobServicer(BlobServicer):
     """Refuses the uploads of a project whose residency excludes the federation."""
 
     def __init__(self, deps: ServiceDeps) -> None:
-        super().__init__(deps.blobs, deps.blob_access, check_upload=deps.blob_access.check_upload)
+        super().__init__(deps.blob_access.authorize)
         self._deps = deps
 
-    async def _begin(self, first: UploadBlobRequest) -> Upload:
+    async def _begin(self, access: BlobCaller, first: UploadBlobRequest) -> Upload:
         if project := caller().project:
             residency = self._deps.tasks.core.projects.trust(project).residency
             await self._deps.ingress.check(project, TaskSpec(run=RunSpec(), residency=residency))
-        return await super()._begin(first)
+        return await super()._begin(access, first)
 
 
 def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
@@ -193,7 +192,14 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     reports = ReportServicer(deps.billing, tasks, reconciler, deps.clock, deps.origins)
     add_ReportServiceServicer_to_server(reports, server)
     add_BlobServiceServicer_to_server(blobs, server)
-    projects = ProjectServicer(deps.commit_loop, tasks, deps.tokens, deps.clock, deps.spending)
+    projects = ProjectServicer(
+        deps.commit_loop,
+        tasks,
+        deps.tokens,
+        deps.clock,
+        deps.spending,
+        deps.blob_access.uploads.stored_bytes,
+    )
     add_ProjectServiceServicer_to_server(projects, server)
     accounts = AccountServicer(deps.commit_loop, tasks, deps.tokens, deps.clock, deps.spending)
     add_AccountServiceServicer_to_server(accounts, server)

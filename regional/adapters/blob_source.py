@@ -1,158 +1,153 @@
-"""Fetch blobs that a node requests and the region does not have.
+"""Fetch the uploaded files of a run when its node asks for one that the region does not have.
 
-A node asks only by digest, so the source follows from the runs that are being staged: the region
-that stores a run's payload, or else the federation. The federation is not asked for
-the blobs of a payload, because their digests are confidential.
-
-Concurrent requests for one digest share one fetch.
+The source is a region that stores the run's payload, or else the federation. The federation is not
+asked for the blobs of a payload, because their digests are confidential.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Callable,
+    Sequence,
+)
+from contextlib import aclosing
 from functools import partial
 
 import grpc.aio
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
-from intertie.base.background import cancel_and_wait
-from intertie.base.interfaces import Clock
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.inputs import uploaded_digests
-from intertie.model.states import RunState
+from intertie.model.inputs import uploaded_digests, uploaded_trees
+from intertie.model.spec import TaskSpec
 from intertie.transport.client import clock_metadata
 from intertie.transport.gateways import Metadata
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.adapters.fetcher import RemoteBlob, fetch_blob
 from regional.adapters.peers import Peers
+from regional.adapters.pull import Puller, PullSource
 from regional.domain.runs.run import RegionRun
-from serverlib.blobs.progress import SharedProgress
-from serverlib.blobs.store import BlobStore
+from serverlib.blobs.progress import progress_of
+from serverlib.blobs.references import Reference, StorageClass
 
 IDLE_TIMEOUT_S = 60.0
 """A fetch that receives nothing for this long fails. The next request resumes it."""
-MAX_SOURCES = 4
-"""How many sources are tried. The members of an array all name the same ones."""
+FETCHED = "fetched"
+"""The owner of the references. Each has the digest of its file or tree as its name."""
 
 Stubs = Callable[[], Sequence[BlobServiceStub]]
 """Returns the BlobService stubs of the replicas, in the order to try them."""
 
 
 class BlobSource:
-    """Provides the fallback of the region's BlobService for missing blobs.
+    """Pulls uploaded files and trees into the region.
 
     Args:
-        blobs: The region's own blob store.
+        puller: Writes to the region's store.
         stubs: The federation's BlobService.
-        clock: Times transfers, and is sent to the federation for the clock skew check.
         peers: Fetches from other regions.
-        runs: Returns the region's open runs.
-        is_payload: Returns whether a blob belongs to a payload.
+        keep_ms: How long what was fetched stays, unless its space is needed.
         on_transfer: Receives the bytes and nanoseconds of each transfer from the federation.
     """
 
     def __init__(
         self,
-        blobs: BlobStore,
+        puller: Puller,
         stubs: Stubs,
-        clock: Clock,
         peers: Peers,
-        runs: Callable[[], Iterable[object]],
-        is_payload: Callable[[str], bool],
-        on_transfer: Callable[[int, int], None] | None = None,
+        keep_ms: int,
+        on_transfer: Callable[[int, int], None],
     ) -> None:
-        self._blobs = blobs
+        self._puller = puller
+        self._references = puller.references
         self._stubs = stubs
-        self._clock = clock
         self._peers = peers
+        self._keep_ms = keep_ms
         self._on_transfer = on_transfer
-        self._runs = runs
-        self._is_payload = is_payload
-        self._needs: dict[str, set[str]] = {}
-        """The digests of the uploaded files of each staging run."""
-        self._fetching: dict[str, asyncio.Task[None]] = {}
-        self._progress = SharedProgress()
 
-    async def fetch(self, sha256: str, on_offset: Callable[[int], None]) -> None:
-        """Copy a blob into the region's store, and report each new offset.
+    async def fetch(self, run: RegionRun, sha256: str) -> AsyncGenerator[int, None]:
+        """Pull the upload of a run that has a blob, and yield the bytes received so far.
 
         Raises:
-            IntertieError: NOT_FOUND, UNREACHABLE, or the error that the federation returned.
+            IntertieError: NOT_FOUND, UNREACHABLE, STORE_UNAVAILABLE, or the error of the source.
         """
-        task = self._fetching.get(sha256)
-        if task is None:
-            task = asyncio.create_task(self._fetch(sha256), name=f"fetch {sha256[:12]}")
-            self._fetching[sha256] = task
-            task.add_done_callback(lambda _: self._fetching.pop(sha256, None))
-        # Cancelling one waiter must not cancel the fetch for the others.
-        async with self._progress.watching(sha256, on_offset):
-            await asyncio.shield(task)
+        blobs, trees = self._references.blobs.of(run.project), uploaded_trees(run.spec)
+        for name in [sha256] if sha256 in uploaded_digests(run.spec) else sorted(trees):
+            if name != sha256 and (listed := await blobs.tree(name)) and sha256 not in listed:
+                continue
+            reference = self._references.new(
+                run.project, FETCHED, name, StorageClass.CACHE, self._keep_ms
+            )
+            progress = self._puller.progress(reference)
+            done = partial(getattr, progress, "done_bytes")
+            async with aclosing(progress_of(self._fetch(run, reference), done)) as counts:
+                async for count in counts:
+                    yield count
 
-    async def close(self) -> None:
-        """Cancel all fetches. They resume when the blobs are requested again."""
-        await cancel_and_wait(*self._fetching.values())
-
-    async def _fetch(self, sha256: str) -> None:
+    async def _fetch(self, run: RegionRun, reference: Reference) -> None:
+        if run.spec.payload is None:
+            attempts = [partial(self._from_federation, stub) for stub in self._stubs()]
+        else:
+            attempts = [partial(self._from_region, region) for region in run.spec.payload.regions]
         errors = []
-        for copy in await self._sources(sha256):
+        for attempt in attempts:
             try:
-                return await copy()
-            except grpc.aio.AioRpcError as failure:
-                errors.append(error_from_rpc(failure))
+                return await attempt(run, reference)
             except IntertieError as exc:
+                if exc.reason is Reason.QUOTA_EXCEEDED:  # The node waits, and says why.
+                    raise error(Reason.STORE_UNAVAILABLE, exc.message) from None
                 errors.append(exc)
         # The node retries while any source is only unavailable.
         errors.sort(key=lambda exc: exc.entry.code != "UNAVAILABLE")
-        raise errors[0] if errors else _missing(sha256)
+        raise errors[0] if errors else _missing(reference.name)
 
-    async def _sources(self, sha256: str) -> list[Callable[[], Awaitable[None]]]:
-        runs = [r for r in self._runs() if isinstance(r, RegionRun) and r.state is RunState.STAGING]
-        sources: list[Callable[[], Awaitable[None]]] = []
-        old = self._needs
-        needs = dict[str, set[str]]()
-        is_public = False
-        for run in runs:
-            ref = run.spec.payload
-            needs[run.task] = old.get(run.task) or uploaded_digests(run.spec)
-            if sha256 in needs[run.task]:
-                is_public |= ref is None
-                regions = ref.regions if ref is not None else ()
-                sources += [partial(self._copy_payload_file, r, run, sha256) for r in regions]
-        self._needs = needs
-        if is_public or not (sources or self._is_payload(sha256)):
-            return [partial(self._copy_from_federation, s, sha256) for s in self._stubs()] + sources
-        return sources[:MAX_SOURCES]
+    async def _from_region(self, region: str, run: RegionRun, reference: Reference) -> None:
+        await self.pull(
+            reference, run.task, run.spec, *await self._peers.payload_files(region, run.task)
+        )
 
-    async def _copy_payload_file(self, region: str, run: RegionRun, sha256: str) -> None:
-        stub, metadata = await self._peers.payload_files(region, run.task)
-        await self._copy(stub, metadata, sha256)
+    async def _from_federation(
+        self, stub: BlobServiceStub, run: RegionRun, reference: Reference
+    ) -> None:
+        clock, progress = self._references.clock, self._puller.progress(reference)
+        start_ns = clock.now().boot_ns
+        await self.pull(reference, run.task, run.spec, stub, clock_metadata(clock))
+        if received := progress.done_bytes - progress.skipped_bytes:
+            self._on_transfer(received, clock.now().boot_ns - start_ns)
 
-    async def _copy_from_federation(self, stub: BlobServiceStub, sha256: str) -> None:
-        await self._copy(stub, clock_metadata(self._clock), sha256, self._on_transfer)
-
-    async def _copy(
+    async def pull(
         self,
+        reference: Reference,
+        task: str,
+        spec: TaskSpec,
         stub: BlobServiceStub,
         metadata: Metadata,
-        sha256: str,
-        on_transfer: Callable[[int, int], None] | None = None,
     ) -> None:
-        stats = await stub.StatBlobs(pb.StatBlobsRequest(sha256=[sha256]), metadata=metadata)
-        stat = next(iter(stats.blobs), None)
-        if stat is None or not stat.exists:
-            raise _missing(sha256)
-        source = RemoteBlob(partial(_read, stub, metadata, sha256), owner="federation")
-        on_offset = partial(self._progress.report, sha256)
-        start_ns = self._clock.now().boot_ns
-        received = await fetch_blob(self._blobs, source, sha256, stat.size_bytes, on_offset)
-        if received and on_transfer is not None:
-            on_transfer(received, self._clock.now().boot_ns - start_ns)
+        """Pull the file or tree of `spec` that `reference.name` names. Raises as `Puller.pull`."""
+        name, scope = reference.name, pb.BlobScope(task=task)
+        sizes = {}
+        try:
+            if name in uploaded_trees(spec):
+                scope.tree = name
+                reference = changed(reference, trees=((name,),))
+            else:
+                request = pb.StatBlobsRequest(sha256=[name], scope=scope)
+                stats = (await stub.StatBlobs(request, metadata=metadata)).blobs
+                if not (stats and stats[0].exists):
+                    raise _missing(name)
+                sizes[name] = stats[0].size_bytes
+            source = PullSource(read=partial(_read, stub, metadata, scope), blobs=sizes)
+            await self._puller.pull(reference, source)
+        except grpc.aio.AioRpcError as failure:
+            raise error_from_rpc(failure) from failure
 
 
 async def _read(
-    stub: BlobServiceStub, metadata: Metadata, sha256: str, offset: int
-) -> AsyncGenerator[pb.ReadBlobResponse, None]:
-    call = stub.ReadBlob(pb.ReadBlobRequest(sha256=sha256, offset=offset), metadata=metadata)
+    stub: BlobServiceStub, metadata: Metadata, scope: pb.BlobScope, sha256: str, offset: int
+) -> AsyncGenerator[bytes, None]:
+    call = stub.ReadBlob(
+        pb.ReadBlobRequest(sha256=sha256, offset=offset, scope=scope), metadata=metadata
+    )
     responses = aiter(call)
     try:
         while True:
@@ -160,7 +155,7 @@ async def _read(
                 response = await anext(responses, None)
             if response is None:
                 return
-            yield response
+            yield response.data
     except TimeoutError:
         message = f"The source of the blob {sha256} has stopped sending."
         raise error(Reason.UNREACHABLE, message) from None

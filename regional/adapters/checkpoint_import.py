@@ -1,35 +1,40 @@
 """Copy the checkpoint of a queued run from the region that has it.
 
 Outages are retried without limit, and each blob resumes at the byte where it stopped. The core
-decides when to give up (`regional.domain.runs.imports`). A node gets only the manifests of the
-snapshot that was copied, because the other region has proven that it knows their content.
+decides when to give up (`regional.domain.runs.imports`).
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Container, Mapping
+from collections.abc import (
+    AsyncGenerator,
+    Mapping,
+)
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
-from intertie.base.codec import decoder
-from intertie.base.interfaces import Clock, FencedError, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.base.logs import logger
-from intertie.errors import IntertieError, Reason, error
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason
 from intertie.model.manifest import MAX_BYTES
-from intertie.model.names import TaskName, order_of_id
 from intertie.model.states import RunState
-from intertie.model.task import Snapshot
+from intertie.model.task import CheckpointOrigin, Snapshot
+from intertie.rules.residency import constraints_of
 from regional.adapters.peers import Peers
-from regional.adapters.snapshot_transfer import SnapshotTransfer, TransferProgress
-from regional.adapters.snapshots import files_of
+from regional.adapters.pull import Puller, PullSource, ReadBlob, TransferProgress
+from regional.adapters.task_data import (
+    IMPORT,
+    TaskData,
+    id_of,
+)
 from regional.domain.events import ImportEnded, ImportProgressed
-from regional.domain.rows import DONE, LISTED, PREPARATION, RUN
-from regional.domain.runs.checkpoints import is_local_checkpoint
+from regional.domain.rows import PREPARATION, RUN
 from regional.domain.runs.run import RegionRun
-from regional.domain.runs.store import staged_ranks
-from serverlib.blobs.store import BlobStore
+from serverlib.blobs.references import Reference
 from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_BACKOFF_S = 2.0
@@ -37,7 +42,6 @@ MAX_BACKOFF_S = 2.0
 FIRST_REPORT_S, REPORT_S = 0.5, 3.0
 _RATE_REPORTS = 10
 """The rate is the average over this many reports."""
-_MAX_EARLIER_RANKS = 100
 
 # Users and the federation see these texts. An error's own message may contain a file's digest.
 _DAMAGED = "a part of it is damaged"
@@ -51,7 +55,6 @@ _PERMANENT: Mapping[Reason, str] = {
 }
 _NO_SPACE = "this region cannot store it, perhaps because its disk is full"
 
-_decode = decoder(RegionRun)
 _log = logger(__name__)
 
 
@@ -64,35 +67,16 @@ class _Status:
 
 
 class CheckpointImport:
-    """Handles `ImportCheckpoint` effects, and checks what nodes restore.
-
-    Args:
-        region: This region's ID.
-        commit_loop: Has the region's runs, and receives the progress and the result.
-        blobs: The region's blob store.
-        transfer: Fetches a snapshot.
-        peers: Copies a blob from another region.
-        clock: The time source.
-        written: Returns the digests in the checkpoint of a run of this region, by task and number.
-    """
+    """Handles `ImportCheckpoint` effects. `commit_loop` receives the progress and the result."""
 
     def __init__(
-        self,
-        region: str,
-        commit_loop: CommitLoop,
-        blobs: BlobStore,
-        transfer: SnapshotTransfer,
-        peers: Peers,
-        clock: Clock,
-        written: Callable[[str, int], Awaitable[Container[str]]],
+        self, commit_loop: CommitLoop, data: TaskData, puller: Puller, peers: Peers
     ) -> None:
-        self._region = region
         self._commit_loop = commit_loop
-        self._blobs = blobs
-        self._transfer = transfer
+        self._data = data
+        self._puller = puller
         self._peers = peers
-        self._clock = clock
-        self._written = written
+        self._clock = data.references.clock
         self._imports: dict[str, asyncio.Task[None]] = {}
 
     def start(self, run: RegionRun) -> None:
@@ -105,20 +89,6 @@ class CheckpointImport:
     async def close(self) -> None:
         """Cancel all transfers. They resume when they are started again."""
         await cancel_and_wait(*self._imports.values())
-
-    async def check_restore(self, node: str, task: str, manifest: str) -> None:
-        """Raise NOT_FOUND unless a node may restore the task's snapshot that has this manifest."""
-        runs = staged_ranks(self._commit_loop.runtime.view.values)
-        run = next((r for r in runs if r.task == task and r.node == node and r.is_live), None)
-        if run is None:  # The node retries, because a restored region may yet learn of the run.
-            raise error(Reason.STORE_UNAVAILABLE, f"The region has no run of {task} on {node}.")
-        if run.checkpoint is None or is_local_checkpoint(run, self._region):
-            return
-        if run.request.checkpoint_origin is None:
-            if manifest not in await self._written(task, run.checkpoint.token.epoch.n):
-                raise error(Reason.NOT_FOUND, "The region that wrote the checkpoint is unknown.")
-        elif run.imported is None or manifest not in run.imported.manifests:
-            raise error(Reason.NOT_FOUND, "The snapshot is missing or damaged where it was saved.")
 
     async def _run(self, run: RegionRun) -> None:
         """Report the progress until the import ends, or the run no longer waits for it."""
@@ -162,11 +132,10 @@ class CheckpointImport:
     async def _import(self, run: RegionRun, status: _Status) -> ImportEnded:
         """Copy the newest snapshot. Use the one before only if the newest is missing or damaged."""
         assert run.checkpoint is not None, "the run has a checkpoint to import"
-        own = await self._written_earlier(run)
         reasons = []
         for snapshot in run.checkpoint.restorable(run.resources.nodes):
             try:
-                await self._fetch(run, snapshot, own, status)
+                await self._fetch(run, snapshot, status)
             except IntertieError as exc:
                 if exc.reason not in _PERMANENT:
                     raise
@@ -180,68 +149,72 @@ class CheckpointImport:
         is_too_large = reasons[0] is Reason.TOO_LARGE
         return ImportEnded(key=run.key, problem=_PERMANENT[reasons[0]], is_too_large=is_too_large)
 
-    async def _fetch(
-        self, run: RegionRun, snapshot: Snapshot, own: Container[str], status: _Status
-    ) -> None:
-        transfer, copy = self._transfer, partial(self._copy, run, status)
-        max_bytes = run.resources.disk + 2 * MAX_BYTES  # Bundles have headers.
-        sizes = await transfer.list_blobs(
-            run.project, snapshot.manifests, copy, max_bytes=max_bytes
-        )
-        await transfer.fetch_blobs(run.project, sizes, copy, progress=status.progress, own=own)
-
-    async def _copy(
-        self,
-        run: RegionRun,
-        status: _Status,
-        sha256: str,
-        size: int | None,
-        on_offset: Callable[[int], None],
-    ) -> None:
-        """Copy one blob. Raise only the errors that another attempt would repeat."""
+    async def _fetch(self, run: RegionRun, snapshot: Snapshot, status: _Status) -> None:
+        """Pull a snapshot. Raise only the errors that another attempt would repeat."""
         origin = run.request.checkpoint_origin
         assert origin is not None, "only a checkpoint with an origin is imported"
-        backoff = Backoff(max_s=MAX_BACKOFF_S)
-        mismatches = 0
-
-        def on_data(offset: int) -> None:
-            backoff.reset()
-            status.problem = ""
-            on_offset(offset)
-
+        read = self._peers.reader(origin, run.task, constraints_of(run.spec), results=False)
+        source = PullSource(
+            read=partial(_read_until_done, read, status, origin.region),
+            tasks=(id_of(origin.task), id_of(run.task)),
+            max_tree_bytes=run.resources.disk + 3 * MAX_BYTES,  # Bundles have headers.
+        )
+        reference = self._reference(run, origin, snapshot)
+        status.progress = self._puller.progress(reference)
+        backoff, mismatches = Backoff(max_s=MAX_BACKOFF_S), 0
         while True:
             try:
-                return await self._peers.copy_checkpoint(run, origin, sha256, size, on_data)
+                await self._puller.pull(reference, source)
             except StoreUnavailableError as exc:
                 status.problem = _NO_SPACE
-                _log.warning("checkpoint blob not stored", task=run.task, error=str(exc))
+                _log.warning("checkpoint not stored", task=run.task, error=str(exc))
             except IntertieError as exc:
-                # A crash may have damaged the part that arrived earlier, so start over once.
+                # A crash may have damaged a part that arrived earlier, so try once more.
                 mismatches += exc.reason is Reason.DIGEST_MISMATCH
-                is_first_mismatch = exc.reason is Reason.DIGEST_MISMATCH and mismatches == 1
-                if exc.reason in _PERMANENT and not is_first_mismatch:
+                may_repeat = exc.reason is Reason.DIGEST_MISMATCH and mismatches == 1
+                if exc.reason in _PERMANENT and not may_repeat:
                     raise
-                status.problem = _PERMANENT.get(exc.reason) or _problem(exc, origin.region)
-                _log.info("checkpoint blob not fetched", task=run.task, error=exc.message)
+                status.problem = _PERMANENT.get(exc.reason) or exc.message
+            else:
+                if not run.preparation:
+                    self._data.watch(run)
+                return
             await backoff.wait()
 
-    async def _written_earlier(self, run: RegionRun) -> set[str]:
-        """Return the blobs of the checkpoints that earlier runs of the task wrote here."""
-        id_ = order_of_id(TaskName.parse(run.task).id)
-        rows = await self._commit_loop.store.list_rows(
-            DONE, LISTED, after=id_, before=f"{id_}/", limit=_MAX_EARLIER_RANKS, descending=True
-        )
-        for earlier in (_decode(row.body) for row in rows):
-            ref = earlier.checkpoint
-            if earlier.task == run.task and ref and ref.token.epoch == earlier.token.epoch:
-                manifests = {each for snapshot in ref.snapshots for each in snapshot.manifests}
-                return set().union(*[await files_of(self._blobs, each) for each in manifests])
-        return set()
+    def _reference(self, run: RegionRun, origin: CheckpointOrigin, snapshot: Snapshot) -> Reference:
+        """Return the lease that has a snapshot until its run has it. Heirs of one task share it."""
+        name, n = snapshot.manifests[0], 0
+        if origin.task == run.task:
+            n = run.token.epoch.n
+            name = "prepared" if run.preparation else "run"
+        lease = self._data.references.new(run.project, id_of(origin.task), IMPORT + name)
+        return changed(lease, run=n, trees=(snapshot.manifests,))
+
+
+async def _read_until_done(
+    read: ReadBlob, status: _Status, source: str, sha256: str, offset: int
+) -> AsyncGenerator[bytes, None]:
+    """Retry here, because a new pull could take longer to start than a flapping link stays up."""
+    backoff = Backoff(max_s=MAX_BACKOFF_S)
+    while True:
+        try:
+            async with aclosing(read(sha256, offset)) as stream:
+                async for data in stream:
+                    backoff.reset()
+                    status.problem = ""
+                    offset += len(data)
+                    yield data
+        except IntertieError as exc:
+            if exc.reason in _PERMANENT:
+                raise
+            status.problem = _problem(exc, source)
+            _log.info("checkpoint blob not fetched", source=source, error=exc.message)
+        else:
+            return
+        await backoff.wait()
 
 
 def _problem(exc: IntertieError, source: str) -> str:
-    if exc.reason is Reason.QUOTA_EXCEEDED:
-        return "this region has reached its limit on unfinished transfers"
     if exc.entry.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
         return f"{source} is unreachable"
     return f"the request was refused with {exc.reason.name}"

@@ -21,7 +21,7 @@ class OutputChunks:
         self._blobs = blobs
         self._cached: OrderedDict[StoredFile, Sequence[StoredFile]] = OrderedDict()
 
-    async def segments(self, file: StoredFile) -> Sequence[StoredFile]:
+    async def segments(self, project: str, file: StoredFile) -> Sequence[StoredFile]:
         """Return the blobs of an output in order, each with its offset as `start`.
 
         Raises:
@@ -30,7 +30,7 @@ class OutputChunks:
         if not file.chunk_list:
             return [file]
         if (segments := self._cached.get(file)) is None:
-            data = await self._blobs.get(file.chunk_list, MAX_BYTES)
+            data = await self._blobs.of(project).get(file.chunk_list, MAX_BYTES)
             segments = self._cached[file] = await asyncio.to_thread(_decode, file, data)
             while sum(map(len, self._cached.values())) > max(MAX_CACHED_CHUNKS, len(segments)):
                 self._cached.popitem(last=False)

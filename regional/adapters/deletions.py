@@ -4,30 +4,31 @@ Blobs go first and rows last, so an interrupted deletion can be repeated. The me
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Sequence
 
-from intertie.base.codec import decoder
 from intertie.model.agent_session import PurgeCache
+from intertie.model.dependencies import input_tasks
 from intertie.model.federation_session import DeleteData
-from intertie.model.names import TaskName, order_of_id
+from intertie.model.inputs import digest_of, items_of, uploaded_digests
+from regional.adapters.blob_source import FETCHED
 from regional.adapters.copies.holder import CopyHolder
 from regional.adapters.payloads import PayloadStore
-from regional.adapters.retention import BlobReferences, NeededCheckpoints
 from regional.adapters.secrets import CiphertextFiles
-from regional.adapters.snapshots import Snapshots
+from regional.adapters.task_data import (
+    INPUT,
+    TaskData,
+    stored_ranks,
+)
 from regional.domain.events import PurgeRuns
-from regional.domain.rows import DONE, LISTED, PREPARED, SHARD
+from regional.domain.rows import DONE, PREPARED
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import staged_ranks
-from serverlib.blobs.service import SharedBlobs
+from serverlib.blobs.client_uploads import UPLOADS
+from serverlib.blobs.references import Reference
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.open import scrub
 
-_PAGE = 500
 _MAX_DIGESTS = 10_000
-
-_decode = decoder(RegionRun)
 
 
 class Deleter:
@@ -37,7 +38,7 @@ class Deleter:
         region: ID of this region.
         store_url: Names the files of the store.
         commit_loop: Has the runs.
-        blobs: The region's blobs, and when nodes last asked for them.
+        data: The references of tasks.
         payloads: The payloads that the region stores.
         ciphertexts: The restricted secrets that it stores.
         copies: The copies that it holds for other regions.
@@ -49,7 +50,7 @@ class Deleter:
         region: str,
         store_url: str,
         commit_loop: CommitLoop,
-        blobs: SharedBlobs,
+        data: TaskData,
         payloads: PayloadStore,
         ciphertexts: CiphertextFiles,
         copies: CopyHolder,
@@ -58,7 +59,7 @@ class Deleter:
         self._region = region
         self._store_url = store_url
         self._commit_loop = commit_loop
-        self._blobs = blobs
+        self._data = data
         self._payloads = payloads
         self._ciphertexts = ciphertexts
         self._copies = copies
@@ -79,68 +80,64 @@ class Deleter:
         finally:
             self._active.remove(request.id)
 
-    async def release_old_homes(self, needed: NeededCheckpoints, snapshots: Snapshots) -> int:
-        """Release the snapshots of each workspace's earlier runs, and return the number of runs.
-
-        Otherwise every stop would add the size of the home to the project's storage.
-        """
-        tasks = Counter[str]()
-        async for row in self._commit_loop.store.scan(SHARD, DONE):
-            run = _decode(row.body)
-            if run.spec.workspace is not None and run.checkpoint is not None:
-                tasks[run.task] += 1
-        repeated = [task for task, count in tasks.items() if count > 1]
-        return sum([await self._release_homes(task, needed, snapshots) for task in repeated])
-
-    async def _release_homes(
-        self, task: str, needed: NeededCheckpoints, snapshots: Snapshots
-    ) -> int:
-        async with self._lock:
-            homes = [(r, r.checkpoint) for r in await self._closed_runs(task) if r.checkpoint]
-            kept = await needed([(task, run.token.epoch.n) for run, _ in homes])
-            # The newest also stays after the workspace has expired.
-            kept.add((task, max((ref.token.epoch.n for _, ref in homes), default=0)))
-            old = [(run, ref) for run, ref in homes if (task, run.token.epoch.n) not in kept]
-            runs = tuple(run for run, _ in old)
-            await self._commit_loop.call(
-                lambda id_: PurgeRuns(correlation_id=id_, runs=runs, only_checkpoints=True)
-            )
-        for _, ref in old:
-            for snapshot in ref.snapshots:
-                snapshots.supersede(snapshot.manifests[0])
-        return len(old)
-
     async def _delete_tasks(self, request: DeleteData) -> bool:
         names, store = set(request.tasks), self._commit_loop.store
         if any(run.task in names for run in staged_ranks(self._commit_loop.runtime.view.values)):
             return False  # The federation stops and closes such a run at the next inventory.
         await self._copies.stop_transfers(names)
-        runs = [run for name in names for run in await self._closed_runs(name)]
-        runs += [run for name in names for run in await self._closed_runs(name, PREPARED)]
-        digests, used = await BlobReferences(store, self._blobs.store).of_tasks(names)
-        used |= self._copies.space.reserved_blobs()
-        # A copy of a payload is only a cache. The federation decides about the originals.
-        refs = [run.spec.payload for run in runs if run.spec.payload is not None]
-        copies = {ref.sha256 for ref in refs if self._region not in ref.regions}
-        for payload in {*request.payloads, *(copies - used)}:
-            digests |= await self._payloads.delete(request.project, payload)
-        unused = sorted(d for d in digests - used if not self._payloads.has_file(d))
-        if not all([await self._blobs.delete_unless_used(d, request.ended_ms) for d in unused]):
-            return False
-        await self._copies.space.release_tasks(names)
-        self._purge_nodes(runs, sorted(digests - used))
+        references, project = self._data.references, request.project
+        if project == self._region or not references.may_collect():
+            return project == self._region  # Native tasks belong to the operator.
+        runs: list[RegionRun] = []
+        digests: set[str] = set()
+        for name in names:
+            async with self._data.lock(name):
+                for kind in (DONE, PREPARED):
+                    runs += await stored_ranks(store, name, kinds=[kind])
+                digests |= await self._drop(await self._data.owned(name))
+        digests |= await self._drop_inputs(request, runs)
+        await references.collect(project)
+        self._purge_nodes(runs, sorted(digests - set(await references.held_as(project, digests))))
         await self._commit_loop.call(lambda id_: PurgeRuns(correlation_id=id_, runs=tuple(runs)))
         await asyncio.to_thread(scrub, self._store_url)
         return True
 
-    async def _closed_runs(self, task: str, kind: str = DONE) -> list[RegionRun]:
-        after = order = order_of_id(TaskName.parse(task, "tasks").id)
-        runs: list[RegionRun] = []
-        list_rows = self._commit_loop.store.list_rows
-        while rows := await list_rows(kind, LISTED, after=after, before=f"{order}/", limit=_PAGE):
-            runs += [_decode(row.body) for row in rows]
-            after = rows[-1].ord
-        return [run for run in runs if run.task == task and not run.native]
+    async def _drop_inputs(self, request: DeleteData, runs: Sequence[RegionRun]) -> set[str]:
+        """Delete the payloads of some runs and what was fetched for them. Return those digests."""
+        references, project = self._data.references, request.project
+        live = [
+            run.spec
+            for run in staged_ranks(self._commit_loop.runtime.view.values)
+            if run.project == project
+        ]
+        named = {each for run in runs for each in uploaded_digests(run.spec)}
+        named.difference_update(*map(uploaded_digests, live))
+        cached = [references.new(project, FETCHED, sha256) for sha256 in named]
+        upstreams = {each for run in runs for each in input_tasks(run.spec)}
+        for upstream in upstreams.difference(*map(input_tasks, live)):
+            cached += [
+                each for each in await references.below(project, upstream) if INPUT in each.name
+            ]
+        # Nodes know an unpacked directory by the digest of its input.
+        digests = {digest_of(item) for run in runs for _, item in items_of(run.spec)} - {""}
+        for sha256 in named:
+            digests.update(
+                [sha256], await references.blobs_of(references.new(project, UPLOADS, sha256))
+            )
+        # A copy of a payload is only a cache. The federation decides about the originals.
+        refs = filter(None, (run.spec.payload for run in runs))
+        copies = {ref.sha256 for ref in refs if self._region not in ref.regions}
+        copies -= {spec.payload.sha256 for spec in live if spec.payload}
+        for payload in {*request.payloads, *copies}:
+            await self._payloads.delete(project, payload)
+        return digests | await self._drop(cached)
+
+    async def _drop(self, dropped: Sequence[Reference]) -> set[str]:
+        digests: set[str] = set()
+        for reference in dropped:
+            digests.update(await self._data.references.blobs_of(reference))
+            await self._data.references.drop(reference)
+        return digests
 
     def _purge_nodes(self, runs: Sequence[RegionRun], digests: Sequence[str]) -> None:
         tasks: dict[str, set[str]] = {}

@@ -32,5 +32,5 @@ def region_hello(
         gateway=gateway,
         high_water=high_water(commit_loop),
         coordinates=config.coordinates,
-        copy_bytes=config.max_project_copy_bytes(),
+        copy_bytes=config.max_copy_bytes(),
     )

@@ -4,7 +4,8 @@ Every request names the task that needs the data. The federation issues a capabi
 region that runs that task, and the other region checks residency before it sends anything.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from contextlib import aclosing
 from typing import Any, cast
 
 import grpc.aio
@@ -15,18 +16,15 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.interfaces import Clock
-from intertie.errors import Reason, error
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import Scope
-from intertie.model.manifest import MAX_BYTES
-from intertie.model.task import CheckpointOrigin, StoredFile
-from intertie.rules.residency import constraints_of
+from intertie.model.task import CheckpointOrigin
+from intertie.rules.residency import Constraints
 from intertie.transport.channels import Channels
-from intertie.transport.gateways import Gateways, Metadata, Read, Target
+from intertie.transport.gateways import Gateways, Metadata, Target
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.adapters.fetcher import RemoteBlob, fetch_blob, peer_blob
+from regional.adapters.pull import ReadBlob
 from regional.domain.runs.run import RegionRun
-from serverlib.blobs.store import BlobStore
 
 
 class Peers:
@@ -36,7 +34,6 @@ class Peers:
         channels: Channels with the region's identity.
         trust_domain: The federation's trust domain.
         federation: Returns the federation's TaskService.
-        blobs: Receives the fetched blobs, which are verified against their digests.
         clock: The time source.
     """
 
@@ -45,11 +42,9 @@ class Peers:
         channels: Channels,
         trust_domain: str,
         federation: Callable[[], TaskServiceStub],
-        blobs: BlobStore,
         clock: Clock,
     ) -> None:
         self._federation = federation
-        self._blobs = blobs
         self.gateways = Gateways(
             channels, trust_domain, lambda r: self._call("IssueCapability", r), federation, clock
         )
@@ -59,13 +54,10 @@ class Peers:
         response = await self._call("CheckPayloads", pb.CheckPayloadsRequest(sha256=digests))
         return tuple(response.claimed)
 
-    async def needed_checkpoints(self, runs: Collection[tuple[str, int]]) -> set[tuple[str, int]]:
-        """Ask the federation whose checkpoints are needed. A run is a task's name and a number."""
-        request = pb.CheckCheckpointsRequest()
-        for task, n in runs:
-            request.runs.add(task=task, run=n)
-        response = await self._call("CheckCheckpoints", request)
-        return {(each.task, each.run) for each in response.needed}
+    async def check_runs(self, runs: Sequence[pb.StoredRun]) -> Sequence[pb.StoredRunStatus]:
+        """Ask the federation whether the data of some runs is still needed."""
+        response = await self._call("CheckCheckpoints", pb.CheckCheckpointsRequest(runs=runs))
+        return tuple(response.statuses)
 
     async def payload(self, region: str, task: str) -> bytes:
         """Return the payload of a task that is assigned here. The caller verifies it."""
@@ -81,26 +73,6 @@ class Peers:
         """Return a stub and call metadata for reading the files of a task's payload."""
         return await self.gateways.open(Target(region, Scope.TASK, task), BlobServiceStub)
 
-    async def copy_checkpoint(
-        self,
-        run: RegionRun,
-        origin: CheckpointOrigin,
-        sha256: str,
-        size: int | None = None,
-        on_offset: Callable[[int], None] = lambda _: None,
-    ) -> None:
-        """Copy a manifest or file of a run's checkpoint, even if this region has that digest.
-
-        `on_offset` gets the number of the blob's bytes that the region has, whenever data arrives.
-        """
-        request = pb.ReadTaskCheckpointRequest(
-            name=origin.task, run=origin.run, sha256=sha256, consumer=run.task
-        )
-        if (size or 0) > run.resources.disk + MAX_BYTES:  # A bundle also has a manifest.
-            message = f"{origin.region} has a checkpoint file that is larger than resources.disk."
-            raise error(Reason.TOO_LARGE, message, remedy="Raise resources.disk.")
-        await fetch_blob(self._blobs, self._source(run, origin, request), sha256, size, on_offset)
-
     async def producers(self, run: RegionRun, name: str, token: str) -> pb.ListProducersResponse:
         """Return one page of the runs that hold the outputs of the upstream task `name`."""
         request = pb.ListProducersRequest(name=name, consumer=run.task, page_token=token)
@@ -115,25 +87,29 @@ class Peers:
         target = Target(origin.region, Scope.TASK, origin.task, run.task)
         return await self.gateways.report(target, origin.run)
 
-    async def copy_output(
-        self,
-        run: RegionRun,
-        origin: CheckpointOrigin,
-        file: StoredFile,
-        on_offset: Callable[[int], None],
-    ) -> None:
-        """Copy one of the files that `report` lists, even if this region has that digest."""
-        request = pb.ReadTaskOutputRequest(
-            name=origin.task, run=origin.run, path=file.path, rank=file.rank, consumer=run.task
-        )
-        source = self._source(run, origin, request)
-        await fetch_blob(self._blobs, source, file.sha256, file.size, on_offset)
+    def reader(
+        self, origin: CheckpointOrigin, consumer: str, constraints: Constraints, *, results: bool
+    ) -> ReadBlob:
+        """Return a function that reads the blobs of a run's checkpoint, or of its `results`.
 
-    def _source(self, run: RegionRun, origin: CheckpointOrigin, request: Read) -> RemoteBlob:
-        target = Target(origin.region, Scope.TASK, origin.task, run.task)
-        # A task is at least as restricted as the tasks whose data it reads.
-        is_restricted = constraints_of(run.spec).is_restricted
-        return peer_blob(self.gateways, target, request, run.project, is_confidential=is_restricted)
+        `consumer` is the task that needs them. It is at least as restricted as the data it reads.
+        """
+        target = Target(origin.region, Scope.TASK, origin.task, consumer)
+        method = "ReadTaskOutput" if results else "ReadTaskCheckpoint"
+        new_request = pb.ReadTaskOutputRequest if results else pb.ReadTaskCheckpointRequest
+
+        async def read(sha256: str, offset: int) -> AsyncGenerator[bytes, None]:
+            request = new_request(
+                name=origin.task, run=origin.run, sha256=sha256, offset=offset, consumer=consumer
+            )
+            stream = self.gateways.read(
+                target, method, request, is_confidential=constraints.is_restricted
+            )
+            async with aclosing(stream):
+                async for response in stream:
+                    yield response.data
+
+        return read
 
     async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - its response
         try:

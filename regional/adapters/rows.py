@@ -36,13 +36,11 @@ from regional.domain.rows import (
     RECLAIM,
     REMOVED,
     RESTORED,
-    RETAINED,
     RUN,
     UNFENCED,
     USAGE,
 )
 from regional.domain.runs.run import RegionRun
-from regional.domain.runs.storage import Retained
 from regional.domain.scheduler.tracker import ProjectUsage
 from regional.domain.session import Leader
 from serverlib.runtime.commit_loop import CommitLoop
@@ -59,7 +57,6 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LENDING: decoder(Lending),
     RECLAIM: decoder(Reclaim),
     USAGE: decoder(ProjectUsage),
-    RETAINED: decoder(Retained),
     HISTORY: decoder(SeriesHistory),
     POOL: decoder(Quantity),
     POLICY: decoder(KnownPolicy),

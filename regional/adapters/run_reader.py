@@ -8,30 +8,43 @@ bytes, so a response may start after the requested offset.
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Sequence,
+)
+from functools import partial
 
 import msgspec
 
-from intertie.base.codec import decoder
 from intertie.base.interfaces import Store, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
-from intertie.model.gateway import REPORT
-from intertie.model.names import TaskName, order_of_id, project_of
+from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
+from intertie.model.names import project_of
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
-from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.chunked_outputs import OutputChunks
-from regional.adapters.copies.reader import CopyReader
+from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
-from regional.domain.rows import DONE, LISTED, RUN
-from regional.domain.runs.checkpoints import newest_checkpoint, passed_over_of
+from regional.adapters.task_data import (
+    IMPORT,
+    PINNED,
+    READER,
+    RESULTS,
+    TaskData,
+    id_of,
+    stored_ranks,
+)
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.redaction import proof_salt
 from regional.domain.runs.run import RegionRun
+from serverlib.blobs.references import Reference, StorageClass
+from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore
 from serverlib.runtime.fair_limit import FairLimit
 
@@ -39,6 +52,8 @@ MAX_CHUNK = 512 << 10
 MAX_WAIT_MS = 30_000
 MAX_READS = 1_024
 """Maximum number of concurrent reads. One project can have half of them."""
+READ_LEASE_MS = 600_000
+"""How long a snapshot stays for a reader after its last request."""
 PAUSE_S = 0.1
 """Delay after an empty chunk. A node answers at once when the process has exited."""
 
@@ -48,37 +63,30 @@ _ON_NODE = frozenset({RunState.STARTING, RunState.RUNNING, RunState.STOPPING, Ru
 
 ReadFromNode = Callable[[str, AgentRead], Awaitable[AgentByteChunk]]
 
-_decode = decoder(RegionRun)
-
 
 class RunReader:
     """Serves ReadBytes requests. The federation has already authorized the reader.
 
     Args:
         store: Holds the runs.
-        blobs: The region's blob store.
+        data: The references of tasks. A blob is sent only if one of the task's has it.
         read_from_node: Reads a chunk of a live log from a node.
         egress: Checks residency.
-        checkpoints: Finds the blobs of a checkpoint.
-        copies: Finds the data that this region holds for other regions.
     """
 
     def __init__(
         self,
         store: Store,
-        blobs: BlobStore,
+        data: TaskData,
         read_from_node: ReadFromNode,
         egress: RegionEgress,
-        checkpoints: CheckpointIndex,
-        copies: CopyReader | None = None,
     ) -> None:
         self._store = store
-        self._blobs = blobs
-        self._chunks = OutputChunks(blobs)
+        self._data = data
+        self._references = data.references
+        self._chunks = OutputChunks(data.references.blobs)
         self._read_from_node = read_from_node
         self._egress = egress
-        self._checkpoints = checkpoints
-        self._copies = copies
         self._limit = FairLimit(MAX_READS, "reads in progress in this region")
 
     async def read(self, request: ReadBytes) -> ByteChunk:
@@ -98,24 +106,14 @@ class RunReader:
 
     async def stream(self, request: ReadBytes) -> AsyncGenerator[tuple[int, bytes], None]:
         """Yield (offset, data) up to the end. With `wait_ms`, follow a log until its run ends."""
-        is_file = request.path or request.checkpoint_blob
-        if is_file and self._copies and (copied := await self._copies.locate(request)) is not None:
-            for file in copied:
-                offset = (
-                    request.offset if request.offset >= 0 else max(0, file.size + request.offset)
-                )
-                async for data in self._blobs.read(file.sha256, offset):
-                    yield offset, data
-                    offset += len(data)
-            return
-        if is_file:
-            run, segments = await self._find_file(request)
+        if request.path or request.checkpoint_blob or request.result_blob:
+            segments, check_egress = await self._find_file(request)
             end = _end(segments[-1]) if segments else 0
             offset = request.offset if request.offset >= 0 else max(0, end + request.offset)
             # An offset past the end goes to the last segment, which refuses it.
             for file in segments[bisect_right(segments, offset, key=_end) :] or segments[-1:]:
-                async for data in self._blobs.read(file.sha256, offset - file.start):
-                    self._egress.check(run, request)
+                async for data in self._blobs(request).read(file.sha256, offset - file.start):
+                    check_egress()
                     yield offset, data
                     offset += len(data)
             return
@@ -133,33 +131,40 @@ class RunReader:
 
     async def report(self, task: str, n: int) -> RunUpdate:
         """Return the report of a run as a holder of its results gets it. Raises NOT_FOUND."""
-        if self._copies and (copied := await self._copies.report(task, n)) is not None:
-            return copied
         request = _local_request(task, n)
-        return _report_for_copy(await self._ranks(await self._find_run(request), request))
-
-    async def checkpoint_blobs(self, task: str, n: int) -> Mapping[str, int]:
-        """Return the size of each blob of the checkpoint that a run wrote. Raises NOT_FOUND."""
-        request = _local_request(task, n)
-        return await self._load_checkpoint(await self._find_run(request), request)
+        if (copy := await self._results_copy(request)) is not None:
+            data = await self._blobs(request).get(copy.report, MAX_REPORT_BYTES)
+            return msgspec.json.decode(data, type=RunUpdate)
+        return _report_for_copy(await self._ranks(request))
 
     async def _read(self, request: ReadBytes) -> ByteChunk:
-        if self._copies and (copied := await self._copies.locate(request)) is not None:
-            return await self._read_stored(copied if request.limit > 0 else (), request)
         if request.checkpoint_blob and request.limit < 1:
-            await self._load_checkpoint(await self._find_run(request), request)
+            await self._keep_snapshot(request, await self._holder(request, request.checkpoint_blob))
             return _chunk(request, b"", 0, final=True)
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
-        if request.path or request.checkpoint_blob:
-            return await self._read_stored((await self._find_file(request))[1], request)
+        if request.path or request.checkpoint_blob or request.result_blob:
+            return await self._read_stored((await self._find_file(request))[0], request)
         if request.stream not in (*STREAMS, REPORT):
             raise invalid("stream", f"{request.stream[:40]!r} is not one of {', '.join(STREAMS)}")
+        if (copy := await self._results_copy(request)) is not None:
+            return await self._read_copied(copy, request)
+        return await self._read_own(request)
+
+    async def _read_copied(self, copy: StoredCopy, request: ReadBytes) -> ByteChunk:
+        self._egress.check_copy(request.task, constraints_of_copy(copy), request)
+        if request.stream == REPORT:
+            return await self._read(changed(request, result_blob=copy.report))
+        logs = (await self.report(request.task, request.run)).logs
+        own = tuple(file for file in logs if file.rank == request.rank)
+        return await self._read_stored(_segments(own, request.stream), request)
+
+    async def _read_own(self, request: ReadBytes) -> ByteChunk:
         run = await self._find_run(request)
         self._egress.check(run, request)
         if request.stream == REPORT:
             build = _report_for_copy if request.for_copy else build_update
-            report = msgspec.json.encode(build(await self._ranks(run, request)))
+            report = msgspec.json.encode(build(await self._ranks(request)))
             start = request.offset if request.offset >= 0 else max(0, len(report) + request.offset)
             data = report[start : start + min(request.limit, MAX_CHUNK)]
             return _chunk_of_file(request, data, start, len(report))
@@ -173,22 +178,22 @@ class RunReader:
             if run.state in _ON_NODE and run.has_started:
                 return response
         if run.state is RunState.ENDED:
-            return await self._read_stored(_segments(run.result.logs, request.stream), request)
+            segments = _segments(run.result.logs, request.stream)
+            for segment in segments:
+                await self._holder(request, segment.sha256)
+            return await self._read_stored(segments, request)
         await asyncio.sleep(min(request.wait_ms, MAX_WAIT_MS) / 1000)
         return _chunk(request, b"", max(request.offset, 0), final=False)
 
     async def _find_run(self, request: ReadBytes) -> RegionRun:
         """Return the committed state of the requested run and rank, live or finished."""
-        id_ = order_of_id(TaskName.parse(request.task, "task").id)
-        for kind in (RUN, DONE):
-            rows = await self._store.list_rows(
-                kind, LISTED, after=id_, before=f"{id_}/", limit=100, descending=True
-            )
-            for row in rows:
-                run = _decode(row.body)
-                is_match = (run.token.epoch.n, run.rank) == (request.run, request.rank)
-                if run.task == request.task and is_match:
-                    return run
+        return next(rank for rank in await self._ranks(request) if rank.rank == request.rank)
+
+    async def _ranks(self, request: ReadBytes) -> list[RegionRun]:
+        ranks = await stored_ranks(self._store, request.task, request.run or -1)
+        ranks = [rank for rank in ranks if rank.token.epoch == ranks[-1].token.epoch]
+        if any(rank.rank == request.rank for rank in ranks):
+            return ranks
         rank = f"rank {request.rank} of " if request.rank else ""
         raise error(
             Reason.NOT_FOUND,
@@ -196,31 +201,100 @@ class RunReader:
             remedy="List the runs of the task.",
         )
 
-    async def _ranks(self, run: RegionRun, request: ReadBytes) -> list[RegionRun]:
-        return [await self._find_run(changed(request, rank=n)) for n in range(run.resources.nodes)]
+    def _blobs(self, request: ReadBytes) -> BlobStore:
+        return self._references.blobs.of(project_of(request.task))
 
-    async def _load_checkpoint(self, run: RegionRun, request: ReadBytes) -> Mapping[str, int]:
-        ranks = await self._ranks(run, request)
-        ref = newest_checkpoint(ranks)
-        if ref is not None and ref.token.epoch != run.token.epoch:
-            ref = None  # It came with the assignment, and may name the blobs of another project.
-        return await self._checkpoints.load(
-            run.task, ref, passed_over_of(ranks), for_copy=request.for_copy
+    async def _results_copy(self, request: ReadBytes) -> StoredCopy | None:
+        path = f"{id_of(request.task)}/{copy_name(request.run)}"
+        reference = await self._references.get(project_of(request.task), path)
+        return copy_of(reference) if reference and request.run else None
+
+    async def _holder(self, request: ReadBytes, sha256: str) -> Reference:
+        """Return a reference of the requested data that has a blob. Raises NOT_FOUND."""
+        for is_synced in (False, True):
+            if request.checkpoint_blob:
+                references = await self._data.snapshots(request.task)
+            else:
+                references = await self._data.owned(request.task, f"{RESULTS}{request.run}/")
+            # The region knows the residency only of its own runs and of copies.
+            references.sort(key=lambda each: (each.name.startswith(IMPORT), not each.detail))
+            for reference in references:
+                if await self._references.held_by([reference], [sha256]):
+                    return reference
+            if not is_synced and request.run > 0:
+                await self._data.sync(request.task, request.run)
+        what = "the checkpoint" if request.checkpoint_blob else f"the results of run {request.run}"
+        raise error(Reason.NOT_FOUND, f"The region no longer has all of {what} of {request.task}.")
+
+    async def _keep_snapshot(self, request: ReadBytes, holder: Reference) -> None:
+        """Give the reader of a manifest a lease, so that newer snapshots do not end its download.
+
+        A request for no bytes is for a task that will resume from the snapshot.
+        """
+        references, manifest = self._references, request.checkpoint_blob
+        now_ms = references.clock.now().utc_ms
+        group = next((each for each in holder.trees if manifest in each), None)
+        if group is None:
+            for lease in await self._data.owned(request.task, READER):
+                is_aging = lease.expires_ms < now_ms + READ_LEASE_MS * 9 // 10
+                if is_aging and await references.held_by([lease], [manifest]):
+                    await references.update(lease, expires_ms=now_ms + READ_LEASE_MS)
+            return
+        # A region reads one snapshot after another, so each replaces its last one.
+        purpose = "copy" if request.for_copy else "run"
+        name = f"region/{request.reader_region}/{purpose}" if request.reader_region else group[0]
+        lease = references.new(
+            holder.project, id_of(request.task), READER + name, keep_ms=READ_LEASE_MS
         )
+        if request.limit < 1:
+            keep_ms = self._data.retention_ms
+            lease = references.new(
+                holder.project, lease.owner, PINNED + group[0], StorageClass.SNAPSHOT, keep_ms
+            )
+            lease = changed(lease, review_ms=now_ms + READ_LEASE_MS)
+        times = {"expires_ms": lease.expires_ms, "review_ms": lease.review_ms}
+        if await references.update(
+            lease, (), lambda old: old.trees == (group,), storage_class=lease.storage_class, **times
+        ):
+            return
+        sizes: dict[str, int] = {}
+        async with self._data.lock(
+            request.task
+        ):  # The next snapshot must not replace it meanwhile.
+            for tree in group:
+                sizes |= await self._blobs(request).tree(tree)
+            if not sizes or len(await references.held_by([holder], sizes)) < len(sizes):
+                raise error(
+                    Reason.NOT_FOUND, f"The region no longer has that snapshot of {request.task}."
+                )
+            await references.put(
+                changed(lease, run=request.run, trees=(group,), detail=holder.detail), sizes
+            )
 
-    async def _find_file(self, request: ReadBytes) -> tuple[RegionRun, Sequence[StoredFile]]:
-        """Return the run and the requested output or checkpoint blob, if it may be sent."""
-        run, digest = await self._find_run(request), request.checkpoint_blob
-        self._egress.check(run, request)
-        if not digest:
-            stored = _output(run, request)
-            return run, await self._chunks.segments(stored[0]) if stored else ()
-        size = self._checkpoints.cached_size(run.task, digest)
-        if size is None:
-            size = (await self._load_checkpoint(run, request)).get(digest)
-        if size is None:
-            raise error(Reason.NOT_FOUND, f"The checkpoint of {run.task} has no blob {digest}.")
-        return run, [StoredFile(path="", sha256=digest, size=size)]
+    async def _find_file(
+        self, request: ReadBytes
+    ) -> tuple[Sequence[StoredFile], Callable[[], None]]:
+        """Return the requested blob or output if it may be sent, and a way to check again."""
+        digest = request.checkpoint_blob or request.result_blob
+        holder = await self._holder(request, digest) if digest else None
+        if copy := copy_of(holder) if holder else await self._results_copy(request):
+            check = partial(
+                self._egress.check_copy, request.task, constraints_of_copy(copy), request
+            )
+        else:
+            check = partial(self._egress.check, await self._find_run(request), request)
+        check()
+        if holder is None:
+            stored = _output(await self.report(request.task, request.run), request)
+            return await self._chunks.segments(
+                project_of(request.task), stored[0]
+            ) if stored else (), check
+        if request.checkpoint_blob and not request.offset:
+            await self._keep_snapshot(request, holder)
+        (stat,) = await self._blobs(request).stat([digest])
+        if not stat.exists:
+            raise blob_not_found(digest)
+        return [StoredFile(path="", sha256=digest, size=stat.size)], check
 
     async def _read_live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
         response = await self._read_from_node(
@@ -255,7 +329,7 @@ class RunReader:
         segment = segments[bisect_right(segments, start, key=_end)]
         offset = max(start, segment.start)
         limit = min(request.limit, MAX_CHUNK, _end(segment) - offset)
-        read = self._blobs.read(segment.sha256, offset - segment.start, limit)
+        read = self._blobs(request).read(segment.sha256, offset - segment.start, limit)
         data = b"".join([part async for part in read])
         return _chunk_of_file(request, data, offset, end)
 
@@ -271,20 +345,21 @@ def _local_request(task: str, n: int) -> ReadBytes:
     )
 
 
-def _output(run: RegionRun, request: ReadBytes) -> list[StoredFile]:
+def _output(run: RunUpdate, request: ReadBytes) -> list[StoredFile]:
     if run.state is not RunState.ENDED:
         raise error(
             Reason.WRONG_STATE,
             f"Run {request.run} of {request.task} has not ended, so it has no outputs yet.",
             remedy="Wait until the run has ended.",
         )
-    if not any(file.path == request.path for file in run.result.outputs):
+    outputs = tuple(file for file in run.outputs if file.rank == request.rank)
+    if not any(file.path == request.path for file in outputs):
         raise error(
             Reason.NOT_FOUND,
             f"Run {request.run} of {request.task} has no output {request.path[:200]!r}.",
             remedy="List its outputs.",
         )
-    return _segments(run.result.outputs, request.path)
+    return _segments(outputs, request.path)
 
 
 def _segments(files: tuple[StoredFile, ...], path: str) -> list[StoredFile]:

@@ -99,6 +99,7 @@ from regional.domain.events import (
     SchedulerChanged,
     SetLending,
     SiteCacheChanged,
+    StorageChanged,
 )
 from regional.domain.forecasts import LoadForecasts, SeriesHistory
 from regional.domain.health.controller import HealthController
@@ -134,7 +135,6 @@ from regional.domain.runs.imports import ImportingRuns
 from regional.domain.runs.overhead import OverheadMeter
 from regional.domain.runs.progress import RunProgress
 from regional.domain.runs.run import RegionRun, StopIntent
-from regional.domain.runs.storage import ProjectStorage, Retained
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.apply import PlanApplier
 from regional.domain.scheduler.backfill import BackfillScheduler
@@ -175,9 +175,8 @@ class RegionCore:
         self.scheduler_settings = SchedulerSettings(placement=site.placement, queue=site.queue)
         effects = self._effects = EffectBuffer(site, now)
         pool = self.pool = NodePool(effects, self._on_capacity_change, site.placement)
-        storage = ProjectStorage(effects, site.max_project_bytes)
         runs = self.runs = RunStore(
-            site.region, effects, pool, storage, self._on_run_change, self._on_run_release
+            site.region, effects, pool, self._on_run_change, self._on_run_release
         )
         self.queue = RunQueue(site.queue.order)
         self._estimator = StartEstimator(site.queue)
@@ -344,7 +343,7 @@ class RegionCore:
         )
         outlook = self.pilot_controller.startable.outlook
         self._offers = Offers(
-            site, effects, pool, loop, estimator, lender, residency, runs.storage.refusal, outlook
+            site, effects, pool, loop, estimator, lender, residency, runs.storage_refusal, outlook
         )
         self.queue_reporter = QueueReporter(
             site.region,
@@ -455,6 +454,8 @@ class RegionCore:
                 self.pilot_controller.reconcile(event)
             case SchedulerChanged():
                 self.set_scheduler(event.settings)
+            case StorageChanged():
+                self.runs.storage_refusals = event.refusals
             case SiteCacheChanged():
                 self.pool.locality.update_site(event.cached)
             case GridChanged():
@@ -655,8 +656,6 @@ class RegionCore:
                 self.lender.load(value)
             case ProjectUsage():
                 self._tracker.load(value)
-            case Retained():
-                self.runs.storage.load(value)
             case SeriesHistory():
                 self.forecasts.load(value)
             case KnownPolicy():

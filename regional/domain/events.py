@@ -202,8 +202,12 @@ class PurgeRuns(Value, frozen=True, kw_only=True):
 
     correlation_id: int
     runs: tuple[RegionRun, ...]
-    only_checkpoints: bool = False
-    """Keep the runs, and only release their snapshots."""
+
+
+class StorageChanged(Value, frozen=True):
+    """Why some projects get no new runs: their finished tasks keep too much. By project."""
+
+    refusals: Mapping[str, str]
 
 
 class SiteCacheChanged(Value, frozen=True):
@@ -368,6 +372,7 @@ RegionEvent = (
     | SchedulerChanged
     | GridChanged
     | SiteCacheChanged
+    | StorageChanged
     | OperatorRequest
     | Tick
 )

@@ -2,27 +2,27 @@
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Iterable
-from contextlib import suppress
 
 from intertie.api.agent.v1 import site_cache_service_pb2 as pb
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import SiteCacheServiceServicer
-from intertie.base.background import cancel_and_wait
 from intertie.base.codec import decoder, encode_body
-from intertie.base.interfaces import Change, Clock, Delete, Put, ShardCommit
+from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import CallerError, IntertieError, Reason, error, invalid
+from intertie.errors import Reason, error, invalid
 from intertie.rules.residency.cache_keys import KEY_LENGTH
 from regional.domain.events import SiteCacheChanged
-from regional.domain.rows import CACHED_INPUT, SHARD
 from regional.domain.site_cache import CachedInput, InputClaim, SiteCacheState
-from regional.server.pilot_access import PilotBlobs
+from regional.server.node_blobs import NodeBlobs
 from regional.server.secrets import Ranks
 from serverlib.blobs.input_index import MAX_INDEX_BYTES, decode_input_index
+from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.call import Context, caller
 from serverlib.runtime.commit_loop import CommitLoop
+
+INPUTS = "inputs"
+"""The owner of the references. Each has the ID of its entry as its name."""
 
 _decode = decoder(CachedInput)
 _log = logger(__name__)
@@ -32,50 +32,40 @@ class SiteCacheServicer(SiteCacheServiceServicer):
     """Implements SiteCacheService. Call `load` first.
 
     Args:
-        commit_loop: Provides the store, and receives the summary for routing.
+        commit_loop: Receives the summary for routing.
         ranks: Finds the run that needs an input.
         access: The region's blobs, and which of them a pilot may see.
         clock: The time source.
         max_bytes: The size of the cache.
-        free_bytes: Returns the free space of the blob store.
+        keep_ms: How long an entry stays after its last use, unless its space is needed.
     """
 
     def __init__(
         self,
         commit_loop: CommitLoop,
         ranks: Ranks,
-        access: PilotBlobs,
+        access: NodeBlobs,
         clock: Clock,
         max_bytes: int,
-        free_bytes: Callable[[], int],
+        keep_ms: int,
     ) -> None:
         self._commit_loop = commit_loop
         self._ranks = ranks
         self._access = access
-        self._blobs = access.store
+        self._references = access.references
         self._clock = clock
-        self._free_bytes = free_bytes
+        self._keep_ms = keep_ms
         self._state = SiteCacheState(max_bytes)
         self._lock = asyncio.Lock()
-        self._deleting: dict[asyncio.Task[None], str] = {}
+        self._references.on_dropped.append(self._on_dropped)
+        access.claim_lease = self._claim_lease
 
     async def load(self) -> None:
         """Read the stored entries."""
-        async for row in self._commit_loop.store.scan(SHARD, CACHED_INPUT):
-            self._state.entries[row.key] = _decode(row.body)
+        async for page in self._references.of_class(StorageClass.CACHE):
+            entries = (_decode(each.detail) for each in page if each.owner == INPUTS)
+            self._state.entries |= {entry.id: entry for entry in entries}
         self._commit_loop.post(SiteCacheChanged(self._state.summary()))
-
-    async def stop(self) -> None:
-        """Stop deleting blobs. The rest expire like any blob that no run needs."""
-        await cancel_and_wait(*self._deleting)
-
-    async def expire(self, retention_ms: int) -> int:
-        """Evict the entries that were not used for this long, and return their number."""
-        async with self._lock:
-            before_ms = self._clock.now().utc_ms - retention_ms
-            expired = [e for e in self._state.entries.values() if e.used_ms < before_ms]
-            await self._evict(expired)
-        return len(expired)
 
     async def ClaimInput(
         self, request: pb.ClaimInputRequest, context: Context
@@ -93,8 +83,10 @@ class SiteCacheServicer(SiteCacheServiceServicer):
             if held is not None and held.node == node:
                 return await self._renew(held, request)
             response = await self._claim(node, request)
-        if response.index and self._access.is_restricted(node):
-            self._access.grant(node, await self._digests(response.entry_id, response.index))
+        if self._access.is_restricted(node) and (
+            entry := self._state.entries.get(response.entry_id)
+        ):
+            self._access.grant(node, await self._references.blobs_of(self._reference(entry)))
         return response
 
     async def ReleaseInput(
@@ -107,6 +99,7 @@ class SiteCacheServicer(SiteCacheServiceServicer):
             del self._state.claims[request.claim]
             if request.index:
                 await self._replace(claim, request.index, is_complete=request.is_complete)
+            await self._references.drop(self._lease(claim.wanted))
         return pb.ReleaseInputResponse()
 
     async def _claim(self, node: str, request: pb.ClaimInputRequest) -> pb.ClaimInputResponse:
@@ -146,8 +139,6 @@ class SiteCacheServicer(SiteCacheServiceServicer):
             return pb.ClaimInputResponse(outcome=pb.CLAIM_OUTCOME_WAIT, done_bytes=other.done_bytes)
         if other is not None or not await self._make_space(wanted):
             return self._response(pb.CLAIM_OUTCOME_REFUSED, wanted)
-        if wanted.id in self._deleting.values():  # The new version may have the same blobs.
-            return pb.ClaimInputResponse(outcome=pb.CLAIM_OUTCOME_WAIT)
         claim = InputClaim(node=node, wanted=wanted, progressed_ms=wanted.used_ms)
         self._state.claims[request.claim] = claim
         return self._response(pb.CLAIM_OUTCOME_GRANTED, wanted)
@@ -171,71 +162,59 @@ class SiteCacheServicer(SiteCacheServiceServicer):
         return pb.ClaimInputResponse(outcome=outcome, entry_id=wanted.id, index=index)
 
     async def _make_space(self, wanted: CachedInput) -> bool:
-        evicted = self._state.evictions_for(wanted, await asyncio.to_thread(self._free_bytes))
+        evicted = self._state.evictions_for(wanted, (await self._access.space.measure())[1])
         if evicted is None:
             _log.info("no space in the site cache", project=wanted.project, bytes=wanted.size)
             return False
-        await self._evict(evicted)
+        for entry in evicted:
+            await self._references.drop(self._reference(entry))
         return True
 
     async def _replace(self, claim: InputClaim, index: str, *, is_complete: bool) -> None:
         wanted = claim.wanted
-        sizes = await self._digests(wanted.id, index)
-        # Readers get access to the listed blobs, so a pilot may list only those that it can see.
-        if not sizes or not self._access.is_granted(claim.node, sizes):
+        blob = await self._references.blobs.of(wanted.project).get(index, MAX_INDEX_BYTES)
+        parts = (await asyncio.to_thread(decode_input_index, wanted.id, blob)).parts
+        listed = {index, *(part.sha256 for part in parts.values())}
+        # Readers get access to the listed blobs, so a node may list only those of this input.
+        held = await self._references.held_by(
+            [self._lease(wanted), self._reference(wanted)], listed
+        )
+        if held != listed:
             raise invalid("index", "is not a list of blobs that this node has uploaded")
-        old = self._state.entries.get(wanted.id)
-        # The index can make the entry larger than its claim. The next claim evicts the difference.
-        max_bytes = wanted.size + MAX_INDEX_BYTES + (old.size if old else 0)
-        size = max(0, min(sum(sizes.values()), max_bytes))
+        sizes = await self._references.held_as(wanted.project, held)
         version = wanted.version if is_complete else ""
-        await self._put(changed(wanted, index=index, size=size, version=version))
-        if old is not None:
-            self._delete_later(old, keep=sizes)
-
-    async def _digests(self, entry_id: str, index: str) -> dict[str, int]:
-        """Return the sizes of an index and its blobs by digest. Empty if the index is damaged."""
-        try:
-            blob = await self._blobs.get(index, MAX_INDEX_BYTES)
-            parts = (await asyncio.to_thread(decode_input_index, entry_id, blob)).parts
-        except CallerError:
-            return {}
-        return {**{part.sha256: part.size for part in parts.values()}, index: len(blob)}
+        entry = changed(wanted, index=index, size=sum(sizes.values()), version=version)
+        await self._references.put(self._reference(entry), sizes)
+        await self._put(entry)
 
     async def _put(self, entry: CachedInput) -> None:
-        self._state.entries[entry.id] = entry
-        await self._commit([Put(CACHED_INPUT, entry.id, encode_body(entry))])
+        reference = self._reference(entry)
+        if await self._references.update(
+            reference, detail=reference.detail, expires_ms=reference.expires_ms
+        ):
+            self._state.entries[entry.id] = entry
+            self._commit_loop.post(SiteCacheChanged(self._state.summary()))
 
-    async def _evict(self, entries: list[CachedInput]) -> None:
-        for entry in entries:
-            self._delete_later(self._state.entries.pop(entry.id), keep=())
-        if entries:
-            await self._commit([Delete(CACHED_INPUT, entry.id) for entry in entries])
+    def _on_dropped(self, reference: Reference) -> None:
+        if reference.owner == INPUTS and reference.name in self._state.entries:
+            del self._state.entries[reference.name]
+            self._commit_loop.post(SiteCacheChanged(self._state.summary()))
 
-    async def _commit(self, changes: list[Change]) -> None:
-        self._commit_loop.post(SiteCacheChanged(self._state.summary()))
-        epoch = self._commit_loop.heads[SHARD].epoch
-        await self._commit_loop.store.commit([ShardCommit(SHARD, epoch, 0, changes)])
+    def _reference(self, entry: CachedInput) -> Reference:
+        reference = self._references.new(
+            entry.project, INPUTS, entry.id, StorageClass.CACHE, self._keep_ms
+        )
+        return changed(reference, detail=encode_body(entry))
 
-    def _delete_later(self, entry: CachedInput, keep: Iterable[str]) -> None:
-        task = asyncio.create_task(self._delete(entry, keep))
-        self._deleting[task] = entry.id
-        task.add_done_callback(self._deleting.pop)
+    def _lease(self, entry: CachedInput) -> Reference:
+        return self._references.new(entry.project, INPUTS, f"claim/{entry.id}")
 
-    async def _delete(self, entry: CachedInput, keep: Iterable[str]) -> None:
-        try:
-            for sha256 in (await self._digests(entry.id, entry.index)).keys() - keep:
-                with suppress(CallerError):  # It is already gone.
-                    await self._delete_blob(entry.id, sha256)
-        except IntertieError as exc:
-            _log.warning("blobs of an evicted input stay until they expire", error=exc.message)
-
-    async def _delete_blob(self, entry_id: str, sha256: str) -> None:
-        """Check the blob first, so that a false index cannot delete the data of a run."""
-        async with self._blobs.lock(sha256):
-            head = [data async for data in self._blobs.read(sha256, 0, len(entry_id))]
-            if b"".join(head) == entry_id.encode():
-                await self._blobs.delete(sha256)
+    def _claim_lease(self, claim_id: str) -> tuple[Reference, int] | None:
+        claim = self._state.claims.get(claim_id)
+        if claim is None or claim.node != caller().name:
+            return None
+        # The lease may also have what an earlier claim left.
+        return self._lease(claim.wanted), 2 * (claim.wanted.size + MAX_INDEX_BYTES)
 
 
 def _entry_id(*names: str) -> str:

@@ -1,7 +1,14 @@
 """Serve `task:` inputs to nodes: find an upstream task's outputs and copy them into this region."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Sequence,
+)
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Protocol
@@ -9,20 +16,28 @@ from typing import Any, Protocol
 from intertie.api.agent.v1 import input_service_pb2 as pb
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceServicer
 from intertie.api.federation.v1.task_service_pb2 import ListProducersResponse, ProducerRuns
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, without_consumer
 from intertie.model.federation_session import RunUpdate
 from intertie.model.listings import check_listing
-from intertie.model.manifest import MAX_BYTES, MAX_FILES, decode_manifest
-from intertie.model.outputs import merge_cost, merge_outputs
+from intertie.model.manifest import MAX_BYTES, MAX_FILES
+from intertie.model.outputs import merge_cost, merge_outputs, stored_roots
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointOrigin, StoredFile
+from intertie.rules.residency import Constraints, constraints_of
 from intertie.tree.bundle import is_bundle, read_bundle_header
 from intertie.wire.tasks import FILE_REF
+from regional.adapters.pull import Puller, PullSource, ReadBlob
+from regional.adapters.task_data import (
+    INPUT,
+    RESULTS,
+    id_of,
+)
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
 from serverlib.blobs.progress import progress_of
-from serverlib.blobs.store import BlobStore
+from serverlib.blobs.references import Reference
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.slices import Slices
 
@@ -45,28 +60,10 @@ class InputPeers(Protocol):
         """Return the report of one of those runs, which lists its outputs."""
         ...
 
-    async def copy_output(
-        self,
-        run: RegionRun,
-        origin: CheckpointOrigin,
-        file: StoredFile,
-        on_offset: Callable[[int], None],
-    ) -> None:
-        """Copy an output into this region's blob store, and report each new offset."""
-        ...
-
-
-class InputTransfer(Protocol):
-    """Transfers from other regions. See `regional.adapters.snapshot_transfer`."""
-
-    async def fetch_once(
-        self,
-        project: str,
-        sha256: str,
-        fetch: Callable[[Callable[[int], None]], Awaitable[None]],
-        on_offset: Callable[[int], None],
-    ) -> bool:
-        """Call `fetch` unless this region stores the blob for the project. True if called."""
+    def reader(
+        self, origin: CheckpointOrigin, consumer: str, constraints: Constraints, *, results: bool
+    ) -> ReadBlob:
+        """Return a function that reads the blobs of a run in another region."""
         ...
 
 
@@ -88,8 +85,7 @@ class InputServicer(InputServiceServicer):
         ranks: Finds the run that needs an input.
         local: Lists the outputs of this region's runs.
         peers: Asks the federation, and copies from other regions.
-        blobs: The region's blob store, from which the node then downloads the files.
-        transfer: Knows which blobs other regions have sent for each project.
+        puller: Writes to the region's store, from which the node then downloads the files.
         grant: Allows a node to download some blobs.
     """
 
@@ -99,16 +95,15 @@ class InputServicer(InputServiceServicer):
         ranks: Ranks,
         local: LocalReport,
         peers: InputPeers,
-        blobs: BlobStore,
-        transfer: InputTransfer,
+        puller: Puller,
         grant: Callable[[str, Iterable[str]], None] = lambda _node, _digests: None,
     ) -> None:
         self._region = region
         self._ranks = ranks
         self._local = local
         self._peers = peers
-        self._blobs = blobs
-        self._transfer = transfer
+        self._blobs = puller.references.blobs
+        self._puller = puller
         self._grant = grant
 
     async def ListInputFiles(
@@ -143,12 +138,15 @@ class InputServicer(InputServiceServicer):
                 raise error(Reason.TOO_LARGE, message, remedy="Select fewer with task:NAME/PATH.")
             blobs = {e.stored.sha256: e for e in entries if isinstance(e, _Output) and e.is_file}
             for entry in blobs.values():
-                if not (lists := await self._grant_chunks(run, name, entry)):
-                    copy = partial(self._copy, run, name, entry.origin, entry.stored)
-                    async with aclosing(progress_of(copy)) as offsets:
-                        async for offset in offsets:
-                            yield pb.ListInputFilesResponse(ready_bytes=ready_bytes + offset)
-                    self._grant(run.node, [entry.stored.sha256])
+                progress = self._puller.progress(self._reference(run, entry.origin, entry.stored))
+                copy = self._copy(run, name, entry.origin, entry.stored)
+                async with aclosing(
+                    progress_of(copy, partial(getattr, progress, "done_bytes"))
+                ) as offsets:
+                    async for offset in offsets:
+                        yield pb.ListInputFilesResponse(ready_bytes=ready_bytes + offset)
+                lists, sizes = stored_roots([entry.stored])
+                self._grant(run.node, sizes or await self._blobs.of(run.project).tree(lists[0]))
                 ready_bytes += entry.stored.size
                 yield pb.ListInputFilesResponse(ready_bytes=ready_bytes, chunk_lists=lists)
             bundles = filter(is_bundle, (_file_ref(entry.stored) for entry in blobs.values()))
@@ -156,21 +154,6 @@ class InputServicer(InputServiceServicer):
             for start in range(0, len(entries), FILES_PER_MESSAGE):
                 part = map(_file_ref, entries[start : start + FILES_PER_MESSAGE])
                 yield pb.ListInputFilesResponse(files=map(FILE_REF.to_pb, part))
-
-    async def _grant_chunks(self, run: RegionRun, name: str, entry: _Output) -> list[str]:
-        """If an output is stored here in chunks, let the node read them, and return their list."""
-        file = entry.stored
-        # The blob of an output from another region has been verified, but not its chunk list.
-        is_chunked = file.chunk_list and entry.origin.region == self._region
-        if is_chunked and not (await self._blobs.stat([file.sha256]))[0].exists:
-            try:
-                data = await self._blobs.get(file.chunk_list, MAX_BYTES)
-            except IntertieError as exc:
-                raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
-            manifest = await asyncio.to_thread(decode_manifest, data)
-            self._grant(run.node, [file.chunk_list, *manifest.blobs])
-            return [file.chunk_list]
-        return []
 
     async def _producers(
         self, run: RegionRun, upstream: str
@@ -208,7 +191,7 @@ class InputServicer(InputServiceServicer):
                 entries: Sequence[FileRef] = [_file_ref(stored)]
                 if is_bundle(entries[0]):
                     await self._copy(run, name, origin, stored)
-                    stream = self._blobs.read(stored.sha256)
+                    stream = self._blobs.of(run.project).read(stored.sha256)
                     entries, _ = await read_bundle_header(stream, stored.path, stored.sha256)
                 where = {"run": origin.run, "rank": stored.rank, "origin": origin, "stored": stored}
                 for entry in entries:
@@ -232,21 +215,23 @@ class InputServicer(InputServiceServicer):
         except IntertieError as exc:
             raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
 
+    def _reference(self, run: RegionRun, origin: CheckpointOrigin, file: StoredFile) -> Reference:
+        """The upstream task owns it, so its readers share it. After an hour it becomes a cache."""
+        name = f"{RESULTS}{origin.run}{INPUT}{file.sha256}"
+        return self._puller.references.new(run.project, id_of(origin.task), name)
+
     async def _copy(
-        self,
-        run: RegionRun,
-        name: str,
-        origin: CheckpointOrigin,
-        file: StoredFile,
-        on_offset: Callable[[int], None] = lambda _: None,
+        self, run: RegionRun, name: str, origin: CheckpointOrigin, file: StoredFile
     ) -> None:
+        trees, sizes = stored_roots([file])
         if origin.region != self._region:
-            fetch = partial(self._peers.copy_output, run, origin, file)
-            await self._transfer.fetch_once(run.project, file.sha256, fetch, on_offset)
-        elif not (await self._blobs.stat([file.sha256]))[0].exists:
-            if file.size:
-                raise _deleted(name)
-            await self._blobs.put(b"")
+            read = self._peers.reader(origin, run.task, constraints_of(run.spec), results=True)
+            reference = changed(self._reference(run, origin, file), trees=(trees,))
+            await self._puller.pull(
+                reference, PullSource(read=read, blobs=sizes, tasks=[reference.owner])
+            )
+        elif not (await self._blobs.of(run.project).stat([*trees, *sizes]))[0].exists:
+            raise _deleted(name)
 
 
 def _check_size(

@@ -1,16 +1,17 @@
 """A blob root in an S3 bucket, which several replicas can share.
 
-PREFIX/intertie-owner       the service that uses this root
-PREFIX/XX/DIGEST            a blob; XX are the first two digits of its digest
-PREFIX/unverified/DIGEST    the project that a node wrote this blob for (see `direct`)
-PREFIX/scratch/NAME         a node's upload that is not yet committed
+PREFIX/intertie-owner               the service that uses this root
+PREFIX/projects/PROJECT/XX/DIGEST   a blob; XX are the first two digits of its digest
+PREFIX/scratch/NAME                 a node's upload that is not yet committed
 """
 
 import os
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from copy import copy
 from datetime import timedelta
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,15 +20,13 @@ from obstore.exceptions import BaseError
 from typing_extensions import override
 
 from intertie.tree.s3 import open_bucket
-from serverlib.blobs.root import PREFIXES, BlobFile, BlobRoot, blob_not_found, is_digest
+from serverlib.blobs.root import PROJECTS, BlobFile, BlobRoot, blob_not_found, is_digest
 from serverlib.blobs.upload_urls import forbid_copy, only_uploads
 from serverlib.store.ownership import OWNER_FILE, check_claim
 
 if TYPE_CHECKING:
     from obstore import ReadableFile
 
-_MAX_COPY_BYTES = 5 * 10**9
-"""The limit of S3's CopyObject."""
 _MIN_PART_BYTES, _MAX_PARTS = 8 << 20, 10_000
 _READ_AHEAD_BYTES = 8 << 20
 
@@ -41,6 +40,14 @@ class BucketRoot(BlobRoot):
         self._name = bucket
         self._secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY", "")
         self.pending_owner = ""
+        self._whole = self
+        self._blob_prefix = self._prefix
+
+    @override
+    def of(self, project: str) -> "BucketRoot":
+        part = copy(self)
+        part._blob_prefix = f"{self._prefix}/{PROJECTS}/{project}"  # noqa: SLF001 - its own class
+        return part
 
     @override
     def claim(self, owner: str) -> None:
@@ -49,31 +56,24 @@ class BucketRoot(BlobRoot):
             self._finish_claim()
 
     def _finish_claim(self) -> None:
-        if not (owner := self.pending_owner):
+        if not (owner := self._whole.pending_owner):
             return
         key, recorded = f"{self._prefix}/{OWNER_FILE}".lstrip("/"), ""
         with _as_os_error():
             found = self._store.list_with_delimiter(self._prefix)["common_prefixes"]
             with suppress(FileNotFoundError):
                 recorded = bytes(self._store.get(key).bytes()).decode(errors="replace").strip()
-            used = {Path(each).name for each in found} & {*PREFIXES, "scratch", "unverified"}
+            used = {Path(each).name for each in found} & {PROJECTS, "scratch"}
             check_claim(f"blobs: s3://{self._name}/{self._prefix}", owner, recorded, used)
             if not recorded:
                 self._store.put(key, f"{owner}\n".encode())
-        self.pending_owner = ""
+        self._whole.pending_owner = ""
 
     @override
-    def stat(self, sha256: str) -> tuple[int, int] | None:
+    def size(self, sha256: str) -> int | None:
         with _as_os_error(), suppress(FileNotFoundError):
-            meta = self._store.head(self._key(sha256))
-            return meta["size"], int(meta["last_modified"].timestamp() * 1000)
+            return self._store.head(self._key(sha256))["size"]
         return None
-
-    @override
-    def written_for(self, sha256: str) -> str:
-        with _as_os_error(), suppress(FileNotFoundError):
-            return bytes(self._store.get(self._mark_key(sha256)).bytes()).decode()
-        return ""
 
     @override
     def open(self, sha256: str) -> BlobFile:
@@ -87,7 +87,6 @@ class BucketRoot(BlobRoot):
         self._finish_claim()
         with _as_os_error():
             self._store.put(self._key(sha256), staged, chunk_size=_part(staged.stat().st_size))
-            self._store.delete(self._mark_key(sha256))
         staged.unlink()
 
     def sign_read(self, sha256: str, lifetime: timedelta) -> str:
@@ -116,73 +115,58 @@ class BucketRoot(BlobRoot):
             self._store.delete(self._scratch_key(name))
         return is_safe
 
-    def adopt_scratch(self, name: str, sha256: str, size: int, project: str) -> bool:
-        """Move a scratch object into place, unverified. It never replaces a blob.
+    def scratch_size(self, name: str) -> int | None:
+        """Return the size of a scratch object in bytes, if it exists."""
+        with _as_os_error(), suppress(FileNotFoundError):
+            return self._store.head(self._scratch_key(name))["size"]
+        return None
 
-        Returns:
-            Whether the blob now exists with this size, and the project can use it.
-        """
-        scratch, is_usable = self._scratch_key(name), False
+    def adopt_scratch(self, name: str, sha256: str, size: int) -> None:
+        """Move a scratch object into place, unverified. It never replaces a blob."""
+        with _as_os_error(), suppress(FileNotFoundError):
+            if self.size(sha256) is None:
+                self._store.copy(self._scratch_key(name), self._key(sha256))
+                if self.size(sha256) != size:  # The node has used its URL again.
+                    self.delete(sha256)
+
+    def delete_scratch(self, name: str) -> None:
+        """Delete a scratch object, if it exists."""
         with _as_os_error():
-            if stat := self.stat(sha256):
-                is_usable = stat[0] == size and self.written_for(sha256) in ("", project)
-            else:
-                with suppress(FileNotFoundError):
-                    if self._store.head(scratch)["size"] == size:
-                        self._store.put(self._mark_key(sha256), project.encode())
-                        self._store.copy(scratch, self._key(sha256))
-                        is_usable = True
-            self._store.delete(scratch)
-        return is_usable
+            self._store.delete(self._scratch_key(name))
 
     def collect_scratch(self, before_utc_ms: int) -> int:
         """Delete the scratch objects that were written before a time. Return their number."""
-        paths = self._older_than("scratch", before_utc_ms)
+        self._finish_claim()
         with _as_os_error():
-            for path in paths:
-                self._store.delete(path)
-        return len(paths)
+            found = self._store.list(self._scratch_key("")).collect()
+            old = [
+                each for each in found if each["last_modified"].timestamp() * 1000 < before_utc_ms
+            ]
+            for each in old:
+                self._store.delete(each["path"])
+        return len(old)
 
     @override
-    def delete(self, sha256: str) -> bool:
+    def delete(self, sha256: str) -> None:
         self._finish_claim()
-        existed = self.stat(sha256) is not None
         with _as_os_error():
             self._store.delete(self._key(sha256))
-            self._store.delete(self._mark_key(sha256))
-        return existed
 
     @override
-    def touch(self, sha256: str) -> None:
-        # S3 cannot set the time, and refuses to copy an object onto itself.
-        key, stat = self._key(sha256), self.stat(sha256)
-        with _as_os_error(), suppress(FileNotFoundError):
-            if stat and stat[0] > _MAX_COPY_BYTES:
-                self._store.put(key, iter(self._store.get(key)), chunk_size=_part(stat[0]))
-            elif stat:
-                self._store.copy(key, f"{key}.part")
-                self._store.rename(f"{key}.part", key)
-
-    @override
-    def list_older_than(self, prefix: str, before_utc_ms: int) -> list[str]:
-        paths = self._older_than(prefix, before_utc_ms)
-        return list(filter(is_digest, (path.rpartition("/")[2] for path in paths)))
-
-    def _older_than(self, prefix: str, before_utc_ms: int) -> list[str]:
+    def list_all(self) -> Iterator[tuple[str, list[str]]]:
         self._finish_claim()
+        prefix = f"{self._prefix}/{PROJECTS}/".lstrip("/")
         with _as_os_error():
-            found = self._store.list(f"{self._prefix}/{prefix}".lstrip("/")).collect()
-        old = (meta for meta in found if meta["last_modified"].timestamp() * 1000 < before_utc_ms)
-        return [meta["path"] for meta in old]
-
-    def _mark_key(self, sha256: str) -> str:
-        return f"{self._prefix}/unverified/{sha256}".lstrip("/")
+            for page in self._store.list(prefix, chunk_size=1000):
+                paths = (each["path"].removeprefix(prefix).split("/") for each in page)
+                for project, group in groupby(paths, key=lambda parts: parts[0]):
+                    yield project, [parts[-1] for parts in group if is_digest(parts[-1])]
 
     def _scratch_key(self, name: str) -> str:
         return f"{self._prefix}/scratch/{name}".lstrip("/")
 
     def _key(self, sha256: str) -> str:
-        return f"{self._prefix}/{sha256[:2]}/{sha256}".lstrip("/")
+        return f"{self._blob_prefix}/{sha256[:2]}/{sha256}".lstrip("/")
 
 
 class _Reader:

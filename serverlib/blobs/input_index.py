@@ -1,7 +1,7 @@
 """How a remote input is kept in a region's blob store (docs/tasks/datasets.md).
 
 Every blob of a cached input begins with the ID of its cache entry. No blob therefore belongs to two
-entries, or also to a run, and the region can delete it without searching for references.
+entries, and a node can tell an index of another input.
 """
 
 from collections.abc import Mapping

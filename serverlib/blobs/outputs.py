@@ -15,6 +15,7 @@ from intertie.model.outputs import BUNDLE_PREFIX, TaskOutput, merge_outputs
 from intertie.model.task import StoredFile
 from intertie.tree.outputs import ListingBudget, expand_bundle, stored_output
 from intertie.wire.tasks import TASK_OUTPUT
+from serverlib.blobs.store import check_digests
 from serverlib.rpc.outbox import take_batch
 from serverlib.wire.tokens import Tokens
 
@@ -38,6 +39,12 @@ class OutputSource(Protocol):
         self, run: int, rank: int, path: str, offset: int, size: int = 0
     ) -> AsyncGenerator[bytes, None]:
         """Stream a stored file or bundle. The caller needs only `size` bytes, unless that is 0."""
+        ...
+
+    def read_blob(
+        self, run: int, sha256: str, offset: int, size: int = 0
+    ) -> AsyncGenerator[bytes, None]:
+        """Like `read`, for any blob of a run's results."""
         ...
 
 
@@ -76,10 +83,17 @@ class OutputFiles:
         self, source: OutputSource, request: pb.ReadTaskOutputRequest
     ) -> AsyncGenerator[pb.ReadTaskOutputResponse, None]:
         """Stream one file, wherever it is stored, or a whole bundle."""
-        if not request.path:
+        if not (request.path or request.sha256):
             raise invalid("path", "is required")
         if (offset := request.offset) < 0:
             raise invalid("offset", "must not be negative")
+        if request.sha256:
+            check_digests([request.sha256])
+            async with aclosing(source.read_blob(request.run, request.sha256, offset)) as stream:
+                async for data in stream:
+                    yield pb.ReadTaskOutputResponse(data=data, offset=offset)
+                    offset += len(data)
+            return
         if request.run:  # A path that is stored under its own name needs no listing.
             try:
                 stream = source.read(request.run, request.rank, request.path, offset)

@@ -4,20 +4,18 @@ All methods block, so call them on a worker thread. A blob appears atomically an
 Digests become paths, so callers must validate them first.
 """
 
-import os
 import re
-from contextlib import suppress
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
 
 from typing_extensions import override
 
-from intertie.base.interfaces import NS_PER_MS
 from intertie.errors import IntertieError, Reason, error
 from serverlib.store.durable import sync_directory
 from serverlib.store.ownership import claim_directory
 
-PREFIXES = tuple(f"{number:02x}" for number in range(256))
+PROJECTS = "projects"
 UPLOADS = "uploads"
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
@@ -39,16 +37,16 @@ class BlobFile(Protocol):
 
 
 class BlobRoot(Protocol):
-    """Stores each blob at `<root>/<first two digits>/<digest>`. All methods may raise OSError."""
+    """Stores each blob at `projects/<project>/<first two digits>/<digest>`. May raise OSError."""
+
+    def of(self, project: str) -> "BlobRoot":
+        """Return the part that has the blobs of one project."""
 
     def claim(self, owner: str) -> None:
         """Take the root for a service, or raise CONFIG_INVALID. See `serverlib.store.ownership`."""
 
-    def stat(self, sha256: str) -> tuple[int, int] | None:
-        """Return a blob's size in bytes and its modification time in UTC ms, if it exists."""
-
-    def written_for(self, sha256: str) -> str:
-        """Return the project of a blob whose content is unverified (see `direct`), or else ""."""
+    def size(self, sha256: str) -> int | None:
+        """Return a blob's size in bytes, if it exists."""
 
     def open(self, sha256: str) -> BlobFile:
         """Open for reading. Raises NOT_FOUND."""
@@ -56,39 +54,34 @@ class BlobRoot(Protocol):
     def adopt(self, staged: Path, sha256: str) -> None:
         """Move a local file into the root. The file must be synced and match the digest."""
 
-    def delete(self, sha256: str) -> bool:
-        """Delete a blob. Return False if it did not exist."""
+    def delete(self, sha256: str) -> None:
+        """Delete a blob, if it exists."""
 
-    def touch(self, sha256: str) -> None:
-        """Reset a blob's modification time, if the blob exists."""
-
-    def list_older_than(self, prefix: str, before_utc_ms: int) -> list[str]:
-        """List the blobs with this two-digit prefix and an older modification time."""
+    def list_all(self) -> Iterator[tuple[str, list[str]]]:
+        """Yield a project and some of its digests, until all blobs are listed."""
 
 
 class DirectoryRoot(BlobRoot):
-    """A `BlobRoot` in a local directory, which is created if it is missing."""
+    """A `BlobRoot` in a local directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._synced: set[str] = set()
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+    @override
+    def of(self, project: str) -> "DirectoryRoot":
+        return DirectoryRoot(self._directory / PROJECTS / project)
 
     @override
     def claim(self, owner: str) -> None:
-        claim_directory("blobs", self._directory, owner, (*PREFIXES, UPLOADS))
+        claim_directory("blobs", self._directory, owner, (PROJECTS, UPLOADS))
 
     @override
-    def stat(self, sha256: str) -> tuple[int, int] | None:
+    def size(self, sha256: str) -> int | None:
         try:
-            status = self._path(sha256).stat()
+            return self._path(sha256).stat().st_size
         except FileNotFoundError:
             return None
-        return status.st_size, status.st_mtime_ns // NS_PER_MS
-
-    @override
-    def written_for(self, sha256: str) -> str:
-        return ""
 
     @override
     def open(self, sha256: str) -> BlobFile:
@@ -100,29 +93,23 @@ class DirectoryRoot(BlobRoot):
     @override
     def adopt(self, staged: Path, sha256: str) -> None:
         target = self._path(sha256)
-        target.parent.mkdir(mode=0o700, exist_ok=True)
+        target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         staged.replace(target)
         sync_directory(target.parent)
         if target.parent.name not in self._synced:
-            sync_directory(self._directory)
+            for directory in target.parents[1 : 2 if self._synced else 4]:
+                sync_directory(directory)
             self._synced.add(target.parent.name)
 
     @override
-    def delete(self, sha256: str) -> bool:
-        with suppress(FileNotFoundError):
-            self._path(sha256).unlink()
-            return True
-        return False
+    def delete(self, sha256: str) -> None:
+        self._path(sha256).unlink(missing_ok=True)
 
     @override
-    def touch(self, sha256: str) -> None:
-        with suppress(FileNotFoundError):
-            os.utime(self._path(sha256))
-
-    @override
-    def list_older_than(self, prefix: str, before_utc_ms: int) -> list[str]:
-        names = filter(is_digest, (path.name for path in (self._directory / prefix).glob("*")))
-        return [name for name in names if (stat := self.stat(name)) and stat[1] < before_utc_ms]
+    def list_all(self) -> Iterator[tuple[str, list[str]]]:
+        for directory in self._directory.glob(f"{PROJECTS}/*/??/"):
+            names = (path.name for path in directory.iterdir())
+            yield directory.parent.name, list(filter(is_digest, names))
 
     def _path(self, sha256: str) -> Path:
         return self._directory / sha256[:2] / sha256

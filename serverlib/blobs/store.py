@@ -1,7 +1,7 @@
 """Content-addressed storage for code, inputs, outputs, training checkpoints and logs.
 
 Uploads can resume, and blobs appear atomically. File operations run on worker threads. Access
-control is the caller's responsibility.
+control is the caller's responsibility. Projects share no blobs. `references` decides which stay.
 """
 
 import asyncio
@@ -19,7 +19,9 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import aclosing, closing, contextmanager, suppress
+from copy import copy
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
@@ -27,8 +29,11 @@ from weakref import WeakValueDictionary
 from intertie.base.background import in_order
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason, error, invalid
-from serverlib.blobs.root import PREFIXES, UPLOADS, BlobFile, BlobRoot, DirectoryRoot, is_digest
-from serverlib.blobs.uploads import UploadDirectory, offset_mismatch
+from intertie.model.manifest import MAX_BYTES, decode_manifest
+from intertie.model.names import PROJECT
+from serverlib.blobs.root import UPLOADS, BlobFile, BlobRoot, DirectoryRoot, is_digest
+from serverlib.blobs.uploads import UNLIMITED, UploadDirectory, offset_mismatch, usable_space
+from serverlib.store.ownership import check_mounted, remember_root
 
 if TYPE_CHECKING:
     from serverlib.blobs.bucket import BucketRoot
@@ -38,6 +43,8 @@ MAX_LOOKUPS = 8
 CLAIM_WAIT_S = 5.0
 """How long a start waits for S3. An unfinished claim is repeated before the first write."""
 
+Record = Callable[[str, int], Awaitable[None]]
+"""Takes the digest and the size of a blob."""
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -89,47 +96,74 @@ class BlobStore:
         on_bytes: Callable[[str, int], None] = lambda _direction, _size: None,
     ) -> None:
         self.limits = limits or BlobLimits()
-        self.on_deleted: list[Callable[[str], object]] = []
-        """Each is called with the digest of a blob that may have been deleted."""
+        self.project = ""
+        self._url = root
+        self._parts: dict[str, BlobStore] = {}
         self._on_bytes = on_bytes
         with _translate_os_errors():
             self.bucket, directory = _open_bucket(root, staging)
-            self._root = self.bucket or DirectoryRoot(Path(root))
+            self._root: BlobRoot = self.bucket or DirectoryRoot(Path(root))
+            if self.bucket is None:
+                Path(root).mkdir(mode=0o700, parents=True, exist_ok=True)
             self._uploads = UploadDirectory(directory)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._blob_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def claim(self, owner: str) -> None:
-        """Take the root for a service. Raises CONFIG_INVALID if it has the files of another."""
+    def of(self, project: str) -> "BlobStore":
+        """Return the blobs of one project. Raises INVALID_FIELD, as its ID becomes a path."""
+        if project not in self._parts:
+            if not PROJECT.fullmatch(project):
+                raise invalid("project", "is not a project ID")
+            part = copy(self)
+            part.project = project
+            part.bucket = self.bucket and self.bucket.of(project)
+            part._root = part.bucket or self._root.of(project)  # noqa: SLF001 - its own class
+            self._parts[project] = part
+        return self._parts[project]
+
+    def disk_space(self) -> tuple[int, int]:
+        """Return the bytes that the root's disk can hold, and how many are free. Blocks."""
+        return (UNLIMITED, UNLIMITED) if self.bucket else usable_space(Path(self._url))
+
+    async def claim(self, owner: str, state_dir: Path | None = None) -> None:
+        """Take the root for a service.
+
+        Raises:
+            IntertieError: CONFIG_INVALID if it has the files of another service, or is a directory
+                that the service of `state_dir` has used and that is now empty.
+        """
+        if state_dir is not None and not self.bucket:
+            await in_thread(check_mounted, Path(self._url), owner, state_dir)
         if self.bucket:
             self.bucket.pending_owner = owner  # The timeout can come before the thread starts.
         with suppress(TimeoutError):
             async with asyncio.timeout(CLAIM_WAIT_S if self.bucket else None):
                 await in_thread(self._root.claim, owner)
+        if state_dir is not None:
+            await in_thread(remember_root, self._url, state_dir)
 
     def lock(self, sha256: str) -> asyncio.Lock:
         """Return the lock to hold while a blob and its metadata must change together."""
-        return self._blob_locks.setdefault(sha256, asyncio.Lock())
+        return self._blob_locks.setdefault(f"{self.project}/{sha256}", asyncio.Lock())
 
-    async def while_locked(self, sha256: str, change: Callable[[], T]) -> T:
-        """Make a blocking change. The blob's lock is held until it ends, even if cancelled."""
+    async def while_locked(self, sha256: str, change: Callable[[], Awaitable[T]]) -> T:
+        """Make a change. The blob's lock is held until it ends, even if the caller is cancelled."""
 
         async def run() -> T:
             async with self.lock(sha256):
-                return await in_thread(change)
+                return await change()
 
-        return await _uninterrupted(run())
+        return await uninterrupted(run())
 
     async def begin(
-        self, sha256: str, size: int, *, owner: str = "", project: str = "", prove: bool = False
+        self, sha256: str, size: int, *, owner: str = "", prove: bool = False
     ) -> "Upload":
         """Start or resume an upload. Continue at `Upload.offset`.
 
         Args:
             sha256: Digest of the whole blob, in lower-case hex.
             size: Size of the whole blob in bytes.
-            owner: Each owner has separate unfinished uploads.
-            project: The owner's project, if any. Its owners share their limits.
+            owner: Each owner has separate unfinished uploads. Those of a project share limits.
             prove: Require the full content even if the blob exists, and do not reveal that it
                 exists. Knowing a digest does not prove access to the content.
 
@@ -142,10 +176,10 @@ class BlobStore:
             raise invalid("size_bytes", f"{size} is negative")
         if size > self.limits.max_blob_bytes:
             raise _too_large("size_bytes", size, self.limits.max_blob_bytes)
-        name = self._uploads.name(sha256, owner, project)
+        name = self._uploads.name(sha256, owner, self.project)
         lock = self._locks.setdefault(name, asyncio.Lock())
         async with lock:
-            offset = await in_thread(self._resume, name, sha256, size, project, prove=prove)
+            offset = await in_thread(self._resume, name, sha256, size, prove=prove)
         return Upload(
             self._root,
             self._uploads,
@@ -165,15 +199,14 @@ class BlobStore:
         digests: Sequence[str],
         *,
         owner: str = "",
-        project: str = "",
         visible: Container[str] | None = None,
     ) -> Sequence[BlobStat]:
         """Return the status of each digest, in order. Blobs not in `visible` appear missing."""
         check_digests(digests)
         if self.bucket is None:
-            sizes = await in_thread(lambda: [_size(self._root, sha256) for sha256 in digests])
+            sizes = await in_thread(lambda: [self._root.size(sha256) for sha256 in digests])
         else:
-            lookups = (in_thread(_size, self._root, sha256) for sha256 in digests)
+            lookups = (in_thread(self._root.size, sha256) for sha256 in digests)
             async with aclosing(in_order(lookups, MAX_LOOKUPS)) as results:
                 sizes = [size async for size in results]
         if visible is not None:
@@ -182,13 +215,13 @@ class BlobStore:
         return [
             BlobStat(sha256, exists=True, size=size)
             if size is not None
-            else BlobStat(sha256, exists=False, size=await self._received(sha256, owner, project))
+            else BlobStat(sha256, exists=False, size=await self._received(sha256, owner))
             for sha256, size in zip(digests, sizes, strict=True)
         ]
 
-    def pending_bytes(self, sha256: str, *, owner: str, project: str) -> int:
+    def pending_bytes(self, sha256: str, *, owner: str) -> int:
         """Return the bytes of a project's unfinished and rejected uploads, except for this one."""
-        return self._uploads.other_usage(self._uploads.name(sha256, owner, project))[1]
+        return self._uploads.other_usage(self._uploads.name(sha256, owner, self.project))[1]
 
     async def read(
         self, sha256: str, offset: int = 0, limit: int = 0
@@ -222,18 +255,26 @@ class BlobStore:
     async def delete_if_damaged(self, sha256: str) -> bool:
         """Hash a blob. If it is damaged, delete it and return True. Raises NOT_FOUND."""
         check_digests([sha256])
-        with self._deleting(sha256):
-            return await self.while_locked(sha256, lambda: _delete_if_damaged(self._root, sha256))
+        return await self.while_locked(
+            sha256, partial(in_thread, _delete_if_damaged, self._root, sha256)
+        )
 
-    async def put(self, data: bytes) -> str:
-        """Store a small blob and return its digest."""
+    async def put(self, data: bytes, owner: str = "put", record: Record | None = None) -> str:
+        """Store a small blob and return its digest. For `record`, see `Upload.finish`."""
         sha256 = hashlib.sha256(data).hexdigest()
-        upload = await self.begin(sha256, len(data), owner="put")
+        upload = await self.begin(sha256, len(data), owner=owner, prove=True)
         step = self.limits.max_append_bytes
         while upload.offset < len(data):
             await upload.append(upload.offset, data[upload.offset : upload.offset + step])
-        await upload.finish()
+        await upload.finish(record)
         return sha256
+
+    async def tree(self, sha256: str) -> dict[str, int]:
+        """Return the sizes of a manifest and its blobs, by digest. Empty if it is unusable."""
+        try:
+            return await asyncio.to_thread(blobs_of_tree, sha256, await self.get(sha256, MAX_BYTES))
+        except IntertieError:
+            return {}
 
     async def get(self, sha256: str, max_bytes: int) -> bytes:
         """Return the content of a small blob. Raises NOT_FOUND or TOO_LARGE."""
@@ -242,19 +283,24 @@ class BlobStore:
             raise _too_large("sha256", stat.size, max_bytes)
         return b"".join([chunk async for chunk in self.read(sha256)])
 
-    async def delete(self, sha256: str) -> bool:
-        """Delete a blob. Return False if it did not exist."""
-        check_digests([sha256])
-        with self._deleting(sha256):
-            return await in_thread(self._root.delete, sha256)
+    async def delete(self, digests: Sequence[str]) -> None:
+        """Delete blobs. Only the collector knows which ones may go."""
+        check_digests(digests)
+        threads = MAX_LOOKUPS if self.bucket else 1
+        parts = (map(self._root.delete, digests[start::threads]) for start in range(threads))
+        # After an error, the other deletions must also have ended before a blob is written again.
+        results = await asyncio.gather(
+            *(in_thread(list[None], part) for part in parts), return_exceptions=True
+        )
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
 
-    @contextmanager
-    def _deleting(self, sha256: str) -> Iterator[None]:
-        try:
-            yield
-        finally:
-            for notify in self.on_deleted:
-                notify(sha256)
+    async def discard_uploads(self, owner: str) -> None:
+        """Delete the unfinished uploads of an owner."""
+        for name in self._uploads.of_owner(owner, self.project):
+            if not self._locks.get(name, asyncio.Lock()).locked():
+                await in_thread(self._uploads.discard, name)
 
     async def collect_uploads(self, before_utc_ms: int) -> int:
         """Delete uploads that received no data since the given time. Return their number."""
@@ -263,31 +309,18 @@ class BlobStore:
             count += await in_thread(self.bucket.collect_scratch, before_utc_ms)
         return count
 
-    async def touch(self, sha256: str, before_utc_ms: int) -> None:
-        """Reset a blob's age if it was last modified before the given time."""
-        async with self.lock(sha256):
-            await in_thread(self._touch_if_older, sha256, before_utc_ms)
+    async def list_all(self) -> AsyncIterator[tuple[str, list[str]]]:
+        """Yield a project and some of its digests, until all blobs are listed."""
+        pages = self._root.list_all()
+        while page := await in_thread(lambda: next(pages, None)):
+            yield page
 
-    async def is_older_than(self, sha256: str, before_utc_ms: int) -> bool:
-        """Return whether a blob exists and was last modified before the given time."""
-        return await in_thread(_is_older_than, self._root, sha256, before_utc_ms)
-
-    async def list_older_than(self, before_utc_ms: int) -> AsyncIterator[str]:
-        """Yield the digests of all blobs last modified before the given time."""
-        for prefix in PREFIXES:
-            for sha256 in await in_thread(self._root.list_older_than, prefix, before_utc_ms):
-                yield sha256
-
-    async def _received(self, sha256: str, owner: str, project: str) -> int:
-        name = self._uploads.name(sha256, owner, project)
+    async def _received(self, sha256: str, owner: str) -> int:
+        name = self._uploads.name(sha256, owner, self.project)
         return await in_thread(self._uploads.offset, name) or 0
 
-    def _touch_if_older(self, sha256: str, before_utc_ms: int) -> None:
-        if _is_older_than(self._root, sha256, before_utc_ms):
-            self._root.touch(sha256)
-
-    def _resume(self, name: str, sha256: str, size: int, project: str, *, prove: bool) -> int:
-        stored_size = None if prove else _verified_size(self._root, sha256)
+    def _resume(self, name: str, sha256: str, size: int, *, prove: bool) -> int:
+        stored_size = None if prove else self._root.size(sha256)
         if stored_size is not None:
             if stored_size != size:
                 raise invalid(
@@ -299,18 +332,18 @@ class BlobStore:
         if offset is not None and offset <= size:
             return offset
         if offset is None:
-            self._check_quota(name, size, project)
+            self._check_quota(name, size)
         self._uploads.create(name)
         return 0
 
-    def _check_quota(self, name: str, size: int, project: str) -> None:
+    def _check_quota(self, name: str, size: int) -> None:
         limits = self.limits
         free = limits.max_uploads - self._uploads.count()
         if free <= 0:
             raise _quota_error(f"There are {limits.max_uploads} unfinished uploads.")
         count, n_bytes = self._uploads.other_usage(name)
         # A project gets no more than remain free, so that a few projects cannot take them all.
-        if count >= limits.max_owner_uploads or (project and count >= free):
+        if count >= limits.max_owner_uploads or (self.project and count >= free):
             raise _quota_error(f"You have {count} unfinished or failed uploads; that is the limit.")
         if n_bytes + size > limits.max_owner_bytes:
             raise _quota_error(
@@ -369,7 +402,7 @@ class Upload:
         self._on_bytes("in", len(data))
         return self.offset
 
-    async def finish(self, on_published: Callable[[], Awaitable[None]] | None = None) -> None:
+    async def finish(self, record: Record | None = None) -> None:
         """Verify the digest and publish the blob. Idempotent.
 
         Verification blocks only the same owner's uploads of this blob. `BlobStore.lock` is held
@@ -377,25 +410,25 @@ class Upload:
         large blob to S3 can outlast any timeout, and a retry must not start it again.
 
         Args:
-            on_published: Awaited after publishing, while the lock is still held.
+            record: Gives the blob a reference, after it is verified and before it appears.
 
         Raises:
             IntertieError: OFFSET_MISMATCH if data is missing. DIGEST_MISMATCH if the content is
                 wrong; the upload is then discarded.
         """
-        await _uninterrupted(self._finish(on_published))
+        await uninterrupted(self._finish(record))
 
-    async def _finish(self, on_published: Callable[[], Awaitable[None]] | None) -> None:
+    async def _finish(self, record: Record | None) -> None:
         async with self._lock:  # the file must not change between verifying and publishing
             await in_thread(self._check)
             async with self._blob_lock:
+                if record is not None:
+                    await record(self.sha256, self.size)
                 await in_thread(self._publish)
-                if on_published is not None:
-                    await on_published()
 
     def _check(self) -> None:
         self._is_checked = False
-        if not self._prove and _verified_size(self._root, self.sha256) is not None:
+        if not self._prove and self._root.size(self.sha256) is not None:
             return
         received = self._uploads.offset(self._name) or 0
         if received != self.size:
@@ -412,7 +445,7 @@ class Upload:
         self._prove, self._is_checked = False, True
 
     def _publish(self) -> None:
-        if _verified_size(self._root, self.sha256) is not None:
+        if self._root.size(self.sha256) is not None:
             self._uploads.discard(self._name)
             return
         if not self._is_checked:  # the blob existed a moment ago, but was deleted
@@ -422,7 +455,15 @@ class Upload:
         self._uploads.untrack(self._name)
 
 
-async def _uninterrupted(work: Coroutine[None, None, T]) -> T:
+def blobs_of_tree(sha256: str, manifest: bytes) -> dict[str, int]:
+    """Return the sizes of a manifest and its blobs. Raises DIGEST_MISMATCH or INVALID_FIELD."""
+    if hashlib.sha256(manifest).hexdigest() != sha256:
+        raise error(Reason.DIGEST_MISMATCH, f"The manifest {sha256} does not match its digest.")
+    return {**decode_manifest(manifest).blobs, sha256: len(manifest)}
+
+
+async def uninterrupted(work: Coroutine[None, None, T]) -> T:
+    """Await work that goes on if the caller is cancelled."""
     task = asyncio.create_task(work)
     _finishing.add(task)
     task.add_done_callback(_on_finished)
@@ -446,26 +487,14 @@ def _open_bucket(url: str, staging: Path | None) -> tuple["BucketRoot | None", P
     return BucketRoot(url), staging
 
 
-def _size(root: BlobRoot, sha256: str) -> int | None:
-    return stat[0] if (stat := root.stat(sha256)) else None
-
-
-def _verified_size(root: BlobRoot, sha256: str) -> int | None:
-    """Return the size of a blob that an upload need not replace."""
-    size = _size(root, sha256)
-    return None if size is None or root.written_for(sha256) else size
-
-
 def _delete_if_damaged(root: BlobRoot, sha256: str) -> bool:
     digest = hashlib.sha256()
     with closing(root.open(sha256)) as file:
         while data := file.read(1 << 20):
             digest.update(data)
-    return digest.hexdigest() != sha256 and root.delete(sha256)
-
-
-def _is_older_than(root: BlobRoot, sha256: str, before_utc_ms: int) -> bool:
-    return (stat := root.stat(sha256)) is not None and stat[1] < before_utc_ms
+    if is_damaged := digest.hexdigest() != sha256:
+        root.delete(sha256)
+    return is_damaged
 
 
 async def in_thread(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:

@@ -9,8 +9,10 @@ Data is hashed and synced while it arrives, so the end of an upload takes no lon
 blob. Only an upload that was begun before a restart is read again.
 """
 
+import errno
 import hashlib
 import os
+import shutil
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +20,20 @@ from pathlib import Path
 from intertie.errors import IntertieError, Reason, error
 from serverlib.store.durable import write_all
 
+UNLIMITED = 1 << 62
 _SYNC_BYTES = 64 << 20
+
+
+def usable_space(directory: Path) -> tuple[int, int]:
+    """Return the size and the free bytes of a file system, without the reserve of the database.
+
+    The database is usually on the same disk, and must be able to record that blobs are deleted.
+    """
+    usage = shutil.disk_usage(directory)
+    if not usage.total:  # Some mounts report no size.
+        return UNLIMITED, UNLIMITED
+    reserve = min(max(usage.total // 20, 48 << 20), usage.total // 2, 1 << 30)
+    return usage.total - reserve, usage.free - reserve
 
 
 class _RunningHash:
@@ -50,6 +65,13 @@ class UploadDirectory:
         """Return the file name for an owner's upload of a blob."""
         parties = (owner, f"projects/{project}") if project else (owner,)
         return ".".join([sha256, *(hashlib.sha256(p.encode()).hexdigest()[:16] for p in parties)])
+
+    def of_owner(self, owner: str, project: str) -> list[str]:
+        """Return the names of an owner's uploads."""
+        suffix = self.name("", owner, project)
+        return [
+            name for name in list(self._sizes.get(_owner_in(suffix), ())) if name.endswith(suffix)
+        ]
 
     def other_usage(self, name: str) -> tuple[int, int]:
         """Return the number and total bytes of the other uploads under the same limits."""
@@ -94,6 +116,8 @@ class UploadDirectory:
                 end = os.fstat(fd).st_size
                 if end != offset:
                     raise offset_mismatch(offset, end, f"Continue at offset {end}.")
+                if usable_space(self._directory)[1] < len(data):
+                    raise OSError(errno.ENOSPC, "Only the reserve of the database is free")
                 try:
                     write_all(fd, data)
                     if (end + len(data)) // _SYNC_BYTES > end // _SYNC_BYTES:

@@ -75,6 +75,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "BlobService/UploadBlob": _PROJECT,
     _FEDERATION + "BlobService/StatBlobs": _PROJECT | _SCHEDULER,
     _FEDERATION + "BlobService/ReadBlob": _PROJECT | _SCHEDULER,
+    _FEDERATION + "BlobService/ReserveSpace": frozenset({Role.NODE}),
     _FEDERATION + "StatusService/GetStatus": _PEOPLE | _OPERATOR,
     _FEDERATION + "SnapshotService/ReadSnapshot": _PEOPLE,
     _FEDERATION + "RegionService/GetRegion": _PEOPLE | _OPERATOR | _SCHEDULER,

@@ -64,6 +64,10 @@ class ChainedStore:
         """See `Store.get`."""
         return await self.inner.get(shard, kind, key)
 
+    async def get_many(self, shard: int, kind: str, keys: Sequence[str]) -> Mapping[str, bytes]:
+        """See `Store.get_many`."""
+        return await self.inner.get_many(shard, kind, keys)
+
     def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """See `Store.scan`."""
         return self.inner.scan(shard, kind)

@@ -99,6 +99,11 @@ class MemoryStore:
         row = self._open().rows.get((shard, kind), {}).get(key)
         return None if row is None else row.body
 
+    async def get_many(self, shard: int, kind: str, keys: Sequence[str]) -> Mapping[str, bytes]:
+        """See `Store.get_many`."""
+        bodies = {key: await self.get(shard, kind, key) for key in keys}
+        return {key: body for key, body in bodies.items() if body is not None}
+
     async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """See `Store.scan`."""
         for _, row in sorted(self._open().rows.get((shard, kind), {}).items()):

@@ -12,6 +12,8 @@ from intertie.identity.files import file_error, make_private_directory, write_pr
 from serverlib.store.durable import sync_directory
 
 OWNER_FILE = "intertie-owner"
+LAST_ROOT = "blob-root"
+"""A file in the state directory that names the blob root. Like the blobs, it is not in backups."""
 
 
 def claim_directory(setting: str, directory: Path, owner: str, names: Iterable[str]) -> None:
@@ -30,6 +32,22 @@ def claim_directory(setting: str, directory: Path, owner: str, names: Iterable[s
             sync_directory(directory)
     except OSError as exc:
         raise file_error(directory, f"is unusable: {exc.strerror}", f"Check {setting}.") from exc
+
+
+def check_mounted(root: Path, owner: str, state_dir: Path) -> None:
+    """Raise CONFIG_INVALID if the blob root of the last start has lost its mark. Blocks."""
+    last = state_dir / LAST_ROOT
+    if last.exists() and Path(last.read_text()) == root and not read_owner(root):
+        message = f"blobs: {root} no longer has the data of the {owner}."
+        remedy = f"Mount its disk. If the data is lost, delete {last} to start without it."
+        raise error(Reason.CONFIG_INVALID, message, remedy=remedy)
+
+
+def remember_root(url: str, state_dir: Path) -> None:
+    """Record the blob root for `check_mounted`. Blocks."""
+    last = state_dir / LAST_ROOT
+    if not last.exists() or last.read_text() != url:
+        write_private(last, url.encode())
 
 
 def read_owner(directory: Path) -> str:

@@ -70,9 +70,7 @@ async def federation(
     for name in ("west", "east", "abroad"):
         cluster.changes[name] = dict(cluster.changes["region"])
     if east_space:
-        cluster.change(
-            "east", "retention", max_copy_bytes=east_space, max_project_copy_bytes=east_space
-        )
+        cluster.change("east", "retention", max_copy_bytes=east_space)
     separate_regions(cluster)
     try:
         await asyncio.to_thread(cluster.up, plan=read_plan(plan))
@@ -220,7 +218,7 @@ async def test_full_holder_keeps_its_copy_and_a_forced_departure_is_reported(
         assert sum(path.stat().st_size == 2_000_000 for path in stored) <= 2
 
         grow.touch()
-        await wait_for_event(cluster, task, "it is full")
+        await wait_for_event(cluster, task, "store is full")
         leave = ("region", "drain", "west", "--leave", "--reason", "end of the lease")
         await cli(cluster, *leave, "--no-wait")
         await user.wait_until(task, lambda t: t.state is TaskState.PENDING, "the eviction")

@@ -364,22 +364,16 @@ class Thief:
     def blobs(self) -> Any:
         return self._connection._stub(BlobServiceStub)
 
-    async def can_read(self, sha256: str) -> bool:
-        with suppress(grpc.aio.AioRpcError):
-            return bool(
-                [c async for c in self.blobs.ReadBlob(blob_pb.ReadBlobRequest(sha256=sha256))]
-            )
-        return False
 
-
-async def test_identity_of_a_pilot_reads_only_its_own_blobs_and_ends_with_it(site: Site) -> None:
+async def test_identity_of_a_pilot_reaches_no_blobs_without_a_run_and_ends_with_it(
+    site: Site,
+) -> None:
     owner, other, data = Thief(), Thief(), b"the data of one project"
     sha256 = hashlib.sha256(data).hexdigest()
     await owner.attach(site, "pilot-owner")
     await other.attach(site, "pilot-other")
-    chunk = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=len(data), data=data)
-    await owner.blobs.UploadBlob(iter([chunk]))
-    assert (await owner.can_read(sha256), await other.can_read(sha256)) == (True, False)
+    with pytest.raises(grpc.aio.AioRpcError, match="no such run"):
+        await owner.blobs.StatBlobs(blob_pb.StatBlobsRequest(sha256=[sha256]))
     await other.renewal.renew()
 
     for thief in (owner, other):
@@ -387,7 +381,10 @@ async def test_identity_of_a_pilot_reads_only_its_own_blobs_and_ends_with_it(sit
     await site.pilots(0)
 
     async def is_refused() -> bool:
-        return not await owner.can_read(sha256)
+        with suppress(IntertieError):
+            await owner.renewal.renew()
+            return False
+        return True
 
     await eventually(is_refused, what="the commit of the pilot's end")
     with pytest.raises(IntertieError, match="has left"):

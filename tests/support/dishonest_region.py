@@ -112,7 +112,7 @@ class DishonestRegion(FakeRegion):
 
     def output(self, path: str, data: bytes, **lies: Any) -> StoredFile:
         """Serve `data` under `path`, and return an entry in which `lies` replace the truth."""
-        self.served[path] = data
+        self.served[path] = self.served[digest(data)] = data
         return changed(StoredFile(path=path, sha256=digest(data), size=len(data)), **lies)
 
     def bundle(self, entries: Sequence[FileRef], content: bytes = b"") -> StoredFile:
@@ -158,7 +158,7 @@ class DishonestRegion(FakeRegion):
         return start, chunk, start + len(chunk) >= len(data)
 
     def _chunk(self, request: ReadBytes) -> ByteChunk:
-        name = request.path or request.checkpoint_blob or request.stream
+        name = request.path or request.checkpoint_blob or request.result_blob or request.stream
         start, data, final = self.read(name, request.offset)
         return ByteChunk(
             id=request.id, data=data, offset=start, next_offset=start + len(data), final=final

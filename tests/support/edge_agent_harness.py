@@ -253,7 +253,7 @@ async def use_store(site: Site, url: str, staging: Path) -> Counter[str]:
     await site.region.down()
     site.region.blobs = store
     if store.bucket is not None:
-        site.region.direct = DirectTransfers(store, store.bucket, lambda _, project: bool(project))
+        site.region.direct = DirectTransfers(store.bucket)
     await site.region.up()
     await site.region.attached("n1")
     return traffic

@@ -104,6 +104,10 @@ class FaultyStore:
         """See `Store.get`."""
         return await self._reachable_store().get(shard, kind, key)
 
+    async def get_many(self, shard: int, kind: str, keys: Sequence[str]) -> Mapping[str, bytes]:
+        """See `Store.get_many`."""
+        return await self._reachable_store().get_many(shard, kind, keys)
+
     async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """See `Store.scan`."""
         async for row in self._reachable_store().scan(shard, kind):

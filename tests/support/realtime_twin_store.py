@@ -85,6 +85,11 @@ class RealTimeStore:
         row = self._open().get(kind, _key(shard, key))
         return row.body if isinstance(row, Row) else None
 
+    async def get_many(self, shard: int, kind: str, keys: Sequence[str]) -> Mapping[str, bytes]:
+        """See `Store.get_many`."""
+        bodies = {key: await self.get(shard, kind, key) for key in keys}
+        return {key: body for key, body in bodies.items() if body is not None}
+
     async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """See `Store.scan`."""
         for row in self._rows(kind):

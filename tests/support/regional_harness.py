@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from intertie.api.federation.v1.blob_service_pb2 import BlobScope
+from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.base.clock import SystemClock
 from intertie.billing.metering.log.note import NoteKey
@@ -24,6 +26,7 @@ from serverlib.rpc.channels import monitored_channels
 from serverlib.rpc.server import Server
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry.registry import Metrics
+from tests.support.blob_table import RunBlobs
 from tests.support.fakes.agent import FakeAgent
 from tests.support.fakes.federation import FakeFederation
 from tests.support.fakes.witness import FakeWitness
@@ -146,6 +149,11 @@ class RegionHarness:
         )
         self.channels.append(channels)
         return channels
+
+    def blobs(self, task: str, run: int = 1, identity: str = "eu:node/n1") -> RunBlobs:
+        """Return the calls with which a node transfers the blobs of a run."""
+        channel = self.identity_channels(identity).get(self.address, self.server_name)
+        return RunBlobs(BlobServiceStub(channel), BlobScope(task=task, run=run))
 
     def pool(self, identity: str = "eu:operator/o1") -> PoolServiceStub:
         """Return a PoolService stub for an identity."""

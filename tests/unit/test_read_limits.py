@@ -38,7 +38,9 @@ async def test_in_a_region(monkeypatch: pytest.MonkeyPatch) -> None:
         await release.wait()
         return []
 
-    reader = run_reader.RunReader(Mock(list_rows=list_rows), Mock(), Mock(), Mock(), Mock())
+    reader = run_reader.RunReader(
+        Mock(list_rows=list_rows), Mock(references=Mock(get=list_rows)), Mock(), Mock()
+    )
 
     async def read(task: str) -> str:
         request = ReadBytes(

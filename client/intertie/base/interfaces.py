@@ -180,6 +180,10 @@ class Store(Protocol):
         """Return the committed body of a row, or None."""
         ...
 
+    async def get_many(self, shard: int, kind: str, keys: Sequence[str]) -> Mapping[str, bytes]:
+        """Return the committed bodies of those of up to 512 rows that exist, by key."""
+        ...
+
     def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """Yield all rows of one kind in a shard, in key order.
 

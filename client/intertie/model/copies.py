@@ -31,6 +31,7 @@ class CopyRequest(Value, frozen=True, kw_only=True):
     proof_for: str = ""
     proof_only: bool = False
     check_only: bool = False
+    is_continued: bool = False
 
 
 class ReleaseCopy(Value, frozen=True, kw_only=True):

@@ -481,6 +481,8 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     checkpoint_blob: str = ""
     """Digest of a blob of the run's checkpoint. With `limit` 0, only extend its retention."""
     for_copy: bool = False
+    result_blob: str = ""
+    reader_region: str = ""
 
 
 class DeleteData(Value, frozen=True, kw_only=True):

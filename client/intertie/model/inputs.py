@@ -108,6 +108,12 @@ def _file(item: DataItem) -> FileRef:
     return FileRef(path=path_of(item), sha256=digest_of(item), size=item.size, mode=mode)
 
 
+def uploaded_trees(spec: TaskSpec) -> set[str]:
+    """Return those of `uploaded_digests` that name the manifest of a tree."""
+    del spec
+    return set()
+
+
 def uploaded_digests(spec: TaskSpec) -> set[str]:
     """Return the digests of the uploaded blobs that a spec references."""
     digests = {ref.sha256 for ref in spec.run.files if ref.is_file}

@@ -288,3 +288,14 @@ def merge_outputs(outputs: Sequence[E]) -> dict[str, E]:
             directories.setdefault(parent, output)
             tree.pop(parent, None)  # it is no longer an empty directory
     return tree
+
+
+def stored_roots(files: Iterable[StoredFile]) -> tuple[tuple[str, ...], dict[str, int]]:
+    """Return the manifests of some logs and outputs, and the sizes of their single blobs."""
+    trees, sizes = set(), {}
+    for file in files:
+        if file.chunk_list:
+            trees.add(file.chunk_list)
+        elif file.sha256:
+            sizes[file.sha256] = file.size
+    return tuple(sorted(trees)), sizes

@@ -40,7 +40,7 @@ from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
-from intertie.model.outputs import runs_with_outputs
+from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.pool import Summary
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, Run, Task
@@ -400,7 +400,8 @@ class CopyController:
             asked = changed(run, asked_to_copy=(*run.asked_to_copy, holder))
             runs = tuple(asked if each.n == run.n else each for each in task.runs)
             self._save(task, changed(task, runs=runs))
-        self.transfers.start(task.id, holder, request)
+        is_continued = run.n in continued_runs(task.runs)
+        self.transfers.start(task.id, holder, changed(request, is_continued=is_continued))
 
     def _check_reachable(self, task: Task) -> None:
         """Make the readers of a producer wait while no connected region has its outputs."""

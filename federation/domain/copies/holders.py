@@ -162,7 +162,7 @@ class CopyHolders:
             offered = format_size(max(map(self._space, permitted)))
             return (
                 f"{subject} stay only in {source}: a copy needs {needed}, and no region offers a "
-                f"project more than {offered} (`retention.max_project_copy_bytes`)."
+                f"project more than {offered} (`retention.max_copy_bytes`)."
             )
         if not regions:
             return f"{subject} stay only in {source}: {NO_HOLDER}."

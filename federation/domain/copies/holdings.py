@@ -118,6 +118,19 @@ def untried_holders(task: Task) -> list[str]:
     return [region for region in current if region not in tried]
 
 
+def is_superseded(task: Task, n: int, manifest: str) -> bool:
+    """Return whether a task has continued from the last snapshot of run `n`, and saved again.
+
+    It has not if it started from the beginning, or from an older copy while that region was lost.
+    """
+    ref = task.checkpoint
+    following = next((run for run in task.runs if run.n > n and run.started_ms), None)
+    if ref is None or ref.token.epoch.n <= n or following is None or not following.resumed_step:
+        return False
+    reported = {run.checkpoint.manifest for run in task.runs if run.checkpoint is not None}
+    return manifest in reported or all(run.n != n for run in task.runs)
+
+
 def copy_at(task: Task, region: str) -> CheckpointCopy | None:
     """Return the task's record of a region's copy, complete or not."""
     return next((copy for copy in task.copies if copy.region == region), None)

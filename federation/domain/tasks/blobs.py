@@ -1,51 +1,23 @@
-"""Track which projects own a blob and which regions need it. Access control is based on both.
+"""Track which regions need an uploaded file or tree.
 
 A digest is not a secret, so knowing it grants no access. A project may read or reference a blob
 after it has uploaded the bytes. A region may read it while one of its live tasks needs it.
-Ownership is stored as one row per digest and project, and is not kept in memory.
 """
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from federation.domain.effects import EffectBuffer
-from federation.domain.events import PurgeBlob, RetainBlob
-from federation.domain.tasks.billing.quotas import QuotaTracker
 from federation.domain.tasks.lifecycle import spec_of
-from intertie.base.values import Value
 from intertie.model.inputs import (
     class_of,
     item_blobs,
     items_of,
     uploaded_digests,
 )
-from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
-from serverlib.runtime.effects import Erase, Write
 
-BLOB = "blob"
-"""Row kind of owners. The key is `digest/project`, the scope the digest, the order the project."""
 MAX_ENDED_PAYLOADS = 100_000
-
-
-class BlobOwner(Value, frozen=True, kw_only=True):
-    """A project that uploaded a blob. `used_ms` is its last upload or use (UTC)."""
-
-    sha256: str
-    project: str
-    size: int
-    used_ms: int
-
-
-def blob_shard(sha256: str) -> int:
-    """Return the shard of a blob's owner rows."""
-    return int(sha256[:4], 16) % SHARDS
-
-
-def blob_key(sha256: str, project: str) -> str:
-    """Return the key of an owner row."""
-    return f"{sha256}/{project}"
 
 
 def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
@@ -80,7 +52,7 @@ class BlobUsage:
         self.classified: dict[str, set[str]] = {}
         self._ended_payloads: dict[str, int] = {}
 
-    def __contains__(self, sha256: str) -> bool:
+    def __contains__(self, sha256: object) -> bool:
         """Return whether any live task needs the blob."""
         return sha256 in self._counts
 
@@ -148,38 +120,3 @@ class BlobUsage:
         del regions[region]
         if not regions:
             del self._counts[sha256]
-
-
-class BlobOwners:
-    """Writes and deletes the rows that record which projects have uploaded a blob."""
-
-    def __init__(self, effects: EffectBuffer, usage: BlobUsage, quotas: QuotaTracker) -> None:
-        self._quotas = quotas
-        self._effects = effects
-        self._usage = usage
-
-    def retain(self, event: RetainBlob) -> None:
-        """Write an owner row with the current time."""
-        owner = self._new_owner(event.sha256, event.project, event.size)
-        self._write(owner)
-        if event.is_new:
-            self._quotas.count_blob(event.project, event.size, 1)
-        self._effects.reply(event.correlation_id, owner)
-
-    def purge(self, event: PurgeBlob) -> None:
-        """Delete owner rows, unless a live task needs the blob."""
-        is_unused = event.sha256 not in self._usage
-        if is_unused:
-            for project in event.projects:
-                key = blob_key(event.sha256, project)
-                self._effects.emit(Erase(blob_shard(event.sha256), BLOB, key))
-                self._quotas.count_blob(project, event.size, -1)
-        self._effects.reply(event.correlation_id, is_unused)
-
-    def _new_owner(self, sha256: str, project: str, size: int) -> BlobOwner:
-        now_ms = self._effects.now.utc_ms
-        return BlobOwner(sha256=sha256, project=project, size=size, used_ms=now_ms)
-
-    def _write(self, owner: BlobOwner) -> None:
-        shard, key = blob_shard(owner.sha256), blob_key(owner.sha256, owner.project)
-        self._effects.emit(Write(shard, BLOB, key, owner, owner.sha256, owner.project))

@@ -68,7 +68,7 @@ class CheckpointWaits:
         """The IDs of the queued tasks that have a checkpoint, by the region that has it."""
         self._waiting: dict[str, CheckpointWait] = {}
         self._unreported: dict[str, None] = {}
-        self._needed: Counter[tuple[str, int]] = Counter()
+        self._needed: Counter[tuple[str, int | str]] = Counter()
         self.use_copy: Callable[[Task], bool] = lambda _: False
         """Makes a task use a copy of its checkpoint, and returns whether there is one."""
         self.deadline: int | None = None
@@ -83,9 +83,9 @@ class CheckpointWaits:
         for run in _needed_runs(after):
             self._needed[run] += 1
 
-    def is_needed(self, task: str, run: int) -> bool:
-        """Return whether a live task may resume from a run's checkpoint. `task` is a full name."""
-        return (task, run) in self._needed
+    def is_needed(self, task: str, run_or_manifest: int | str) -> bool:
+        """Return whether a live task may resume from a run or snapshot. `task` is a full name."""
+        return (task, run_or_manifest) in self._needed
 
     # --- the queue -------------------------------------------------------------------------------
 
@@ -286,12 +286,13 @@ def explain_restart(task: Task, why: str) -> str:
     return text
 
 
-def _needed_runs(task: Task | None) -> set[tuple[str, int]]:
+def _needed_runs(task: Task | None) -> set[tuple[str, int | str]]:
     """Return the runs that wrote a live task's checkpoint and its copies, which may be older."""
     if task is None or task.is_final or task.checkpoint is None:
         return set()
     copies = (copy.origin for copy in task.copies if copy.checkpoint and not copy.is_abandoned)
-    return {(each.task, each.run) for each in (task.checkpoint_origin, *copies) if each is not None}
+    origins = filter(None, (task.checkpoint_origin, *copies))
+    return {(each.task, part) for each in origins for part in (each.run, task.checkpoint.manifest)}
 
 
 def _holder(task: Task) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
-from federation.domain.copies.holdings import holdings_of
+from federation.domain.copies.holdings import holdings_of, is_superseded
 from federation.domain.tasks.resume import check_residency, matching_variant
 from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
@@ -12,10 +12,11 @@ from federation.server.task.lists import run_of
 from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import changed
-from intertie.errors import Reason, error, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
+from intertie.model.outputs import continued_runs
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
@@ -58,6 +59,7 @@ class CheckpointReader:
             limit=CHUNK,
             relay=self._egress.relays()[-1].path,
             reader=self._egress.reader(identity),
+            reader_region=identity.region or "",
         )
         async with aclosing(read_to_end(self._relay, region, read)) as chunks:
             async for chunk in chunks:
@@ -76,8 +78,32 @@ class CheckpointReader:
                 return origin.region
         return run_of(task, request.run).region
 
+    async def status(self, stored: pb.StoredRun) -> pb.StoredRunStatus:
+        """Tell the calling region whether it must still keep the data of a run."""
+        name, core = TaskName.parse(stored.task, "runs.task"), self._tasks.core
+        may_resume = core.checkpoints.is_needed(stored.task, stored.run)
+        status = pb.StoredRunStatus(
+            is_needed=may_resume or core.copies.inputs.is_read(name.id),
+            is_snapshot_needed=core.checkpoints.is_needed(stored.task, stored.manifest),
+        )
+        try:
+            task = await self._tasks.get(name)
+        except IntertieError as exc:
+            if exc.reason is not Reason.NOT_FOUND:
+                raise
+            return status
+        status.is_live = not task.is_final
+        status.is_superseded = not may_resume and is_superseded(task, stored.run, stored.manifest)
+        status.is_continued = stored.run in continued_runs(task.runs)
+        if (origin := task.checkpoint_origin) is not None and origin.region != caller().region:
+            holders = core.copies.holders
+            status.is_elsewhere = holders.is_connected(origin.region) and holders.is_safe(
+                origin.region
+            )
+        return status
+
     async def retain(self, task: Task) -> None:
-        """Restart the retention period of a task's checkpoint.
+        """Give a task's current snapshot its own reference, which newer ones do not replace.
 
         Raises:
             IntertieError: NOT_FOUND if there is none or it has expired; REGION_UNREACHABLE.

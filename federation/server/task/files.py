@@ -201,11 +201,19 @@ class _RelayedOutputs:
             _check_residency(self.egress, self.task, found)  # The bundle's list may be cached.
         return found.outputs
 
-    async def read(
+    def read(
         self, run: int, rank: int, path: str, offset: int, size: int = 0
     ) -> AsyncGenerator[bytes, None]:
+        return self._read(run, size, path=path, rank=rank, offset=offset)
+
+    def read_blob(
+        self, run: int, sha256: str, offset: int, size: int = 0
+    ) -> AsyncGenerator[bytes, None]:
+        return self._read(run, size, result_blob=sha256, offset=offset)
+
+    async def _read(self, run: int, size: int, **fields: object) -> AsyncGenerator[bytes, None]:
         found = self.tasks.readable(run_of(self.task, run))
-        request = changed(self._request(found), path=path, rank=rank, offset=offset)
+        request = changed(self._request(found), **fields)
         if 0 < size <= CHUNK:  # A stream would read ahead into the bundle's other files.
             chunk = await self.relay.read(found.stored_at, changed(request, limit=size))
             yield chunk.data

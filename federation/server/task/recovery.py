@@ -10,7 +10,6 @@ from weakref import WeakValueDictionary
 from federation.domain.events import FenceRun, RetryTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS, scope_of
-from federation.domain.tasks.blobs import digests_of
 from federation.domain.tasks.purge import created_ms_of
 from federation.server.ownership import (
     Ownership,
@@ -188,9 +187,7 @@ class ManualRecovery:
         task = await self._tasks.get(name)
         if task.state is not TaskState.FAILED or task.spec is None:
             return None
-        if not task.spec.payload and await self._uploads.missing(
-            task.project, digests_of(task.spec)
-        ):
+        if not task.spec.payload and await self._uploads.missing(task.project, [task.spec]):
             raise error(
                 Reason.NOT_FOUND,
                 f"The uploaded files of {name} have expired.",

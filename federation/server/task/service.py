@@ -58,6 +58,7 @@ MAX_WHAT_IF_REGIONS = 1_000
 """Maximum number of regions in one what-if request."""
 MAX_WHAT_IF_POLICY_BYTES = 32 << 10
 """For a project. The core compiles the policy in one step."""
+MAX_CHECKED_RUNS = 1_000
 _COMPRESSED_BYTES = range(8 << 10, 512 << 10)
 """A new TCP connection sends only 14 KB in its first round trip. Compressing a larger list than
 this would block the event loop.
@@ -177,14 +178,10 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def CheckCheckpoints(
         self, request: pb.CheckCheckpointsRequest, context: Context
     ) -> pb.CheckCheckpointsResponse:
-        core = self._tasks.core
-        needed = [
-            each
-            for each in request.runs
-            if core.checkpoints.is_needed(each.task, each.run)
-            or core.copies.inputs.is_read(each.task.rpartition("/")[2])
-        ]
-        return pb.CheckCheckpointsResponse(needed=needed)
+        if len(request.runs) > MAX_CHECKED_RUNS:
+            raise invalid("runs", f"has more than {MAX_CHECKED_RUNS} entries")
+        statuses = [await self._checkpoints.status(each) for each in request.runs]
+        return pb.CheckCheckpointsResponse(statuses=statuses)
 
     async def GetTask(self, request: pb.GetTaskRequest, context: Context) -> task_pb2.Task:
         task = await self._tasks.get(TaskName.parse(request.name))

@@ -6,7 +6,7 @@ reach the core together and share a commit, but each has its own result.
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol
 from weakref import WeakValueDictionary
@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 from federation.domain.events import CancelTask, CreateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
-from federation.domain.tasks.blobs import blobs_of, digests_of
+from federation.domain.tasks.blobs import blobs_of
 from federation.domain.tasks.descendants import child_spec, is_visible, task_of_run
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.provenance import untrusted_writer_error
@@ -72,8 +72,8 @@ CoreRequest = tuple[EventFactory, RequestKey]
 class Uploads(Protocol):
     """The blobs that projects have uploaded. See `federation.server.blob_access`."""
 
-    async def missing(self, project: str, digests: Iterable[str]) -> frozenset[str]:
-        """Return the digests that a project has not uploaded."""
+    async def missing(self, project: str, specs: Collection[TaskSpec]) -> set[str]:
+        """Return the digests in specs that a project has not uploaded."""
         ...
 
 
@@ -290,12 +290,8 @@ class Submissions:
 
         Repeated requests are exempt, because they return the task that already exists.
         """
-        named: set[str] = set()
-        for spec in specs:
-            if isinstance(spec, TaskSpec) and spec.payload is None:
-                named |= digests_of(spec)
-        named.difference_update(pending)
-        missing = await self._uploads.missing(project, named) if named else frozenset[str]()
+        public = [spec for spec in specs if isinstance(spec, TaskSpec) and spec.payload is None]
+        missing = (await self._uploads.missing(project, public)).difference(pending)
         if not missing:
             return specs
         names = [(REQUESTS, f"{project}/{id_}") for id_ in request_ids if REQUEST_ID.fullmatch(id_)]

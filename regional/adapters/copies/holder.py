@@ -5,19 +5,19 @@ previous copy as it was. The federation repeats a request after an outage, and i
 """
 
 import asyncio
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from hashlib import sha256
-from typing import Any
 
 import msgspec
 
-from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.background import cancel_and_wait
+from intertie.base.codec import encode_body
 from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason
 from intertie.model.copies import (
     CHECKPOINT_COPY,
     COPY_MISSING,
@@ -28,21 +28,26 @@ from intertie.model.copies import (
 )
 from intertie.model.gateway import Scope
 from intertie.model.names import project_of
-from intertie.model.task import Snapshot, StoredFile
-from intertie.transport.gateways import Gateways, Read, Target
+from intertie.model.outputs import stored_roots
+from intertie.model.task import Snapshot
+from intertie.transport.gateways import Target
 from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.copies.rows import (
     StoredCopy,
-    blobs_of_copy,
     constraints_of_copy,
-    copy_key,
-    sizes_of,
+    copied_files,
+    copy_name,
+    copy_of,
 )
-from regional.adapters.copies.space import CopySpace
 from regional.adapters.egress import RegionEgress
-from regional.adapters.fetcher import fetch_blob, peer_blob
-from regional.adapters.snapshot_transfer import CopyBlob, SnapshotTransfer, TransferProgress
-from serverlib.blobs.store import BlobStore
+from regional.adapters.peers import Peers
+from regional.adapters.pull import Puller, PullSource, TransferProgress
+from regional.adapters.task_data import (
+    TaskData,
+    id_of,
+    task_of,
+)
+from serverlib.blobs.references import Reference, StorageClass
 
 REPORT_S = 2.0
 _STAT_BATCH = 200
@@ -65,38 +70,45 @@ class CopyHolder:
     """Serves CopyRequest and ReleaseCopy.
 
     Args:
-        space: Stores the copies.
-        blobs: The region's blob store.
-        transfer: Fetches the blobs that the project does not have here.
-        gateways: Reads from other regions.
+        data: The references of tasks.
+        puller: Fetches the blobs that the task does not have here.
+        peers: Reads from other regions.
         egress: Checks residency.
         proofs: Computes the proofs of handovers.
     """
 
     def __init__(
         self,
-        space: CopySpace,
-        blobs: BlobStore,
-        transfer: SnapshotTransfer,
-        gateways: Gateways,
+        data: TaskData,
+        puller: Puller,
+        peers: Peers,
         egress: RegionEgress,
         proofs: CopyProofs,
     ) -> None:
-        self.space = space
-        self._blobs = blobs
-        self._transfer = transfer
-        self._gateways = gateways
+        self._data = data
+        self._references = data.references
+        self._puller = puller
+        self._peers = peers
         self._egress = egress
         self._proofs = proofs
         self._running: dict[str, asyncio.Task[CopyStatus]] = {}
+
+    async def load(self) -> None:
+        """Find the copies that have the snapshot of another task."""
+        async for page in self._references.of_class(StorageClass.COPY):
+            for reference in page:
+                self._index(reference, copy_of(reference))
+        self._references.on_dropped.append(partial(self._index, copy=None))
 
     async def serve(
         self, request: CopyRequest | ReleaseCopy, send: Callable[[CopyStatus], None]
     ) -> None:
         """Send the progress and the result of a request. It replaces one for the same copy."""
-        key, progress = copy_key(request.task, request.run), TransferProgress()
+        key = f"{request.task}/{request.run}"
+        progress = self._puller.progress(self._reference(request))
         if isinstance(request, CopyRequest) and request.proof_only:
             key += f" for {request.proof_for}"  # Several holders may wait for their proofs.
+            progress = TransferProgress()
         work = asyncio.create_task(self._work(request, progress, self._running.get(key)))
         self._running[key] = work
         try:
@@ -108,7 +120,6 @@ class CopyHolder:
             await cancel_and_wait(work)
             if self._running.get(key) is work:
                 del self._running[key]
-                self.space.interrupt(key)
 
     async def stop_transfers(self, tasks: Container[str]) -> None:
         """Cancel the transfers of tasks that are being deleted."""
@@ -143,127 +154,119 @@ class CopyHolder:
             cause = text
         _log.warning("copy failed", task=request.task, error=cause)
         if code is not Reason.REGION_UNREACHABLE:
-            await self.space.abandon(copy_key(request.task, request.run))
+            with suppress(StoreUnavailableError, FencedError):  # The lease also expires.
+                await self._references.drop(self._puller.lease(self._reference(request)))
         return changed(done, error=code.value, message=text)
 
+    def _reference(self, request: CopyRequest | ReleaseCopy) -> Reference:
+        task, name = request.task, copy_name(request.run)
+        return self._references.new(project_of(task), id_of(task), name, StorageClass.COPY)
+
+    def _index(self, reference: Reference, copy: StoredCopy | None) -> None:
+        if reference.name == copy_name(0):
+            self._data.inherited.pop(reference.owner, None)
+            if copy is not None and copy.source_task != task_of(reference):
+                self._data.inherited[reference.owner] = id_of(copy.source_task)
+
     async def _release(self, request: ReleaseCopy) -> None:
-        key = copy_key(request.task, request.run)
-        if request.when_full and (copy := await self.space.get(key)) is not None:
-            await self.space.put(changed(copy, is_spare=True))
+        reference = self._reference(request)
+        await self._references.drop(self._puller.lease(reference))
+        if request.when_full:
+            await self._references.update(reference, storage_class=StorageClass.SPARE)
         else:
-            await self.space.release(key)
+            await self._references.drop(reference)
 
     async def _copy(
         self, request: CopyRequest, progress: TransferProgress, done: CopyStatus
     ) -> CopyStatus:
+        source, keep = request.source, request.keep
+        expires_ms = request.since_ms + self._data.retention_ms
+        run = source.run if source.task == request.task else 0
+        reference = changed(self._reference(request), expires_ms=expires_ms, run=run)
+        old = await self._references.get(reference.project, reference.path)
+        if request.check_only or keep is not None:
+            if old is None or not await self._is_complete(old, keep, progress):
+                return changed(done, error=COPY_MISSING)
+            if request.check_only or not request.snapshots:
+                is_kept = await self._references.update(
+                    old, storage_class=StorageClass.COPY, expires_ms=expires_ms
+                )
+                return done if is_kept else changed(done, error=COPY_MISSING)
         copy = StoredCopy(
-            task=request.task,
-            run=request.run,
-            source_task=request.source.task,
-            source_run=request.source.run,
+            source_task=source.task,
+            source_run=source.run,
             residency=request.residency,
             data_classes=request.data_classes,
-            since_ms=request.since_ms,
         )
-        old, keep = await self.space.get(copy.key), request.keep
-        if keep is not None and (old is None or keep not in old.snapshots):
-            return changed(done, error=COPY_MISSING)
-        if request.check_only or (keep is not None and not request.snapshots):
-            needed = () if keep is None else (keep,)
-            if old is None or not await self._is_complete(changed(old, snapshots=needed), progress):
-                return changed(done, error=COPY_MISSING)
-            await self.space.put(changed(old, since_ms=request.since_ms, is_spare=False))
-            return done
         self._egress.check_arrival(constraints_of_copy(copy), request.source_jurisdiction)
         if request.run:
-            await self.space.put(changed(copy, report=await self._fetch_results(request, progress)))
+            await self._copy_results(request, reference, copy)
             return done
-        fetched = await self._fetch_snapshots(request, progress)
-        kept = () if keep is None or keep in fetched else (keep,)
-        await self.space.put(changed(copy, snapshots=(*fetched, *kept)))
-        return changed(done, lacks_previous=len(fetched) < len(request.snapshots))
+        count = await self._copy_snapshots(request, changed(reference, detail=encode_body(copy)))
+        self._index(reference, copy)
+        self._data.changed_tasks.add(request.task)
+        return changed(done, lacks_previous=count < len(request.snapshots))
 
-    async def _is_complete(self, copy: StoredCopy, progress: TransferProgress) -> bool:
-        digests = list(await blobs_of_copy(copy, self._blobs))
+    async def _is_complete(
+        self, copy: Reference, snapshot: Snapshot | None, progress: TransferProgress
+    ) -> bool:
+        """Return whether the files of a copy exist, or those of one of its snapshots."""
+        blobs = self._references.blobs.of(copy.project)
+        if not copy.detail or (snapshot is not None and snapshot.manifests not in copy.trees):
+            return False
+        digests = list(snapshot.manifests) if snapshot else await self._references.blobs_of(copy)
+        for manifest in snapshot.manifests if snapshot else ():
+            digests += await blobs.tree(manifest)
         for start in range(0, len(digests), _STAT_BATCH):
-            stats = await self._blobs.stat(digests[start : start + _STAT_BATCH])
+            stats = await blobs.stat(digests[start : start + _STAT_BATCH])
             if not all(stat.exists for stat in stats):
                 return False
             progress.done_bytes += sum(stat.size for stat in stats)
         return True
 
-    async def _fetch_snapshots(
-        self, request: CopyRequest, progress: TransferProgress
-    ) -> tuple[Snapshot, ...]:
-        """Fetch the newest snapshot, and the one before it unless that is missing or damaged."""
+    async def _copy_snapshots(self, request: CopyRequest, reference: Reference) -> int:
+        """Pull the newest snapshot, and the one before it if intact. Return their number."""
+        kept = (request.keep.manifests,) if request.keep else ()
+
+        async def pull(snapshots: Sequence[Snapshot]) -> int:
+            trees = tuple(dict.fromkeys((*(each.manifests for each in snapshots), *kept)))
+            await self._puller.pull(changed(reference, trees=trees), self._source(request))
+            return len(snapshots)
+
         try:
-            await self._fetch_all(request, request.snapshots, progress)
+            return await pull(request.snapshots)
         except IntertieError as exc:
-            # A full holder can still prove the copy that it already has.
-            is_held = exc.reason is Reason.QUOTA_EXCEEDED and request.keep == request.snapshots[0]
-            if len(request.snapshots) == 1 or not (is_held or exc.reason in _PROBLEMS):
+            if exc.reason is Reason.QUOTA_EXCEEDED and kept:
+                await pull(())  # The older of the two snapshots here gives up its space.
+            elif len(request.snapshots) == 1 or exc.reason not in _PROBLEMS:
                 raise
-            await self._fetch_all(request, request.snapshots[:1], progress)
-            return request.snapshots[:1]
-        return request.snapshots
+        return await pull(request.snapshots[:1])
 
-    async def _fetch_all(
-        self, request: CopyRequest, snapshots: tuple[Snapshot, ...], progress: TransferProgress
+    async def _copy_results(
+        self, request: CopyRequest, reference: Reference, copy: StoredCopy
     ) -> None:
-        project, fetch = project_of(request.task), partial(self._fetch_blob, request, {})
-        manifests = [manifest for snapshot in snapshots for manifest in snapshot.manifests]
-        sizes = await self._transfer.list_blobs(project, manifests, fetch, max_bytes=1 << 60)
-        lists = {stat.sha256: stat.size for stat in await self._blobs.stat(manifests)}
-        await self.space.reserve(copy_key(request.task, 0), sizes | lists, request.keep, snapshots)
-        await self._transfer.fetch_blobs(project, sizes | lists, fetch, progress=progress)
-
-    async def _fetch_results(self, request: CopyRequest, progress: TransferProgress) -> str:
-        """Fetch the logs and outputs of a run, and return the digest of its report."""
-        report = await self._gateways.report(_target(request), request.run)
-        # Each output becomes one blob, because only the digest of its content can be verified.
-        outputs = tuple(changed(file, chunk_list="") for file in report.outputs)
-        report = changed(report, outputs=outputs)
-        files = {file.sha256: (file, True) for file in report.logs}
-        files |= {file.sha256: (file, False) for file in report.outputs}
-        data, sizes = msgspec.json.encode(report), sizes_of((*report.logs, *report.outputs))
-        if min(sizes.values(), default=0) < 0:
-            raise error(Reason.INVALID_FIELD, "The report has a negative size.")
-        own = {sha256(data).hexdigest(): len(data)}
-        await self.space.reserve(copy_key(request.task, request.run), sizes | own, None)
-        fetch: CopyBlob = partial(self._fetch_blob, request, files)
-        await self._transfer.fetch_blobs(project_of(request.task), sizes, fetch, progress=progress)
-        return await self._blobs.put(data)
-
-    async def _fetch_blob(
-        self,
-        request: CopyRequest,
-        files: Mapping[str, tuple[StoredFile, bool]],
-        digest: str,
-        size: int | None,
-        on_offset: Callable[[int], None],
-    ) -> None:
-        """Fetch a blob of a checkpoint, or one of `files`, which also says whether it is a log."""
-        target, source = _target(request), request.source
-        common: dict[str, Any] = {
-            "name": source.task,
-            "run": source.run,
-            "consumer": target.consumer,
-        }
-        start = None
-        read: Read = pb.ReadTaskCheckpointRequest(sha256=digest, **common)
-        if request.run:
-            file, is_log = files[digest]
-            if is_log:
-                start = file.start
-                read = pb.ReadTaskLogsRequest(stream=file.path, rank=file.rank, **common)
-            else:
-                read = pb.ReadTaskOutputRequest(path=file.path, rank=file.rank, **common)
-        is_restricted = constraints_of_copy(request).is_restricted
-        project = project_of(request.task)
-        remote = peer_blob(
-            self._gateways, target, read, project, is_confidential=is_restricted, start=start
+        report = await self._peers.gateways.report(_target(request), request.run)
+        trees, sizes = stored_roots(copied_files(report, request))
+        data, lease = msgspec.json.encode(report), self._puller.lease(reference)
+        digest = await self._references.blobs.of(reference.project).put(
+            data, lease.key, lambda sha256, size: self._references.add(lease, {sha256: size})
         )
-        await fetch_blob(self._blobs, remote, digest, size, on_offset)
+        detail = encode_body(changed(copy, report=digest))
+        reference = changed(reference, trees=tuple((tree,) for tree in trees), detail=detail)
+        await self._puller.pull(
+            reference, replace(self._source(request), blobs=sizes | {digest: len(data)})
+        )
+
+    def _source(self, request: CopyRequest) -> PullSource:
+        writer = id_of(request.source.task)
+        heirs = [heir for heir, source in self._data.inherited.items() if source == writer]
+        read = self._peers.reader(
+            request.source,
+            _target(request).consumer,
+            constraints_of_copy(request),
+            results=bool(request.run),
+        )
+        return PullSource(read=read, tasks=(writer, id_of(request.task), *heirs[:1]))
 
 
 def _target(request: CopyRequest) -> Target:

@@ -13,9 +13,10 @@ from hashlib import sha256
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.copies import CopyRequest
 from intertie.model.federation_session import RunUpdate
-from regional.adapters.chunked_outputs import OutputChunks
-from regional.adapters.snapshot_transfer import TransferProgress
-from regional.adapters.snapshots import files_of
+from intertie.model.names import project_of
+from intertie.model.outputs import stored_roots
+from regional.adapters.copies.rows import copied_files
+from regional.adapters.pull import TransferProgress
 from serverlib.blobs.store import BlobStore
 
 MAX_UNFINISHED = 256
@@ -44,7 +45,6 @@ class CopyProofs:
         self, blobs: BlobStore, report: Callable[[str, int], Awaitable[RunUpdate]]
     ) -> None:
         self._blobs = blobs
-        self._chunks = OutputChunks(blobs)
         self._report = report
         self._unfinished: OrderedDict[CopyRequest, _UnfinishedProof] = OrderedDict()
 
@@ -72,9 +72,10 @@ class CopyProofs:
             if len(self._unfinished) > MAX_UNFINISHED:
                 self._unfinished.popitem(last=False)
         progress.done_bytes += proof.read_bytes
+        blobs = self._blobs.of(project_of(request.task))
         while proof.digests:
             digest = proof.digests[0]
-            async with aclosing(self._blobs.read(digest, proof.offset)) as parts:
+            async with aclosing(blobs.read(digest, proof.offset)) as parts:
                 async for data in parts:
                     proof.of_all.update(data)
                     proof.of_blob.update(data)
@@ -82,7 +83,7 @@ class CopyProofs:
                     proof.read_bytes += len(data)
                     progress.done_bytes += len(data)
             if proof.of_blob.hexdigest() != digest:
-                await self._blobs.delete_if_damaged(digest)
+                await blobs.delete_if_damaged(digest)
                 raise error(Reason.DIGEST_MISMATCH, f"The blob {digest} is damaged.")
             proof.digests.popleft()
             proof.offset = 0
@@ -91,12 +92,12 @@ class CopyProofs:
         return proof.of_all.hexdigest()
 
     async def _begin(self, request: CopyRequest, report: RunUpdate | None) -> _UnfinishedProof:
+        prefix = request.proof_for
         if report is None:
-            manifests = request.snapshots[0].manifests
-            listed = [await files_of(self._blobs, manifest) for manifest in manifests]
-            return _UnfinishedProof(request.proof_for, sorted(set(manifests).union(*listed)))
-        digests = []
-        for file in (*report.logs, *report.outputs):
-            if file.size and file.sha256:
-                digests += [segment.sha256 for segment in await self._chunks.segments(file)]
-        return _UnfinishedProof(f"{request.proof_for} {report.proof_salt}", digests)
+            trees, sizes = request.snapshots[0].manifests, dict[str, int]()
+        else:
+            trees, sizes = stored_roots(copied_files(report, request))
+            prefix += f" {report.proof_salt}"
+        for tree in trees:
+            sizes |= await self._blobs.of(project_of(request.task)).tree(tree)
+        return _UnfinishedProof(prefix, sorted({*trees, *sizes}))

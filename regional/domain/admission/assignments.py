@@ -277,7 +277,7 @@ class Assignments:
             return "NOT_LENT", USER_BANNED
         if reason := rejection_reason(self.lender.policy, run.variant_spec, run.project):
             return "NOT_LENT", reason
-        if reason := self.runs.storage.refusal(run.project):
+        if reason := self.runs.storage_refusal(run.project):
             return "QUOTA_EXCEEDED", reason
         if self._is_queue_full(run):
             return "QUOTA_EXCEEDED", f"the queue is full ({self.site.max_queue} runs)"

@@ -145,6 +145,11 @@ class RunController:
             after = lifecycle.end(run, cause, now_ms, caused_by_rank=request.caused_by_rank)
             self.finish(None, after)
             return after
+        is_late_cancel = run.stop is not None and run.stop.outcome is not request.outcome
+        if is_late_cancel and request.outcome is Outcome.CANCELLED and not run.is_cancelled:
+            after = run.revised(is_cancelled=True)
+            self.runs.save(run, after)
+            run = after
         if run.stop is None or (run.stop.allows_retry and not request.allows_retry):
             after = transition(run, RunState.STOPPING, stop=request, progress=None)
             after = self._within_delayed_stop(after)

@@ -323,6 +323,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     conditions: tuple[RunCondition, ...] = ()
     progress: StagingProgress | None = None
     stop: StopIntent | None = None
+    is_cancelled: bool = False
+    """Whether it was cancelled while it was already stopping for another reason."""
     wait: Wait | None = None
     """Set while the node is unreachable, or while the run waits in the queue."""
     checkpoint: CheckpointRef | None = None

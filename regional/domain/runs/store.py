@@ -4,7 +4,7 @@ A guest run stays open until the federation acknowledges its end. A native run i
 its last rank ends. Closed runs exist only in the database.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from intertie.base.values import changed
@@ -16,7 +16,6 @@ from regional.domain.events import PurgeRuns
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import DONE, GRANT, LISTED, PREPARATION, PREPARED, RUN, SHARD
 from regional.domain.runs.run import RegionRun, key_of
-from regional.domain.runs.storage import ProjectStorage
 from regional.domain.runs.usage import usage_bodies
 from serverlib.runtime.effects import Erase, Record, Reply, Write
 
@@ -35,7 +34,6 @@ class RunStore:
     region: str
     effects: EffectBuffer
     pool: NodePool
-    storage: ProjectStorage
     on_change: Callable[[RegionRun], None]
     """Called after a rank is loaded or changed."""
     on_release: Callable[[], None]
@@ -46,6 +44,11 @@ class RunStore:
         self.state_watchers: list[Callable[[RegionRun], None]] = []
         """Called when a rank has changed its state."""
         self._latest_keys: dict[str, str] = {}
+        self.storage_refusals: Mapping[str, str] = {}
+
+    def storage_refusal(self, project: str) -> str:
+        """Return why a project gets no new runs, or "" if it is below its limit on stored bytes."""
+        return self.storage_refusals.get(project, "")
 
     def get(self, key: str) -> RegionRun | None:
         """Return the rank with this key."""
@@ -137,7 +140,6 @@ class RunStore:
             del self.by_key[rank.key]
             self.effects.emit(Erase(SHARD, RUN, rank.key))
             self.save_closed(rank)
-            self.storage.add(rank)
 
     def close_if_native(self, run: RegionRun) -> None:
         """Close a native run if all of its ranks have ended."""
@@ -150,11 +152,6 @@ class RunStore:
             assert run.key not in self.by_key, "an open run cannot be purged"
             if run.preparation:
                 self.effects.emit(Erase(SHARD, PREPARED, run.key))
-                continue
-            self.storage.remove(run)
-            if event.only_checkpoints:
-                self.save_closed(kept := run.revised(checkpoint=None))
-                self.storage.add(kept)
             else:
                 self.effects.emit(Erase(SHARD, DONE, run.key))
                 self.effects.emit(Erase(SHARD, GRANT, run.key))

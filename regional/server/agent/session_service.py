@@ -24,7 +24,6 @@ from intertie.model.agent_session import (
     AgentByteChunk,
     AgentHello,
     AgentRunUpdate,
-    CheckpointOffer,
     UsageSample,
 )
 from intertie.model.requires import SERVICES
@@ -54,7 +53,6 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         idle_timeout_s: Time without messages after which a session is closed.
         network: The table that nodes inherit.
         has_service_gateway: Whether requests can reach replicas in this region.
-        on_offer: Receives the node and each snapshot that it offers.
     """
 
     def __init__(
@@ -68,10 +66,8 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         idle_timeout_s: float,
         network: SiteNetwork,
         has_service_gateway: bool = False,
-        on_offer: Callable[[str, CheckpointOffer], None] = lambda *_: None,
         before_report: Callable[[str], None] = lambda _: None,
     ) -> None:
-        self._on_offer = on_offer
         self._before_report = before_report
         self._core = core
         self._network = session_pb2.SiteNetwork(**asdict(network))
@@ -140,8 +136,6 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
                 message = agent_message_from_pb(envelope)
                 check_message(message)
                 check_telemetry(message, session.hello)
-            if isinstance(message, CheckpointOffer):
-                self._on_offer(session.hello.node, message)
             if isinstance(message, UsageSample | AgentRunUpdate):
                 self._before_report(message.task)
             if isinstance(message, AgentByteChunk):

@@ -126,6 +126,10 @@ class AgentSessions:
         if session is not None and session.number == number:
             session.outbox.put(scheduler_message_to_pb(message))
 
+    def is_attached(self, node: str) -> bool:
+        """Return whether a node has a session."""
+        return node in self._by_node
+
     def send_now(self, node: str, message: FromRegionToAgent) -> bool:
         """Queue a message on a node's current session. Return False if it is not connected."""
         if (session := self._by_node.get(node)) is not None:

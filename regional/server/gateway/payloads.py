@@ -1,22 +1,19 @@
 """Receive payloads and their files at the gateway, and send them to users and other regions."""
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from typing import Protocol
 
 from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
 from intertie.api.regional.v1 import payload_service_pb2 as pb
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceServicer
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.identity.identity import Identity
 from intertie.model.gateway import Scope
-from intertie.model.inputs import uploaded_digests
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import validation_steps
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.payloads import decode_payload, metadata_message
-from serverlib.blobs.run_uploads import RunUploads
-from serverlib.blobs.service import BlobServicer
-from serverlib.blobs.store import BlobStore, Upload
+from serverlib.blobs.client_uploads import ClientUploads, UploadingClient, UploadReader
+from serverlib.blobs.service import BlobCaller
 from serverlib.rpc.call import Context
 from serverlib.rpc.layers.capability import capability
 from serverlib.rpc.slices import Slices
@@ -27,22 +24,6 @@ MIN_SALT = 32
 
 class Payloads(Protocol):
     """See `regional.adapters.payloads.PayloadStore`."""
-
-    async def reserve(self, project: str, sha256: str, size: int) -> None:
-        """Count an upload against the project's limit."""
-        ...
-
-    def check_pending(self, project: str, size: int, pending: int) -> None:
-        """Limit the bytes of a project's unfinished and failed uploads."""
-        ...
-
-    def record_upload(self, project: str, sha256: str) -> None:
-        """Record that a project has uploaded a whole blob."""
-        ...
-
-    async def uploaded(self, project: str, digests: Sequence[str]) -> Container[str]:
-        """Return the digests that a project may reference."""
-        ...
 
     async def store(self, project: str, data: bytes) -> None:
         """Store a payload until a task claims it or it expires."""
@@ -64,10 +45,12 @@ CheckEgress = Callable[[TaskSpec, str, str], None]
 class PayloadServicer(PayloadServiceServicer):
     """Implements PayloadService, and the access control of the gateway's BlobService."""
 
-    def __init__(self, payloads: Payloads, check_egress: CheckEgress) -> None:
+    def __init__(
+        self, payloads: Payloads, uploads: ClientUploads, check_egress: CheckEgress
+    ) -> None:
         self._payloads = payloads
         self._check_egress = check_egress
-        self._run_uploads = RunUploads()
+        self._uploads = uploads
 
     async def StorePayload(
         self, request: pb.StorePayloadRequest, context: Context
@@ -81,9 +64,6 @@ class PayloadServicer(PayloadServiceServicer):
         salt = spec.payload.salt if spec.payload is not None else ""
         if len(salt) < MIN_SALT or spec.payload != PayloadRef(salt=salt):
             raise invalid("payload", f"must have only a salt, of at least {MIN_SALT} hex digits")
-        if hidden := self._run_uploads.hidden(uploaded_digests(spec)):
-            remedy = "Give the file's path instead of its digest, so that it is uploaded."
-            raise invalid("run.files", f"this run has not uploaded {min(hidden)}", remedy=remedy)
         await self._payloads.store(capability().project, data)
         return pb.StorePayloadResponse(spec=metadata_message(data, spec, capability().region))
 
@@ -98,21 +78,18 @@ class PayloadServicer(PayloadServiceServicer):
             raise _no_payload()
         return pb.GetPayloadResponse(serialized_spec=data)
 
-    async def visible(self, identity: Identity, digests: Sequence[str]) -> Container[str]:
-        """Return the project's uploads, or the files of the capability's task."""
+    async def authorize(self, scope: blob_pb.BlobScope) -> BlobCaller:
+        """Give access to the project's uploads, or to the files of the capability's task."""
         granted = capability()
         if granted.scope is Scope.UPLOAD:
-            own = set(digests) - self._run_uploads.hidden(digests)
-            return await self._payloads.uploaded(granted.project, list(own))
+            return UploadingClient(self._uploads, granted.project)
         spec, files = await self._payload()
-        for sha256 in digests:
-            self._check_egress(spec, granted.reader, sha256)
-        return files
 
-    async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
-        """Let the caller's project reference the blob."""
-        self._payloads.record_upload(capability().project, sha256)
-        self._run_uploads.record(sha256)
+        def may_read(sha256: str) -> bool:
+            self._check_egress(spec, granted.reader, sha256)
+            return sha256 in files
+
+        return UploadReader(self._uploads, granted.project, scope.tree, may_read)
 
     async def _payload(self) -> tuple[TaskSpec, Container[str]]:
         granted = capability()
@@ -128,18 +105,3 @@ def _no_payload() -> IntertieError:
         f"Region {capability().region} does not have the payload of {capability().resource}.",
         remedy="It has expired or was deleted. Submit the task file again.",
     )
-
-
-class GatewayBlobServicer(BlobServicer):
-    """A BlobService that limits the uploads of each project before it receives them."""
-
-    def __init__(self, store: BlobStore, access: PayloadServicer, payloads: Payloads) -> None:
-        def check_upload(_: Identity, size: int, pending: int) -> None:
-            payloads.check_pending(capability().project, size, pending)
-
-        super().__init__(store, access, check_upload=check_upload)
-        self._payloads = payloads
-
-    async def _begin(self, first: blob_pb.UploadBlobRequest) -> Upload:
-        await self._payloads.reserve(capability().project, first.sha256, first.size_bytes)
-        return await super()._begin(first)

@@ -127,6 +127,15 @@ class _LocalOutputs:
             async for _, data in chunks:
                 yield data
 
+    async def read_blob(
+        self, run: int, sha256: str, offset: int, size: int = 0
+    ) -> AsyncGenerator[bytes, None]:
+        async with aclosing(
+            self._stream(changed(_read(run, 0, offset), result_blob=sha256))
+        ) as chunks:
+            async for _, data in chunks:
+                yield data
+
 
 def _check_local(run: pb.RunLocation) -> None:
     if run.region != capability().region:
@@ -154,5 +163,6 @@ def _read(run: int, rank: int, offset: int) -> ReadBytes:
         wait_ms=0,
         relay=DIRECT,
         reader=granted.reader,
+        reader_region=caller().region or "",
         for_copy=granted.consumer in COPY_CONSUMERS,
     )

@@ -40,7 +40,8 @@ from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
 from regional.server.pool.requests import submit_request
 from regional.server.validation import check_reason, page_size
-from serverlib.blobs.store import BlobStore
+from serverlib.blobs.client_uploads import ClientUploads
+from serverlib.config import UPLOAD_TIMEOUT_MS
 from serverlib.gate.gate import ChangeGate
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.outbox import take_batch
@@ -73,7 +74,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     Args:
         commit_loop: Submits requests to the core.
         store: Holds the runs.
-        blobs: Holds the files of native tasks.
+        uploads: Holds the files of native tasks.
         log: The metering log.
         tokens: Creates and verifies page tokens.
         ids: Generates the IDs of native tasks and reclaims.
@@ -88,7 +89,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         self,
         commit_loop: CommitLoop,
         store: Store,
-        blobs: BlobStore,
+        uploads: ClientUploads,
         log: Log,
         tokens: Tokens,
         ids: IdSource,
@@ -100,7 +101,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     ) -> None:
         self._rotate_key = rotate_key
         super().__init__(commit_loop, store, tokens, ids, kill_ms, initial_lending, gate)
-        self._blobs = blobs
+        self._uploads = uploads
         self._log = log
         self._region = region
         self._adjusting = asyncio.Lock()
@@ -249,12 +250,12 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         ]
         for field, item in items_of(spec):
             named += [(f"{field}.uri", digest) for digest in item_blobs(item)]
-        digests = [digest for _, digest in named]
-        for (field, _), stat in zip(named, await self._blobs.stat(digests), strict=True):
-            if not stat.exists:
+        missing = await self._uploads.keep(self._region, [spec], UPLOAD_TIMEOUT_MS)
+        for field, sha256 in named:
+            if sha256 in missing:
                 raise invalid(
                     f"spec.{field}",
-                    f"the region has no blob {stat.sha256}",
+                    f"the region has no blob {sha256}",
                     remedy="Upload it to the region first.",
                 )
         return with_defaults(spec)

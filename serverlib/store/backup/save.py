@@ -29,9 +29,12 @@ from serverlib.store.backup.source import BackupSource
 from serverlib.store.backup.workspace import workspace
 from serverlib.store.lock import LOCK_NAME
 from serverlib.store.open import sqlite_path
+from serverlib.store.ownership import LAST_ROOT
 
 # A restored process must not take over the session of the one that was backed up.
-_NOT_SAVED = frozenset({LOCK_NAME, LAST_BACKUP, RESTORED, "incarnations.json", "log.jsonl"})
+_NOT_SAVED = frozenset(
+    {LOCK_NAME, LAST_BACKUP, LAST_ROOT, RESTORED, "incarnations.json", "log.jsonl"}
+)
 
 
 def save(

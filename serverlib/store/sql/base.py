@@ -1,7 +1,7 @@
 """The queries that the SQLite and PostgreSQL stores have in common."""
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from intertie.base.interfaces import Row, StoredEvent
@@ -29,6 +29,13 @@ class SqlStore(ABC, Generic[S]):
         """See `Store.get`."""
         rows = await self._fetch(self._statements.get, shard, kind, key)
         return rows[0][0] if rows else None
+
+    async def get_many(self, shard: int, kind: str, keys: Sequence[str]) -> Mapping[str, bytes]:
+        """See `Store.get_many`."""
+        count = 1 << len(keys).bit_length()  # Few sizes, so that few statements are prepared.
+        padding = [""] * (count - len(keys))
+        rows = await self._fetch(self._statements.get_many(count), shard, kind, *keys, *padding)
+        return {row[0]: row[1] for row in rows}
 
     async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """See `Store.scan`. Reads in pages, so no snapshot stays open."""

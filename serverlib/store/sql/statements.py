@@ -37,6 +37,7 @@ class Statements:
         # Import only the dialect in use, because PostgreSQL's takes 3 MiB.
         self._upsert = import_module(f"sqlalchemy.dialects.{dialect.name}").insert
         self.scan = lru_cache(maxsize=None)(self._scan)
+        self.get_many = lru_cache(maxsize=None)(self._get_many)
         self.have_rows = lru_cache(maxsize=None)(self._have_rows)
         self.list_rows = lru_cache(maxsize=None)(self._list_rows)
         shard = shards.c.shard == bindparam("of_shard")
@@ -128,6 +129,11 @@ class Statements:
             .limit(bindparam("at_most"))
             .offset(_NO_OFFSET)
         )
+
+    def _get_many(self, count: int) -> str:
+        """(shard, kind, and `count` keys)"""
+        is_wanted = rows.c.key.in_([bindparam(f"key_{number}") for number in range(count)])
+        return self._text(select(rows.c.key, rows.c.body).where(*_of_kind(), is_wanted))
 
     def _have_rows(self, count: int) -> str:
         """(shard, kind), `count` times. Returns one row, with a boolean for each pair."""

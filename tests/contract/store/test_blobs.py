@@ -18,9 +18,8 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason
 from serverlib.blobs.root import DirectoryRoot
-from serverlib.blobs.service import MAX_SETTLE_MS, SharedBlobs
 from serverlib.blobs.store import BlobLimits, BlobStat, BlobStore
-from tests.support.clock import FakeClock
+from serverlib.blobs.uploads import usable_space
 from tests.support.s3_server import S3Server
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
@@ -77,8 +76,8 @@ async def test_a_root_belongs_to_one_service(open_blobs: Open) -> None:
 
 
 async def test_a_root_with_the_files_of_others_is_refused(blobs: BlobStore) -> None:
-    await _upload(blobs)
-    with pytest.raises(IntertieError, match=f"blobs: .* already has {_SHA[:2]}"):
+    await _upload(blobs.of("lab"))
+    with pytest.raises(IntertieError, match=r"blobs: .* already has projects"):
         await blobs.claim("region eu")
 
 
@@ -362,9 +361,9 @@ async def test_finish_verifies_without_the_blob_lock_and_publishes_with_it(
     await right.append(0, b"other")
     seen = []
 
-    async def then() -> None:
+    async def then(sha256: str, size: int) -> None:
         assert blobs.lock(_OTHER).locked()
-        seen.append(await blobs.get(_OTHER, 10))
+        seen.append((size, (await blobs.stat([sha256]))[0].exists))
 
     async with blobs.lock(_OTHER):
         with pytest.raises(IntertieError) as caught:
@@ -373,7 +372,7 @@ async def test_finish_verifies_without_the_blob_lock_and_publishes_with_it(
         finishing = asyncio.create_task(right.finish(then))
         assert not (await blobs.stat([_OTHER]))[0].exists
     await finishing
-    assert seen == [b"other"]
+    assert seen == [(5, False)]
 
 
 async def test_blob_deleted_during_a_repeated_upload_must_be_uploaded_again(
@@ -386,7 +385,7 @@ async def test_blob_deleted_during_a_repeated_upload_must_be_uploaded_again(
     async with blobs.lock(_OTHER):
         finishing = [asyncio.create_task(u.finish()) for u in (early, upload)]
         await asyncio.wait(finishing, timeout=0.2)  # let both reach the blob lock
-        await blobs.delete(_OTHER)
+        await blobs.delete([_OTHER])
     for task in finishing:
         with pytest.raises(IntertieError) as caught:
             await task
@@ -402,12 +401,11 @@ async def test_stat_hides_blobs_that_are_not_visible(blobs: BlobStore) -> None:
     assert shown == BlobStat(_SHA, exists=True, size=len(_DATA))
 
 
-async def test_blobs_are_listed_by_age(blobs: BlobStore) -> None:
-    await _upload(blobs)
-    await _upload(blobs, b"other")
-    await blobs.begin("0" * 64, 5)
-    assert {sha256 async for sha256 in blobs.list_older_than(1 << 50)} == {_SHA, _OTHER}
-    assert not [sha256 async for sha256 in blobs.list_older_than(1_000)]
+async def test_each_project_has_its_own_blobs(blobs: BlobStore) -> None:
+    await _upload(blobs.of("ada"))
+    await _upload(blobs.of("bob"), b"other")
+    assert not (await blobs.of("bob").stat([_SHA]))[0].exists
+    assert sorted([page async for page in blobs.list_all()]) == [("ada", [_SHA]), ("bob", [_OTHER])]
 
 
 async def test_discarded_upload_restarts_from_zero(blobs: BlobStore) -> None:
@@ -424,8 +422,7 @@ async def test_discarded_upload_restarts_from_zero(blobs: BlobStore) -> None:
 
 async def test_a_deleted_blob_is_gone(blobs: BlobStore) -> None:
     await _upload(blobs)
-    assert await blobs.delete(_SHA)
-    assert not await blobs.delete(_SHA)
+    await blobs.delete([_SHA, _OTHER])
     assert await blobs.stat([_SHA]) == [BlobStat(_SHA, exists=False, size=0)]
 
 
@@ -444,7 +441,7 @@ async def test_malformed_digests_are_rejected(blobs: BlobStore, digest: str) -> 
     with pytest.raises(IntertieError) as caught:
         await blobs.begin(digest, 1)
     assert _reason(caught) is Reason.INVALID_FIELD
-    for attempt in (blobs.stat([digest]), blobs.delete(digest), blobs.get(digest, 1)):
+    for attempt in (blobs.stat([digest]), blobs.delete([digest]), blobs.get(digest, 1)):
         with pytest.raises(IntertieError):
             await attempt
     with pytest.raises(IntertieError):
@@ -495,22 +492,22 @@ async def test_remote_root_requires_a_staging_directory() -> None:
 async def test_one_project_cannot_take_all_unfinished_uploads(tmp_path: Path) -> None:
     blobs = BlobStore(str(tmp_path), limits=BlobLimits(max_uploads=6))
     for user in "abc":
-        await blobs.begin(_SHA, 10, owner=user, project="greedy")
+        await blobs.of("greedy").begin(_SHA, 10, owner=user)
     with pytest.raises(IntertieError, match="3 unfinished"):
-        await blobs.begin(_SHA, 10, owner="d", project="greedy")
-    await blobs.begin(_SHA, 10, owner="ann", project="vision")
+        await blobs.of("greedy").begin(_SHA, 10, owner="d")
+    await blobs.of("vision").begin(_SHA, 10, owner="ann")
 
 
 async def test_rejected_bytes_count_across_a_restart_until_they_expire(tmp_path: Path) -> None:
     for _ in range(2):
-        upload = await BlobStore(str(tmp_path)).begin(_SHA, 5, owner="eve", project="p")
+        upload = await BlobStore(str(tmp_path)).of("lab").begin(_SHA, 5, owner="eve")
         await upload.append(0, b"wrong")
         with pytest.raises(IntertieError, match="have the digest"):
             await upload.finish()
     blobs = BlobStore(str(tmp_path))
-    assert blobs.pending_bytes(_SHA, owner="eve", project="p") == 10
+    assert blobs.of("lab").pending_bytes(_SHA, owner="eve") == 10
     await blobs.collect_uploads(before_utc_ms=1 << 50)
-    assert blobs.pending_bytes(_SHA, owner="eve", project="p") == 0
+    assert blobs.of("lab").pending_bytes(_SHA, owner="eve") == 0
 
 
 async def test_root_that_cannot_be_created_is_unavailable(tmp_path: Path) -> None:
@@ -521,7 +518,7 @@ async def test_root_that_cannot_be_created_is_unavailable(tmp_path: Path) -> Non
 
 async def test_full_disk_rejects_data_and_keeps_the_offset(small_disk: Path) -> None:
     ballast = small_disk / "ballast"
-    ballast.write_bytes(b"x" * 3_000_000)
+    ballast.write_bytes(bytes(usable_space(small_disk)[1] - 100_000))
     blobs = BlobStore(str(small_disk / "blobs"))
     upload = await blobs.begin(_SHA, len(_DATA))
     await upload.append(0, _DATA[:50_000])
@@ -531,16 +528,3 @@ async def test_full_disk_rejects_data_and_keeps_the_offset(small_disk: Path) -> 
     ballast.unlink()
     await _upload(blobs)
     assert await _read(blobs) == _DATA
-
-
-async def test_a_blob_is_protected_only_for_a_while_after_its_use(tmp_path: Path) -> None:
-    clock, caller = FakeClock(), Mock()
-    shared = SharedBlobs(BlobStore(str(tmp_path)), clock)
-    old, recent, new = ("a" * 64, "b" * 64, "c" * 64)
-    for digest in (old, recent, new):
-        clock.advance(MAX_SETTLE_MS / 1000 * 0.6)
-        await shared.record_upload(caller, digest, 1)
-    assert list(shared._used_ms) == [recent, new]
-    assert await shared.delete_unless_used(old, 0)
-    assert not await shared.delete_unless_used(recent, 0, MAX_SETTLE_MS)
-    assert await shared.delete_unless_used(recent, 0)

@@ -4,7 +4,7 @@ import hashlib
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import Mock, patch
+from unittest.mock import AsyncMock, patch
 
 import httpx
 import pytest
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.heavy
 
 GOOD, BAD = b"g" * 100_000, b"b" * 100_000
 SHA, SIZE = hashlib.sha256(GOOD).hexdigest(), len(GOOD)
-HOSTILE, HONEST = Mock(projects={"evil"}), Mock(projects={"evil", "lab"})
+record = AsyncMock()
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +36,7 @@ def store(s3: S3Server, tmp_path: Path) -> BlobStore:
 @pytest.fixture
 def direct(store: BlobStore) -> DirectTransfers:
     assert store.bucket is not None
-    return DirectTransfers(store, store.bucket, lambda node, name: name in vars(node)["projects"])
+    return DirectTransfers(store.bucket)
 
 
 def put(url: str, content: bytes) -> int:
@@ -44,45 +44,27 @@ def put(url: str, content: bytes) -> int:
     return httpx.put(url, content=content, headers=headers, trust_env=False, timeout=60).status_code
 
 
-async def test_a_blob_of_another_project_can_be_neither_replaced_nor_read(
+async def test_false_content_neither_replaces_a_blob_nor_reaches_another_project(
     store: BlobStore, direct: DirectTransfers
 ) -> None:
-    assert not await direct.upload_url(HOSTILE, "lab", SHA, SIZE)
-    early = await direct.upload_url(HOSTILE, "evil", SHA, SIZE)
-    own = await direct.upload_url(HONEST, "lab", SHA, SIZE)
-    assert put(own, GOOD) == 200
-    await direct.commit(HONEST, "lab", SHA, SIZE)
-    assert put(early, BAD) == put(own, BAD) == 200
-    await direct.commit(HONEST, "lab", SHA, SIZE)
-    for project in ("evil", "lab"):
-        with pytest.raises(IntertieError, match="offset"):
-            await direct.commit(HOSTILE, project, SHA, SIZE)
-        assert not await direct.usable(HOSTILE, project, [SHA])
-    assert put(await direct.read_url(SHA, SIZE), BAD) == 403
-    assert not await direct.may_read(HOSTILE, SHA)
-    assert await direct.may_read(HONEST, SHA)
-    assert await store.get(SHA, SIZE) == GOOD
-
-
-async def test_false_content_under_a_known_digest_does_not_reach_another_project(
-    store: BlobStore, direct: DirectTransfers
-) -> None:
-    put(await direct.upload_url(HOSTILE, "evil", SHA, SIZE), BAD)
-    await direct.commit(HOSTILE, "evil", SHA, SIZE)
-    assert not await direct.usable(HONEST, "lab", [SHA])
-    assert not await direct.upload_url(HONEST, "lab", SHA, SIZE)
-    await store.put(GOOD)
-    assert await direct.usable(HONEST, "lab", [SHA]) == {SHA}
-    assert await store.get(SHA, SIZE) == GOOD
+    lab, evil = store.of("lab"), store.of("evil")
+    put(await direct.upload_url(evil, "hostile", SHA, SIZE), BAD)
+    await direct.commit(evil, "hostile", SHA, SIZE, record)
+    own = await direct.upload_url(lab, "honest", SHA, SIZE)
+    for content in (GOOD, BAD):
+        assert put(own, content) == 200
+        await direct.commit(lab, "honest", SHA, SIZE, record)
+    assert put(await direct.read_url(lab, SHA, SIZE), BAD) == 403
+    assert await lab.get(SHA, SIZE) == GOOD
 
 
 async def test_an_upload_of_another_size_is_refused_and_an_abandoned_one_expires(
     store: BlobStore, direct: DirectTransfers
 ) -> None:
-    url = await direct.upload_url(HOSTILE, "evil", SHA, SIZE)
+    url = await direct.upload_url(store, "hostile", SHA, SIZE)
     put(url, BAD * 2)
     with pytest.raises(IntertieError, match="offset"):
-        await direct.commit(HOSTILE, "evil", SHA, SIZE)
+        await direct.commit(store, "hostile", SHA, SIZE, record)
     put(url, BAD)
     assert [await store.collect_uploads(at_ms) for at_ms in (0, 1 << 50, 1 << 50)] == [0, 1, 0]
 
@@ -91,8 +73,8 @@ async def test_an_upload_url_cannot_copy_another_blob(
     s3: S3Server, store: BlobStore, direct: DirectTransfers, tmp_path: Path
 ) -> None:
     await store.put(GOOD)
-    source = httpx.URL(await direct.read_url(SHA, SIZE)).path
-    url = await direct.upload_url(HOSTILE, "evil", "0" * 64, SIZE)
+    source = httpx.URL(await direct.read_url(store, SHA, SIZE)).path
+    url = await direct.upload_url(store, "hostile", "0" * 64, SIZE)
     unsigned = url.replace(f"%3B{COPY_SOURCE}", "")
     async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
         for target in (url, unsigned, f"{url}&{COPY_SOURCE}=", f"{url}&{COPY_SOURCE}={source}"):
@@ -104,7 +86,7 @@ async def test_an_upload_url_cannot_copy_another_blob(
 
 
 async def test_a_store_that_copies_with_any_url_gets_no_direct_uploads(
-    direct: DirectTransfers,
+    store: BlobStore, direct: DirectTransfers
 ) -> None:
     with patch("serverlib.blobs.bucket.forbid_copy", lambda url, _: url):
-        assert not await direct.upload_url(HONEST, "lab", SHA, SIZE)
+        assert not await direct.upload_url(store, "honest", SHA, SIZE)

@@ -21,10 +21,6 @@ from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec
 from intertie.sdk.contexts import Context, Contexts, RegionAccess
 from intertie.wire.tasks import spec_to_pb
-from regional.adapters.checkpoints import CheckpointIndex
-from regional.adapters.egress import RegionEgress
-from regional.adapters.run_reader import RunReader
-from regional.adapters.snapshots import Snapshots
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
 from regional.metering.store import LogStore
@@ -114,8 +110,7 @@ class Pool:
     async def read(self, task: str, offset: int) -> ByteChunk:
         """Read a chunk of stdout the way the federation does."""
         assert self.region is not None
-        assert self.region._store is not None
-        blobs = BlobStore(str(self.site.root / "region" / "blobs"))
+        assert self.region.data is not None
         request = ReadBytes(
             id=0,
             task=task,
@@ -127,12 +122,7 @@ class Pool:
             limit=65_536,
             wait_ms=0,
         )
-        assert self.region._commit_loop is not None
-        egress = RegionEgress(self.region._commit_loop, "DE", self.region._clock)
-        snapshots = Snapshots(self.region._commit_loop, blobs, self.region._clock, 0)
-        index = CheckpointIndex(blobs, snapshots.keep)
-        reader = RunReader(self.region._store, blobs, self.region.nodes.read, egress, index)
-        answer = await reader.read(request)
+        answer = await self.region.data.reader.read(request)
         assert isinstance(answer, ByteChunk)
         return answer
 
@@ -334,7 +324,7 @@ async def test_operator_submits_native_task_with_workdir(
     end = await pool.ended(created["task"])
     assert end["outcome"] == "SUCCEEDED", await pool.run(created["task"])
     (output,) = (await pool.run(created["task"])).outputs
-    blobs = BlobStore(str(pool.site.root / "region" / "blobs"))
+    blobs = BlobStore(str(pool.site.root / "region" / "blobs")).of("eu")
     read = blobs.read(output.sha256, 0, 10)
     assert b"".join([part async for part in read]) == b"42"
 

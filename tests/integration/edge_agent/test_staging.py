@@ -1,7 +1,7 @@
 """Staging of files and checkpoints, and the failures that prevent a start."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -118,12 +118,14 @@ async def test_run_can_be_stopped_during_staging(site: Site, agent: Agent) -> No
     assert RunState.RUNNING not in site.region.record(command).states
 
 
-async def test_a_fetch_by_the_region_is_reported_as_a_number(site: Site, agent: Agent) -> None:
-    async def fetch_half(_: str, report: Callable[[int], None]) -> None:
-        report(5)
+async def test_a_fetch_by_the_region_is_reported_as_a_number(
+    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fetch_half(*_: object) -> AsyncIterator[int]:
+        yield 5
         await asyncio.Event().wait()
 
-    site.region.blob_service._fetch_missing = fetch_half
+    monkeypatch.setattr("serverlib.blobs.service.BlobCaller.fetch", fetch_half)
     command = site.command("/bin/true", **site.files(("a", "cd" * 32, 10, 0o644)))
     site.region.send("n1", command)
     expected = StagingProgress(ProgressStep.FETCHING, done_bytes=5)

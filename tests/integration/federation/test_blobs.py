@@ -2,8 +2,10 @@
 
 import hashlib
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
+import grpc
 import pytest
 
 from federation.app import Application
@@ -13,6 +15,7 @@ from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import FileRef, RunSpec
+from tests.support.blob_table import RunBlobs
 from tests.support.clock import ShiftedClock
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
@@ -195,18 +198,17 @@ async def test_region_can_read_a_blob_only_while_its_live_task_needs_it(
 ) -> None:
     await upload(blobs())
     at_eu, at_us = blobs("eu:scheduler"), blobs("us:scheduler")
-    assert not await exists(at_eu)
     created = await tasks.CreateTask(with_file())
     await eu.run_of(created.name)
-    assert await exists(at_eu)
-    assert await read(at_eu) == DATA
-    assert not await exists(at_us)
-    refused = await refusal_of(at_us.ReadBlob(blob_pb.ReadBlobRequest(sha256=SHA)))
-    assert refused.reason is Reason.NOT_FOUND
+    scope = blob_pb.BlobScope(task=created.name)
+    assert await RunBlobs(at_eu, scope).read(SHA) == DATA
+    assert (await refusal_of(RunBlobs(at_us, scope).read(SHA))).reason is Reason.NOT_FOUND
     await eu.end(created.name)
 
     async def is_hidden() -> bool:
-        return not await exists(at_eu)
+        with suppress(grpc.aio.AioRpcError):
+            return not await RunBlobs(at_eu, scope).read(SHA)
+        return True
 
     await eventually(is_hidden)
 
@@ -225,17 +227,17 @@ async def test_unused_blob_is_deleted_after_the_retention_period(
     await upload(stub)
     await upload(stub, unneeded)
     created = await tasks.CreateTask(with_file())
-    clock.shift_ms = 601_000
+    clock.shift_ms = 25 * 3_600_000
 
     def there(sha256: str) -> bool:
-        return bool(list((harness.state / "blobs").glob(f"*/{sha256}")))
+        return bool(list((harness.state / "blobs").rglob(sha256)))
 
     await eventually(lambda: not there(hashlib.sha256(unneeded).hexdigest()))
     assert there(SHA), "a live task needs it"
     clock.shift_ms = 0
-    assert await exists(stub)  # The request renews the retention period.
+    assert await exists(stub)
     await tasks.CancelTask(pb.CancelTaskRequest(name=created.name, request_id=make_request_id(99)))
-    clock.shift_ms = 1_300_000
+    clock.shift_ms = 50 * 3_600_000
     await eventually(lambda: not there(SHA))
     clock.shift_ms = 0
     assert not await exists(stub)
@@ -291,7 +293,7 @@ async def test_size_limits_and_expiry_of_unfinished_uploads(
     clock = ShiftedClock()
     harness.overrides |= {"blob.max_size": "100000", "blob.gc_interval": "50ms"}
     monkeypatch.setattr("federation.config.MAX_PENDING_BYTES", 150_000)
-    monkeypatch.setattr("federation.adapters.retention.UPLOAD_TIMEOUT_MS", 300_000)
+    monkeypatch.setattr("serverlib.blobs.references.UPLOAD_TIMEOUT_MS", 300_000)
     await harness.start(clock)
     stub = blobs()
     assert not await exists(stub)  # The replica deletes nothing until a call confirms its clock.

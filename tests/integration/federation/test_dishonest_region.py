@@ -50,6 +50,7 @@ from intertie.model.spec import Accelerators, DataItem, FileRef, Placement, Reso
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import CheckpointOrigin, StoredFile, Task
 from intertie.model.token import Epoch, Token
+from intertie.rules.residency import constraints_of
 from intertie.sdk.calls import checkpoints
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import Context
@@ -57,15 +58,14 @@ from intertie.transport.channel import ChannelOptions
 from intertie.transport.channels import Channels
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from regional.adapters.peers import Peers
-from regional.adapters.snapshot_transfer import SnapshotTransfer
-from regional.domain.rows import SHARD
+from regional.adapters.pull import Puller, PullSource
 from regional.domain.runs.run import RegionRun
 from regional.server.task_inputs import InputServicer
-from serverlib.blobs.store import BlobStore
+from serverlib.blobs.space import StoreSpace
 from serverlib.rpc.server import Server
-from serverlib.store.memory import MemoryStore
 from serverlib.telemetry.registry import Metrics
 from tests.integration.federation.test_console import new_link
+from tests.support.blob_table import manifest_of, open_table
 from tests.support.dishonest_region import HOSTILE, DishonestRegion, digest, failed_with
 from tests.support.fakes.region_client import LARGE_POOL, FakeRegion
 from tests.support.federation_harness import FederationHarness, make_spec, refusal_of
@@ -530,7 +530,7 @@ class Downstream:
     """The real code with which the region `us` gives its node the outputs of upstream tasks."""
 
     def __init__(self, scene: Scene, path: Path) -> None:
-        self.scene, self.blobs = scene, BlobStore(str(path))
+        self.scene, self.path = scene, path
         self.run = cast(RegionRun, None)
 
     async def start(self) -> None:
@@ -538,12 +538,11 @@ class Downstream:
         self.region, identity = await scene.honest(), pki.identity("us:scheduler")
         channels, node = Channels(identity, clock), Channels(pki.identity("us:node/n1"), clock)
         federation = TaskServiceStub(self.region.channel)
-        self.peers = Peers(channels, pki.trust_domain, lambda: federation, self.blobs, clock)
-        store = MemoryStore()
-        commit_loop: Any = SimpleNamespace(store=store, heads={SHARD: await store.acquire(SHARD)})
-        transfer = SnapshotTransfer(commit_loop, self.blobs, clock)
+        self.peers = Peers(channels, pki.trust_domain, lambda: federation, clock)
+        self.puller = Puller(StoreSpace(await open_table(self.path)))
+        self.blobs = self.puller.references.blobs.of("demo")
         inputs = InputServicer(
-            "us", lambda *_: [self.run], cast(Any, None), self.peers, self.blobs, transfer
+            "us", lambda *_: [self.run], cast(Any, None), self.peers, self.puller
         )
         server = Server(identity, pki.check(), clock=clock, ids=SystemIds(), metrics=Metrics())
         input_service_pb2_grpc.add_InputServiceServicer_to_server(inputs, server)
@@ -583,24 +582,20 @@ async def test_a_digest_does_not_give_a_downstream_task_the_file_of_another_proj
         (Reason.TOO_LARGE, liar.output("large", large)),
     ]
     for expected, output in lies:
+        liar.served[output.sha256] = liar.served[output.path]
         assert (await refusal_of(await us.list_inputs(output))).reason is expected, output.path
     assert not (await us.blobs.stat([digest(large)]))[0].exists
 
     outputs = (liar.output("copy", PAYROLL), liar.output("nothing", b""))
-    for _ in range(2):
-        listed = [
-            file.sha256 async for page in await us.list_inputs(*outputs) for file in page.files
-        ]
-        assert listed == [stolen, digest(b"")]
-        liar.served["copy"] = b""  # The content is sent only once.
+    listed = [file.sha256 async for page in await us.list_inputs(*outputs) for file in page.files]
+    assert listed == [stolen, digest(b"")]
 
 
 @by_both_routes
 async def test_a_checkpoint_cannot_fill_the_disk_of_the_next_region(
     scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("regional.adapters.peers.MAX_BYTES", 0)
-    monkeypatch.setattr("regional.adapters.fetcher.MAX_BYTES", MIB)
+    monkeypatch.setattr("regional.adapters.pull.MAX_BYTES", MIB)
     liar, us = scene.liar, Downstream(scene, tmp_path / "blobs")
     await us.start()
     name = await scene.submit()
@@ -609,15 +604,17 @@ async def test_a_checkpoint_cannot_fill_the_disk_of_the_next_region(
     ignored, liar.ignored = liar.ignored, set()  # The federation checks the checkpoint.
     await us.assign(resume_from=source.id)
     liar.ignored = ignored
-    assert await us.peers.needed_checkpoints([(name, 1), (name, 2)]) == {(name, 1)}
-    large = bytes(MIB + 1)
-    liar.served |= {digest(large): large, digest(b"x"): b"x"}
-    liar.endless.add(digest(b"x"))
+    statuses = await us.peers.check_runs([pb.StoredRun(task=name, run=n) for n in (1, 2)])
+    assert [status.is_needed for status in statuses] == [True, False]
+    large, endless = manifest_of(bytes(MIB + 1)), b"x"
+    liar.served |= {digest(data): data for data in (large, endless, manifest_of(endless))}
+    liar.endless.add(digest(endless))
     origin = CheckpointOrigin(task=name, run=1, region="eu")
-    copy = partial(us.peers.copy_checkpoint, us.run, origin)
-    assert await reason_for(copy(digest(large), len(large))) is Reason.TOO_LARGE
-    assert await reason_for(copy(digest(large))) is Reason.TOO_LARGE
-    assert await reason_for(copy(digest(b"x"))) is Reason.TOO_LARGE
+    read = us.peers.reader(origin, us.run.task, constraints_of(us.run.spec), results=False)
+    for manifest in (large, endless, manifest_of(endless)):
+        lease = changed(us.puller.references.new("demo", "t", "x"), trees=((digest(manifest),),))
+        pull = us.puller.pull(lease, PullSource(read=read, max_tree_bytes=MIB))
+        assert await reason_for(pull) is Reason.TOO_LARGE
 
 
 async def test_a_log_without_end_is_refused(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,10 +11,10 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.identity.load import IdentityDirectory
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
-from serverlib.blobs.service import BlobServicer, SharedBlobs
 from serverlib.blobs.store import BlobStore
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics
+from tests.support.blob_table import open_service
 from tests.support.fakes.federation import FakeFederation
 from tests.support.fakes.witness import FakeWitness
 from tests.support.pki import federation_pki
@@ -32,7 +32,7 @@ async def harness(tmp_path: Path, has_short_leases: bool) -> AsyncIterator[Regio
     server = Server(identity, pki.check(), clock=clock, ids=SystemIds(), metrics=Metrics())
     session_service_pb2_grpc.add_FederationSessionServiceServicer_to_server(federation, server)
     metering_service_pb2_grpc.add_MeteringServiceServicer_to_server(witness, server)
-    served = BlobServicer(blobs, SharedBlobs(blobs, clock))
+    served = open_service(blobs)
     blob_service_pb2_grpc.add_BlobServiceServicer_to_server(served, server)
     port = server.listen("127.0.0.1:0")
     await server.start()

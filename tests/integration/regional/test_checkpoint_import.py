@@ -20,7 +20,7 @@ from intertie.model.states import FailureClass
 from intertie.model.task import CheckpointOrigin, CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
 from intertie.transport.gateways import Gateways
-from regional.adapters.snapshot_transfer import MAX_TRANSFERS
+from regional.adapters.pull import MAX_TRANSFERS
 from serverlib.blobs.store import BlobStore, Upload
 from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually
@@ -51,7 +51,7 @@ class Source:
         if request.sha256 not in self.blobs:
             raise error(Reason.NOT_FOUND, "There is no such blob.")
         data = self.blobs[request.sha256]
-        offset = request.offset if request.offset >= 0 else max(0, len(data) - 1)
+        offset = request.offset
         part = data[offset : offset + MESSAGE_BYTES]
         if self.messages > 0:
             self.messages -= 1
@@ -70,7 +70,11 @@ def source(monkeypatch: pytest.MonkeyPatch) -> Source:
 
 
 def assign(
-    harness: RegionHarness, spec: TaskSpec, newest: Snapshot, previous: Snapshot | None = None
+    harness: RegionHarness,
+    spec: TaskSpec,
+    newest: Snapshot,
+    previous: Snapshot | None = None,
+    writer: str = "",
 ) -> str:
     ref = CheckpointRef(
         step=newest.step,
@@ -81,7 +85,7 @@ def assign(
         previous=previous,
     )
     task = harness.federation.new_task()
-    origin = CheckpointOrigin(task=task, run=1, region="west")
+    origin = CheckpointOrigin(task=writer or task, run=1, region="west")
     return harness.federation.assign(
         "eu",
         spec,
@@ -133,12 +137,12 @@ async def test_an_import_survives_outages_a_restart_and_a_full_disk_and_resumes(
     assert sum(source.sent[digest(f)] > len(f) for f in FILES) <= MAX_TRANSFERS
 
     source.sent.clear()
-    assign(harness, spec, source.snapshot(8, [*FILES, b"new"]))
+    assign(harness, spec, source.snapshot(8, [*FILES, b"new"]), writer=task)
     await eventually(lambda: len(agent.runs) == 2, what="the second start")
     assert not source.sent.keys() & set(map(digest, FILES))
 
 
-async def test_a_digest_in_a_checkpoint_does_not_give_the_file_of_another_project(
+async def test_a_digest_in_a_checkpoint_does_not_give_the_file_of_another_task(
     harness: RegionHarness, spec: TaskSpec, source: Source
 ) -> None:
     region = await harness.start()
@@ -146,7 +150,7 @@ async def test_a_digest_in_a_checkpoint_does_not_give_the_file_of_another_projec
     await harness.wait_connected()
     payroll = b"the payroll of another project"
     stolen = source.snapshot(7, [payroll])
-    blobs = BlobStore(region.config.blobs_url)
+    blobs = BlobStore(region.config.blobs_url).of("vision")
     for data in source.blobs.values():
         await blobs.put(data)
     source.blobs[digest(payroll)] = bytes(len(payroll))

@@ -1,17 +1,13 @@
 """Reading logs, outputs and blobs through a region."""
 
-import hashlib
 from typing import Any
 
 import grpc.aio
 import pytest
 
-from intertie.api.federation.v1 import blob_service_pb2 as pb
-from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.agent_session import AgentByteChunk, AgentRead
-from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.federation_session import ReadBytes
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef, TaskSpec
@@ -19,11 +15,9 @@ from intertie.model.states import Outcome
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Epoch, Token
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.adapters.retention import BlobReferences
 from regional.adapters.run_reader import RunReader
-from serverlib.blobs.store import BlobStore
 from tests.support.fakes.agent import FakeAgent
-from tests.support.regional_harness import RegionHarness, commit_loop_of
+from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually
 
 
@@ -55,11 +49,6 @@ async def _running(
     return agent, task
 
 
-async def _store_blob(harness: RegionHarness, data: bytes) -> str:
-    """Store a blob in the region, as an agent would."""
-    return await BlobStore(str(harness.state / "blobs")).put(data)
-
-
 async def test_live_log_is_read_from_the_node(harness: RegionHarness, spec: TaskSpec) -> None:
     agent, task = await _running(harness, spec)
     agent.logs["stdout"] = b"hello world"
@@ -72,10 +61,10 @@ async def test_finished_logs_and_outputs_are_read_from_the_region(
 ) -> None:
     agent, task = await _running(harness, spec)
     log, output = (
-        await _store_blob(harness, b"tail of the log"),
-        await _store_blob(harness, b"result"),
+        await harness.blobs(task).put(b"tail of the log"),
+        await harness.blobs(task).put(b"result"),
     )
-    head = await _store_blob(harness, b"begin")
+    head = await harness.blobs(task).put(b"begin")
     agent.end(
         task,
         logs=(
@@ -103,31 +92,6 @@ async def test_finished_logs_and_outputs_are_read_from_the_region(
     assert (chunk.data, chunk.final) == (b"result", True)
 
 
-async def test_a_chunked_output_is_read_from_any_offset_and_keeps_its_chunks(
-    harness: RegionHarness, spec: TaskSpec
-) -> None:
-    region = await harness.start()
-    agent, task = await _running(harness, spec, started=True)
-    chunks = (await _store_blob(harness, bytes(CHUNK_BYTES)), await _store_blob(harness, b"end"))
-    ref = FileRef(path="content", sha256="ab" * 32, size=CHUNK_BYTES + 3)
-    listed = encode_manifest(Manifest(files=(ref,), chunks={ref.sha256: chunks}))
-    chunk_list = await _store_blob(harness, listed)
-    output = StoredFile(path="model", sha256=ref.sha256, size=ref.size, chunk_list=chunk_list)
-    agent.end(task, outputs=(output, changed(output, path="false", size=ref.size + 1)))
-    ended = harness.federation.updates
-    await eventually(lambda: ended[task].outcome is Outcome.SUCCEEDED, what="end")
-    reader = region._clients[0]._deps.reader
-    assert isinstance(reader, RunReader)
-    stream = reader.stream(_read_request(task, path="model", offset=-5))
-    assert [part async for part in stream] == [(CHUNK_BYTES - 2, bytes(2)), (CHUNK_BYTES, b"end")]
-    chunk = await reader.read(_read_request(task, path="model", offset=CHUNK_BYTES + 1))
-    assert (chunk.data, chunk.final) == (b"nd", True)
-    assert (await reader.read(_read_request(task, path="false"))).error == Reason.INVALID_FIELD
-    references = BlobReferences(commit_loop_of(region).store, BlobStore(region.config.blobs_url))
-    for sha256 in (chunk_list, *chunks):
-        assert not await references.try_release(sha256, 1 << 50)
-
-
 async def test_failed_read_returns_its_reason(harness: RegionHarness, spec: TaskSpec) -> None:
     agent, task = await _running(harness, spec)
     read = harness.federation.read
@@ -145,7 +109,7 @@ async def test_run_that_ends_during_a_read_is_read_from_the_region(
 ) -> None:
     region = await harness.start()
     agent, task = await _running(harness, spec, started=True)
-    log = await _store_blob(harness, b"all of it")
+    log = await harness.blobs(task).put(b"all of it")
     reader = region._clients[0]._deps.reader
     assert isinstance(reader, RunReader)
     ask_node = reader._read_from_node
@@ -202,45 +166,29 @@ async def test_queued_run_has_an_empty_log(harness: RegionHarness, spec: TaskSpe
 # --- blobs ---------------------------------------------------------------------------------------
 
 
-def _blobs(harness: RegionHarness, identity: str) -> BlobServiceStub:
-    channels = harness.identity_channels(identity)
-    return BlobServiceStub(channels.get(harness.address, harness.server_name))
-
-
-async def _read(stub: BlobServiceStub, sha256: str) -> bytes:
-    call = stub.ReadBlob(pb.ReadBlobRequest(sha256=sha256))
-    return b"".join([chunk.data async for chunk in call])
-
-
-async def test_missing_blob_is_fetched_from_the_federation(harness: RegionHarness) -> None:
-    await harness.start()
+async def test_only_the_files_of_a_run_are_fetched_from_the_federation(
+    harness: RegionHarness, spec: TaskSpec
+) -> None:
     data = b"weights" * 100_000
-    sha256 = await harness.federation_blobs.put(data)
-    stub = _blobs(harness, "eu:node/n1")
-    assert await _read(stub, sha256) == data
-    (stat,) = await BlobStore(str(harness.state / "blobs")).stat([sha256])
-    assert stat.exists
+    sha256, other = [await harness.federation_blobs.put(each) for each in (data, b"other")]
+    files = (FileRef(path="weights", sha256=sha256, size=len(data)),)
+    _, task = await _running(harness, changed(spec, run=changed(spec.run, files=files)))
+    assert await harness.blobs(task).read(sha256) == data
+    for blobs, digest in ((harness.blobs(task), other), (harness.blobs(task, run=2), sha256)):
+        with pytest.raises(grpc.aio.AioRpcError) as failure:
+            await blobs.read(digest)
+        assert error_from_rpc(failure.value).reason is Reason.NOT_FOUND
 
 
-async def test_unknown_blob_is_not_found(harness: RegionHarness) -> None:
-    await harness.start()
-    stub = _blobs(harness, "eu:node/n1")
-    with pytest.raises(grpc.aio.AioRpcError) as failure:
-        await _read(stub, "ab" * 32)
-    assert error_from_rpc(failure.value).reason is Reason.NOT_FOUND
+async def test_only_nodes_and_operators_of_the_region_can_upload(
+    harness: RegionHarness, spec: TaskSpec
+) -> None:
+    _, task = await _running(harness, spec)
 
+    async def upload(identity: str) -> str:
+        return await harness.blobs(task, identity=identity).put(b"checkpoint")
 
-async def test_only_nodes_and_operators_of_the_region_can_upload(harness: RegionHarness) -> None:
-    await harness.start()
-    data = b"checkpoint"
-    sha256 = hashlib.sha256(data).hexdigest()
-
-    async def upload(identity: str) -> Any:
-        request = pb.UploadBlobRequest(sha256=sha256, size_bytes=len(data), offset=0, data=data)
-        return await _blobs(harness, identity).UploadBlob(iter([request]))
-
-    assert (await upload("eu:node/n1")).size_bytes == len(data)
-    assert (await upload("eu:operator/o1")).sha256 == sha256
+    assert await upload("eu:node/n1") == await upload("eu:operator/o1")
     with pytest.raises(grpc.aio.AioRpcError) as failure:
         await upload("project/vision/ann")
     assert error_from_rpc(failure.value).reason is Reason.PERMISSION_DENIED
@@ -255,8 +203,8 @@ async def test_only_nodes_and_operators_of_the_region_can_upload(harness: Region
 async def test_checkpoint_of_an_assignment_does_not_open_the_blobs_of_the_region(
     harness: RegionHarness, spec: TaskSpec
 ) -> None:
-    agent, _ = await _running(harness, spec)
-    manifest = await _store_blob(harness, encode_manifest(Manifest(files=())))
+    agent, task = await _running(harness, spec)
+    manifest = await harness.blobs(task).put(encode_manifest(Manifest(files=())))
     ref = CheckpointRef(
         step=1, manifest=manifest, size=0, token=Token(Epoch(1, 1), 1), committed_ms=1
     )
@@ -265,7 +213,6 @@ async def test_checkpoint_of_an_assignment_does_not_open_the_blobs_of_the_region
 
     by_owner = _read_request(task, run=2, stream="", checkpoint_blob=manifest)
     assert (await harness.federation.read("eu", by_owner)).error == Reason.NOT_FOUND
-    by_node = pb.ReadBlobRequest(sha256=manifest, restoring_task=task)
     with pytest.raises(grpc.aio.AioRpcError) as raised:
-        await anext(aiter(_blobs(harness, "eu:node/n1").ReadBlob(by_node)))
+        await harness.blobs(task, run=2).read(manifest, restores=True)
     assert error_from_rpc(raised.value).reason is Reason.NOT_FOUND

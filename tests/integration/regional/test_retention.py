@@ -1,198 +1,200 @@
-"""Purging of finished runs and unreferenced blobs in a region."""
+"""What a real region keeps of a task that saves, and when the rest goes."""
 
-import os
-from collections.abc import Collection
-from pathlib import Path
+from collections.abc import Sequence
+from dataclasses import dataclass
+from unittest.mock import Mock
 
 import pytest
 
-from intertie.base.clock import SystemClock
-from intertie.base.codec import decoder
-from intertie.base.interfaces import Now
-from intertie.errors import Reason, error
-from intertie.model.manifest import Manifest, encode_manifest
-from intertie.model.spec import FileRef, TaskSpec
-from regional.adapters.checkpoints import CheckpointIndex
-from regional.adapters.retention import BlobReferences, RunRetention
-from regional.adapters.snapshots import Snapshots
+from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.copies import CopyRequest
+from intertie.model.federation_session import CancelRun, ReadBytes
+from intertie.model.spec import TaskSpec
+from intertie.model.task import CheckpointOrigin, Snapshot
+from intertie.model.token import Epoch
+from regional.adapters.pull import TransferProgress
+from regional.adapters.retention import RunRetention
+from regional.adapters.task_data import stored_ranks
 from regional.app import Application
-from regional.domain.rows import DONE, RUN, SHARD
-from regional.domain.runs.run import RegionRun
-from serverlib.blobs.store import BlobStore
+from regional.data_plane import DataPlane
+from regional.domain.rows import DONE
+from tests.support.blob_table import digest, manifest_of, stored_digests
+from tests.support.clock import ShiftedClock
+from tests.support.fakes.agent import FakeAgent
+from tests.support.federation_harness import refusal_of
 from tests.support.regional_harness import RegionHarness, commit_loop_of
 from tests.support.waiting import eventually
 
-DAY_MS = 24 * 3_600_000
-decode = decoder(RegionRun)
+DAY_MS, MIB = 86_400_000, 1 << 20
 
 
-class ShiftedClock:
-    """A clock that is ahead."""
+@dataclass
+class Job:
+    harness: RegionHarness
+    region: Application
+    agent: FakeAgent
+    task: str
 
-    def __init__(self, days: int) -> None:
-        self._ahead_ms = days * DAY_MS
+    @property
+    def data(self) -> DataPlane:
+        assert self.region.data is not None
+        return self.region.data
 
-    def now(self) -> Now:
-        now = SystemClock().now()
-        return Now(now.boot_ns, now.boot_id, now.utc_ms + self._ahead_ms)
+    async def save(self, step: int) -> set[str]:
+        """Upload and commit a snapshot as an agent does. Return its digests."""
+        blobs, files = self.harness.blobs(self.task), (b"shared", b"%d" % step)
+        await blobs.reserve(1_000, replace=True)
+        digests = [await blobs.put(data) for data in (*files, manifest_of(*files))]
+        await self.offer(step, digests[-1])
+        return set(digests)
+
+    async def offer(self, step: int, manifest: str) -> None:
+        self.agent.checkpoint(self.task, step, manifest)
+        updates = self.harness.federation.updates
+        await eventually(
+            lambda: self.task in updates
+            and (ref := updates[self.task].checkpoint)
+            and ref.step == step
+        )
+
+    async def read(self, sha256: str, limit: int = 1_000, region: str = "") -> str:
+        request = ReadBytes(
+            id=0,
+            task=self.task,
+            run=1,
+            rank=0,
+            stream="",
+            path="",
+            offset=0,
+            limit=limit,
+            wait_ms=0,
+        )
+        request = changed(request, checkpoint_blob=sha256, reader_region=region)
+        return (await self.harness.federation.read("eu", request)).error
+
+    async def stores(self, digests: set[str]) -> None:
+        await eventually(lambda: stored_digests(self.region.config.blobs_url) == digests)
 
 
-async def rows(region: Application, kind: str) -> list[RegionRun]:
-    return [decode(row.body) async for row in commit_loop_of(region).store.scan(SHARD, kind)]
+def tree(step: int) -> str:
+    return digest(manifest_of(b"shared", b"%d" % step))
 
 
 @pytest.fixture
-async def closed(harness: RegionHarness, spec: TaskSpec) -> Application:
-    """A region with one finished run and one live run."""
-    region = await harness.start()
-    agent = await harness.agent()
-    await harness.wait_connected()
-    first = harness.federation.assign("eu", spec).task
-    await eventually(lambda: agent.runs, what="the start")
-    agent.end(first)
-
-    async def is_closed() -> bool:
-        return bool(await rows(region, DONE))
-
-    await eventually(is_closed, what="the run is closed")
-    second = harness.federation.assign("eu", spec).task
-    await eventually(lambda: agent.runs and agent.run_of(second), what="the second start")
-    return region
-
-
-async def none_is_needed(_: Collection[tuple[str, int]]) -> set[tuple[str, int]]:
-    return set()
-
-
-async def test_finished_run_is_purged_after_retention_and_a_live_one_is_kept(
-    closed: Application,
-) -> None:
-    def after(days: int) -> RunRetention:
-        return RunRetention(commit_loop_of(closed), ShiftedClock(days), 97 * DAY_MS, none_is_needed)
-
-    assert await after(96).sweep() == 0
-    assert await after(98).sweep() == 1
-    assert await rows(closed, DONE) == []
-    assert len(await rows(closed, RUN)) == 1
-    assert await after(98).sweep() == 0
-
-
-async def test_an_expired_run_stays_until_the_federation_says_that_its_checkpoint_is_unneeded(
-    harness: RegionHarness, spec: TaskSpec
-) -> None:
+async def job(harness: RegionHarness, spec: TaskSpec) -> Job:
+    harness.overrides["retention.max_bytes"] = "10MiB"
     region = await harness.start()
     agent = await harness.agent()
     await harness.wait_connected()
     task = harness.federation.assign("eu", spec).task
     await eventually(lambda: agent.runs, what="the start")
-    agent.checkpoint(task, 3)
-    agent.end(task)
-    await eventually(lambda: rows(region, DONE), what="the run is closed")
-
-    async def all_are_needed(runs: Collection[tuple[str, int]]) -> set[tuple[str, int]]:
-        return set(runs)
-
-    async def unreachable(_: Collection[tuple[str, int]]) -> set[tuple[str, int]]:
-        raise error(Reason.UNREACHABLE, "The federation is unreachable.")
-
-    for needed, purged in ((all_are_needed, 0), (unreachable, 0), (none_is_needed, 1)):
-        retention = RunRetention(commit_loop_of(region), ShiftedClock(98), 97 * DAY_MS, needed)
-        assert await retention.sweep() == purged
+    return Job(harness, region, agent, task)
 
 
-async def test_only_unreferenced_blobs_can_be_deleted(
-    harness: RegionHarness, spec: TaskSpec, tmp_path: Path
+async def test_a_task_keeps_two_snapshots_and_those_that_others_need(job: Job) -> None:
+    pinned = await job.save(1)
+    assert not await job.read(tree(1), limit=0)
+    for step in (2, 3):
+        copying = await job.save(step)
+        assert not await job.read(tree(step), region="us")
+    await job.save(4)
+    await job.harness.blobs(job.task).put(b"of a snapshot that failed")
+    await job.region.stop()
+    job.harness.applications.remove(job.region)
+    job.region = await job.harness.start()
+    await eventually(lambda: job.region.nodes.is_attached("n1") and job.agent.is_attached)
+    newest = await job.save(5) | await job.save(6)
+    await job.stores(pinned | copying | newest)
+    assert [await job.read(digest(b"%d" % step)) for step in (2, 3)] == ["NOT_FOUND", ""]
+
+
+async def test_expired_data_stays_until_the_federation_says_that_no_task_needs_it(job: Job) -> None:
+    saved = await job.save(1)
+    job.agent.end(job.task)
+    commit_loop, clock = commit_loop_of(job.region), ShiftedClock()
+    await eventually(lambda: stored_ranks(commit_loop.store, job.task, kinds=[DONE]))
+    await job.data.tasks.sync(job.task, 1)
+    job.data.references.clock = clock
+    status: StoredRunStatus | None
+
+    async def check(runs: Sequence[StoredRun]) -> list[StoredRunStatus]:
+        if status is None:
+            raise error(Reason.UNREACHABLE, "The federation is unreachable.")
+        return [status] * len(runs)
+
+    job.data._review._check_runs = check
+    retention = RunRetention(commit_loop, clock, 97 * DAY_MS, job.data.tasks)
+    unneeded, needed = StoredRunStatus(), StoredRunStatus(is_needed=True)
+    for days, answer, stays in (
+        (96, unneeded, 1),
+        (98, None, 1),
+        (98, needed, 1),
+        (100, unneeded, 0),
+    ):
+        clock.shift_ms, status = days * DAY_MS, answer
+        await job.data.references.expire(job.data._review_due)
+        await job.data.references.collect()
+        await job.stores(saved if stays else set())
+        assert await retention.sweep() == 1 - stays
+
+
+async def test_a_writer_waits_for_space_until_its_task_is_cancelled(job: Job) -> None:
+    blobs = job.harness.blobs(job.task)
+    await blobs.reserve(7 * MIB)
+    refused = await refusal_of(blobs.reserve(9 * MIB))
+    assert refused.reason is Reason.STORE_UNAVAILABLE
+    assert "The store is full: 9.0MiB are needed" in refused.message
+    assert (await refusal_of(blobs.reserve(1 << 50))).reason is Reason.TOO_LARGE
+    job.agent._stop = lambda command: None  # type: ignore[method-assign] # it is still uploading
+    for evict in (True, False):
+        cancel = CancelRun(task=job.task, epoch=Epoch(1, 1), reason="test", evict=evict)
+        job.harness.federation.send("eu", cancel)
+
+    async def is_refused() -> bool:
+        return (await refusal_of(blobs.reserve(9 * MIB))).reason is Reason.QUOTA_EXCEEDED
+
+    await eventually(is_refused)
+    await blobs.put(b"its log")
+
+
+async def test_a_manifest_does_not_give_the_file_of_a_colleague(job: Job, spec: TaskSpec) -> None:
+    other = job.harness.federation.assign("eu", spec).task
+    await eventually(lambda: len(job.agent.runs) == 2)
+    private = await job.harness.blobs(other).put(b"a key")
+    blobs = job.harness.blobs(job.task)
+    manifest = await blobs.put(manifest_of(b"a key"))
+    await job.offer(1, manifest)
+    assert await job.read(private) == "NOT_FOUND"
+    assert (await refusal_of(blobs.read(manifest, restores=True))).reason is Reason.NOT_FOUND
+
+
+async def test_the_proof_of_a_handover_needs_the_data_and_names_its_holder(job: Job) -> None:
+    await job.save(1)
+    source = CheckpointOrigin(task=job.task, run=1, region="west")
+    snapshots = (Snapshot(step=1, manifests=(tree(1),), size=1),)
+
+    async def prove(holder: str) -> str:
+        request = CopyRequest(task=job.task, source=source, snapshots=snapshots, proof_for=holder)
+        return await job.data.copies._proofs.compute(request, TransferProgress())
+
+    assert await prove("east") == await prove("east") != await prove("north")
+    await job.data.references.blobs.of("vision").delete([digest(b"1")])
+    with pytest.raises(IntertieError) as failure:
+        await prove("east")
+    assert failure.value.reason is Reason.DIGEST_MISMATCH
+
+
+async def test_a_pilot_without_a_sandbox_reads_only_the_blobs_of_the_named_run(
+    job: Job, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    blobs = BlobStore(str(tmp_path / "region-blobs"))
-    hour_ago_ms = SystemClock().now().utc_ms - 3_600_000
-
-    async def put(data: bytes) -> str:
-        sha256 = await blobs.put(data)
-        os.utime(tmp_path / "region-blobs" / sha256[:2] / sha256, ns=(0, 0))
-        return sha256
-
-    weights = await put(b"weights")
-    ref = FileRef(path="weights", sha256=weights, size=7, mode=0o644)
-    manifest = await put(encode_manifest(Manifest(files=(ref,))))
-    orphan = await put(b"stray")
-
-    region = await harness.start()
-    agent = await harness.agent()
-    await harness.wait_connected()
-    task = harness.federation.assign("eu", spec).task
-    await eventually(lambda: agent.runs, what="the start")
-    agent.checkpoint(task, 3, manifest)
-
-    async def is_committed() -> bool:
-        return any(run.checkpoint is not None for run in await rows(region, RUN))
-
-    await eventually(is_committed, what="the checkpoint is committed")
-
-    async def free(sha256: str, before_ms: int = hour_ago_ms) -> bool:
-        async with blobs.lock(sha256):
-            return await BlobReferences(commit_loop_of(region).store, blobs).try_release(
-                sha256, before_ms
-            )
-
-    assert await free(orphan)
-    assert not await free(manifest)
-    assert not await free(weights), "a checkpoint's files are needed with it"
-    assert not await free(await blobs.put(b"just came"))
-
-    agent.end(task)
-
-    async def is_closed() -> bool:
-        return bool(await rows(region, DONE))
-
-    await eventually(is_closed, what="the run is closed")
-    assert not await free(weights), "another task may resume from a run that succeeded"
-
-    commit_loop, (run,) = commit_loop_of(region), await rows(region, DONE)
-    assert await RunRetention(commit_loop, ShiftedClock(2), DAY_MS, none_is_needed).sweep() == 1
-    assert await free(weights)
-    snapshots = Snapshots(commit_loop, blobs, SystemClock(), DAY_MS)
-    await CheckpointIndex(blobs, snapshots.keep).load(task, run.checkpoint)
-    assert not await free(weights), "a requested snapshot outlasts its run"
-
-
-async def test_superseded_snapshots_are_deleted_unless_they_were_requested(
-    harness: RegionHarness, spec: TaskSpec
-) -> None:
-    harness.overrides["blob.gc_interval"] = "50ms"
-    region = await harness.start()
-    agent = await harness.agent()
-    await harness.wait_connected()
-    task = harness.federation.assign("eu", spec).task
-    await eventually(lambda: agent.runs, what="the start")
-    blobs = BlobStore(region.config.blobs_url)
-    shared = FileRef(path="tokenizer", sha256=await blobs.put(b"shared"), size=6, mode=0o644)
-
-    async def save(step: int) -> set[str]:
-        ref = FileRef(path="weights", sha256=await blobs.put(b"%d" % step), size=1, mode=0o644)
-        manifest = await blobs.put(encode_manifest(Manifest(files=(shared, ref))))
-        agent.checkpoint(task, step, manifest)
-
-        async def is_committed() -> bool:
-            runs = await rows(region, RUN)
-            return any(run.checkpoint and run.checkpoint.manifest == manifest for run in runs)
-
-        await eventually(is_committed, what=f"step {step} is committed")
-        return {manifest, ref.sha256}
-
-    def stored() -> dict[str, Path]:
-        paths = Path(region.config.blobs_url).glob("??/*")
-        return {path.name: path for path in paths}
-
-    requested = await save(1)
-    (run,) = await rows(region, RUN)
-    # A new instance shows that the request is durable.
-    snapshots = Snapshots(commit_loop_of(region), blobs, SystemClock(), DAY_MS)
-    await CheckpointIndex(blobs, snapshots.keep).load(task, run.checkpoint)
-    second, third, previous, newest = [await save(step) for step in (2, 3, 4, 5)]
-    assert second | third <= set(stored()), "recent blobs may be part of an upload"
-    three_hours_ago_s = SystemClock().now().utc_ms // 1000 - 3 * 3_600
-    # Files before manifests, as an agent uploads them.
-    for path in sorted(stored().values(), key=lambda path: path.stat().st_size):
-        os.utime(path, (three_hours_ago_s, three_hours_ago_s))
-    await eventually(lambda: not (second | third) & set(stored()), what="the deletion")
-    assert set(stored()) == requested | previous | newest | {shared.sha256}
+    other = job.harness.federation.assign("eu", spec).task
+    await eventually(lambda: len(job.agent.runs) == 2)
+    monkeypatch.setattr("regional.server.node_blobs.is_pilot", bool)
+    monkeypatch.setattr(
+        "regional.server.node_blobs.live_pilot", lambda *_: Mock(is_sandboxed=False)
+    )
+    private = await job.harness.blobs(other).put(b"a key")
+    assert await job.harness.blobs(other).read(private) == b"a key"
+    assert (await refusal_of(job.harness.blobs(job.task).read(private))).reason is Reason.NOT_FOUND

@@ -2,6 +2,7 @@
 
 import hashlib
 import secrets
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -11,14 +12,12 @@ from intertie.api.agent.v1 import site_cache_service_pb2 as pb
 from intertie.base.clock import SystemClock
 from intertie.errors import CallerError
 from regional.domain import site_cache as rules
-from regional.server import pilot_access, site_cache
-from regional.server.pilot_access import PilotBlobs
+from regional.server import node_blobs, site_cache
+from regional.server.node_blobs import NodeBlobs
 from serverlib.blobs.input_index import InputIndex, StoredPart, encode_input_index
-from serverlib.blobs.service import SharedBlobs
-from serverlib.blobs.store import BlobStore
 from serverlib.runtime.commit_loop import CommitLoop
+from tests.support.blob_table import stored_digests
 from tests.support.regional_harness import RegionHarness, commit_loop_of
-from tests.support.waiting import eventually
 
 SIZE = 10_000
 PILOT = "pilot"
@@ -31,12 +30,10 @@ def digest(text: str) -> str:
 class Site:
     """A cache for three inputs. The calling node holds a run of each project."""
 
-    def __init__(self, commit_loop: CommitLoop, blobs: BlobStore) -> None:
+    def __init__(self, commit_loop: CommitLoop, access: NodeBlobs) -> None:
         self.node = SimpleNamespace(name="node")
         self.user = "ada"
-        self.blobs = blobs
-        self.free_bytes = 1 << 40
-        self.access = PilotBlobs(SharedBlobs(blobs, SystemClock()), commit_loop)
+        self.access = access
         self.cache = site_cache.SiteCacheServicer(
             commit_loop,
             lambda task, _run: [
@@ -45,7 +42,7 @@ class Site:
             self.access,
             SystemClock(),
             35_000,
-            lambda: self.free_bytes,
+            86_400_000,
         )
 
     async def claim(
@@ -65,28 +62,33 @@ class Site:
     async def add(self, project: str, source: str, version: str = "1", foreign: str = "") -> str:
         reply = await self.claim(project, source, version)
         assert reply.outcome == pb.CLAIM_OUTCOME_GRANTED
-        blob = await self.blobs.put((reply.entry_id + version).encode().ljust(SIZE))
+        claimed = self.access.claim_lease(self.last_claim)
+        assert claimed is not None
+        record = partial(self.access.space.record, claimed[0])
+        put = partial(self.access.references.blobs.of(project).put, record=record)
+        blob = await put((reply.entry_id + version).encode().ljust(SIZE))
         parts = {"own": StoredPart(blob, SIZE)}
         if foreign:
             parts["foreign"] = StoredPart(foreign, 1)
-        index = await self.blobs.put(encode_input_index(reply.entry_id, InputIndex(parts=parts)))
-        self.access.grant(self.node.name, [blob, index])
+        index = await put(encode_input_index(reply.entry_id, InputIndex(parts=parts)))
         release = pb.ReleaseInputRequest(claim=self.last_claim, index=index, is_complete=True)
         await self.cache.ReleaseInput(release, Mock())
         return blob
 
     async def exist(self, *digests: str) -> list[bool]:
-        await eventually(lambda: not self.cache._deleting)
-        return [each.exists for each in await self.blobs.stat(digests)]
+        await self.access.references.collect()
+        stored = stored_digests(self.access.references.blobs._url)
+        return [each in stored for each in digests]
 
 
 @pytest.fixture
 async def site(harness: RegionHarness, monkeypatch: pytest.MonkeyPatch) -> Site:
     region = await harness.start()
-    site = Site(commit_loop_of(region), BlobStore(region.config.blobs_url))
+    assert region.data is not None
+    site = Site(commit_loop_of(region), region.data.node_blobs)
     monkeypatch.setattr(site_cache, "caller", lambda: site.node)
-    monkeypatch.setattr(pilot_access, "is_pilot", PILOT.__eq__)
-    monkeypatch.setattr(pilot_access, "live_pilot", lambda *_: Mock(is_sandboxed=False))
+    monkeypatch.setattr(node_blobs, "is_pilot", PILOT.__eq__)
+    monkeypatch.setattr(node_blobs, "live_pilot", lambda *_: Mock(is_sandboxed=False))
     return site
 
 
@@ -99,43 +101,42 @@ async def test_projects_share_neither_inputs_nor_evictions(site: Site) -> None:
 
 
 async def test_a_nearly_full_disk_is_left_to_runs(site: Site) -> None:
-    site.free_bytes = SIZE
-    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_REFUSED
+    site.access.space._max_bytes = SIZE
+    assert (await site.claim("lab", "a")).outcome == pb.CLAIM_OUTCOME_REFUSED
 
 
 async def test_a_new_version_deletes_only_the_blobs_of_the_old_one(site: Site) -> None:
-    checkpoint = await site.blobs.put(b"a checkpoint")
-    old = await site.add("p", "a", foreign=checkpoint)
-    others = [await site.add("p", source) for source in "bc"]
-    new = await site.add("p", "a", "2")
-    assert await site.exist(checkpoint, old, new, *others) == [True, False, True, True, True]
+    old = await site.add("lab", "a")
+    others = [await site.add("lab", source) for source in "bc"]
+    new = await site.add("lab", "a", "2")
+    assert await site.exist(old, new, *others) == [False, True, True, True]
 
 
 async def test_a_waiting_node_takes_over_a_stalled_claim(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await site.claim("p", "a")
-    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_WAIT
+    await site.claim("lab", "a")
+    assert (await site.claim("lab", "a")).outcome == pb.CLAIM_OUTCOME_WAIT
     monkeypatch.setattr(rules, "STALL_MS", 0)
-    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_GRANTED
+    assert (await site.claim("lab", "a")).outcome == pb.CLAIM_OUTCOME_GRANTED
 
 
 async def test_a_pilot_without_a_sandbox_reads_from_nodes_but_cannot_write_for_them(
     site: Site,
 ) -> None:
-    blob = await site.add("p", "a")
+    blob = await site.add("lab", "a")
     site.node.name = PILOT
-    await site.claim("p", "a", "a guess", size=0)
-    assert not site.access.is_granted(PILOT, [blob])
+    await site.claim("lab", "a", "a guess", size=0)
+    assert blob not in site.access.granted.get(PILOT, ())
     with pytest.raises(CallerError, match="this node has uploaded"):
-        await site.add("p", "theft", foreign=blob)
-    assert (await site.claim("p", "a")).outcome == pb.CLAIM_OUTCOME_CACHED
-    assert site.access.is_granted(PILOT, [blob])
+        await site.add("lab", "theft", foreign=blob)
+    assert (await site.claim("lab", "a")).outcome == pb.CLAIM_OUTCOME_CACHED
+    assert blob in site.access.granted[PILOT]
 
-    await site.add("p", "b")
-    assert (await site.claim("p", "b")).outcome == pb.CLAIM_OUTCOME_CACHED
+    await site.add("lab", "b")
+    assert (await site.claim("lab", "b")).outcome == pb.CLAIM_OUTCOME_CACHED
     site.user = "bob"
-    assert [(await site.claim("p", source, size=0)).index for source in "ab"] == ["", ""]
+    assert [(await site.claim("lab", source, size=0)).index for source in "ab"] == ["", ""]
     site.user = "ada"
     site.node.name = "node"
-    assert (await site.claim("p", "b")).index == ""
+    assert (await site.claim("lab", "b")).index == ""

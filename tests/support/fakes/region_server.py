@@ -22,6 +22,7 @@ from typing import Any
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
+from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.values import changed
@@ -53,7 +54,7 @@ from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
 from intertie.transport.versions import PROTOCOL_MAX
 from serverlib.blobs.direct import DirectTransfers
-from serverlib.blobs.service import BlobServicer, SharedBlobs
+from serverlib.blobs.service import BlobCaller, BlobServicer
 from serverlib.blobs.store import BlobStore
 from serverlib.rpc.call import Context
 from serverlib.rpc.methods import METHODS
@@ -165,20 +166,21 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
             home_region=self._region,
         )
         pb_grpc.add_AgentSessionServiceServicer_to_server(self, server)
-        blobs = self.blob_service = BlobServicer(
-            self.blobs,
-            SharedBlobs(self.blobs, SystemClock()),
-            check_restore=self._on_restore,
-            direct=self.direct,
-        )
-        add_BlobServiceServicer_to_server(blobs, server)
+        add_BlobServiceServicer_to_server(BlobServicer(self._authorize), server)
         self.port = server.listen(f"127.0.0.1:{self.port}")
         await server.start()
         self._server = server
         self._incarnation = next(self._incarnations)
 
-    async def _on_restore(self, _node: str, task: str, manifest: str) -> None:
-        self.restores.append((task, manifest))
+    async def _authorize(self, scope: BlobScope) -> BlobCaller:
+        assert scope.task, "a real region needs the run"
+        restores = self.restores
+
+        class Caller(BlobCaller):
+            async def check_restore(self, manifest: str) -> None:
+                restores.append((scope.task, manifest))
+
+        return Caller(self.blobs, self.direct)
 
     async def down(self) -> None:
         """Stop serving abruptly, but keep the run records."""

@@ -7,7 +7,7 @@ import msgspec
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.lifecycle import spec_of
-from intertie.base.values import Value, changed
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.pool import ResourceRequest
 from intertie.model.project import Quotas
@@ -17,18 +17,9 @@ from intertie.model.task import Run, Task
 from intertie.model.units import format_milli, format_size
 from intertie.model.validate import resource_requests
 
-STORED = "stored_bytes"
-"""Row kind of `StoredBytes`, in the global shard."""
 MIN_BLOB_BYTES = 4_096
 """Each blob counts at least this much, so that the quota also limits their number."""
 _QUEUED = frozenset({TaskState.PENDING, TaskState.ASSIGNED, TaskState.HELD})
-
-
-class StoredBytes(Value, frozen=True):
-    """The total size of the blobs that a project owns."""
-
-    project: str
-    size: int
 
 
 class QuotaTracker:
@@ -41,19 +32,13 @@ class QuotaTracker:
         self._user_millis: Counter[tuple[str, str]] = Counter()
         self._queued: Counter[str] = Counter()
         self._spec_bytes: Counter[str] = Counter()
-        self._stored: Counter[str] = Counter()
-
-    def load(self, row: StoredBytes) -> None:
-        """Load a stored row."""
-        self._stored[row.project] = row.size
 
     def usage(self, project: str) -> Quotas:
-        """Return how much of its quotas a project uses."""
+        """Return how much of its quotas a project uses, apart from stored bytes."""
         return Quotas(
             device_millis=self._device_millis[project],
             queued_tasks=self._queued[project],
             spec_bytes=self._spec_bytes[project],
-            stored_bytes=self._stored[project],
         )
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
@@ -70,12 +55,6 @@ class QuotaTracker:
         """Count thousandths of devices that a run may hold. Negative ones release them."""
         self._device_millis[project] += millis
         self._user_millis[project, user] += millis
-
-    def count_blob(self, project: str, size: int, sign: int) -> None:
-        """Count a blob that a project now owns, or no longer owns if `sign` is -1."""
-        total = max(0, self._stored[project] + sign * max(size, MIN_BLOB_BYTES))
-        self._stored[project] = total
-        self._effects.write_global(STORED, project, StoredBytes(project, total))
 
     def queue_space(self, project: str) -> int:
         """Return how many more tasks a project may queue. It can be negative."""
@@ -104,12 +83,12 @@ class QuotaTracker:
                 return _exceeded(project, detail, "Request fewer", "user-devices", "its manager")
         return None
 
-    def check_upload(self, project: str, size: int, pending: int = 0) -> None:
+    def check_upload(self, project: str, size: int, stored: int, pending: int) -> None:
         """Raise QUOTA_EXCEEDED if a project may not store a new blob of `size` bytes.
 
-        `pending` is the size in bytes of its other uploads that are unfinished or have failed.
+        `stored` is the size of its other blobs, and `pending` of its unfinished or failed uploads.
         """
-        used, limit = self._stored[project] + pending, self.limits(project).stored_bytes or 0
+        used, limit = stored + pending, self.limits(project).stored_bytes or 0
         if used + max(size, MIN_BLOB_BYTES) > limit:
             what = "uploaded files"
             if pending:

@@ -10,7 +10,11 @@ import pytest
 from federation.app import Application
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2
-from intertie.api.federation.v1.blob_service_pb2 import StatBlobsRequest, UploadBlobRequest
+from intertie.api.federation.v1.blob_service_pb2 import (
+    BlobScope,
+    StatBlobsRequest,
+    UploadBlobRequest,
+)
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.policy_service_pb2_grpc import PolicyServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
@@ -213,7 +217,9 @@ async def test_declared_copy_does_not_give_a_region_access_to_classified_data(
         }
     created = await tasks.CreateTask(make_create(1, **req))
     await eu.run_of(created.name)
-    stats = await at_eu.StatBlobs(StatBlobsRequest(sha256=[sha(classed), sha(free)]))
+    stats = await at_eu.StatBlobs(
+        StatBlobsRequest(sha256=[sha(classed), sha(free)], scope=BlobScope(task=created.name))
+    )
     assert [stat.exists for stat in stats.blobs] == [False, whose == "item"]
 
 

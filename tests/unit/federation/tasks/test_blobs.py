@@ -1,12 +1,10 @@
 """Blob ownership, and the blobs that live tasks need in each region."""
 
-from federation.domain.events import PurgeBlob, RetainBlob
-from federation.domain.tasks.blobs import BLOB, BlobOwner, blob_key
+from federation.domain.events import RetainBlob
 from intertie.base.values import changed
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import Outcome
-from serverlib.runtime.effects import Erase, Reply, Write
-from tests.support.federation import CoreHarness, make_spec, one, reply
+from tests.support.federation import CoreHarness, make_spec
 
 A, B = "a" * 64, "b" * 64
 
@@ -18,35 +16,6 @@ def spec_with(*digests: str) -> TaskSpec:
 
 def keep(project: str = "demo", sha256: str = A) -> RetainBlob:
     return RetainBlob(correlation_id=1, project=project, sha256=sha256, size=5)
-
-
-def test_upload_writes_owner_row(harness: CoreHarness) -> None:
-    effects = harness.handle(keep())
-    written = one(effects, Write)
-    assert (written.kind, written.key) == (BLOB, blob_key(A, "demo"))
-    assert (written.scope, written.ord) == (A, "demo")
-    owner = reply(effects, BlobOwner)
-    assert written.value == owner
-    assert owner.used_ms == harness.clock.now().utc_ms
-
-
-def test_purge_deletes_rows_of_unused_blob(harness: CoreHarness) -> None:
-    harness.handle(keep("demo"))
-    harness.handle(keep("other"))
-    effects = harness.handle(PurgeBlob(correlation_id=2, sha256=A, projects=("demo",)))
-    assert one(effects, Reply).value is True
-    assert one(effects, Erase).key == blob_key(A, "demo")
-    assert (BLOB, blob_key(A, "other")) in harness.rows
-
-
-def test_purge_keeps_rows_of_needed_blob(harness: CoreHarness) -> None:
-    harness.handle(keep())
-    task = harness.submit(spec_with(A))
-    purge = PurgeBlob(correlation_id=2, sha256=A, projects=("demo",))
-    assert one(harness.handle(purge), Reply).value is False
-    assert (BLOB, blob_key(A, "demo")) in harness.rows
-    harness.cancel(task)
-    assert one(harness.handle(purge), Reply).value is True
 
 
 def test_region_needs_blob_while_task_is_there(harness: CoreHarness) -> None:

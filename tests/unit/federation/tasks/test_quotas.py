@@ -2,10 +2,10 @@
 
 import pytest
 
-from federation.domain.events import PurgeBlob, RetainBlob, SetProject
+from federation.domain.events import SetProject
 from federation.domain.tasks.queue import MAX_ACTIVE_CLASSES
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason
+from intertie.errors import Reason
 from intertie.model.project import ProjectSettings, Quotas
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
 from intertie.model.states import TaskState, WaitReason
@@ -80,20 +80,6 @@ def test_a_user_at_their_device_limit_does_not_block_a_colleague() -> None:
     harness.end(tasks[0])
     harness.advance(1)
     assert [assignment.task.id for assignment in harness.place()] == [tasks[1].id]
-
-
-def test_blobs_for_no_task_count_until_they_are_purged() -> None:
-    harness, digest = limited(stored_bytes=10_000), "ab" * 32
-    for is_new in (True, False):
-        harness.handle(
-            RetainBlob(correlation_id=0, project=PROJECT, sha256=digest, size=5_000, is_new=is_new)
-        )
-    harness.restart()
-    harness.core.quotas.check_upload(PROJECT, 5_000)
-    with pytest.raises(IntertieError, match="uploaded files"):
-        harness.core.quotas.check_upload(PROJECT, 5_001)
-    harness.handle(PurgeBlob(correlation_id=0, sha256=digest, projects=(PROJECT,), size=5_000))
-    harness.core.quotas.check_upload(PROJECT, 10_000)
 
 
 def test_distinct_unplaceable_tasks_take_turns_and_delay_no_other_project() -> None:

@@ -1,7 +1,8 @@
-"""Uploads at a gateway belong to a project, are limited, and expire unless a task claims them."""
+"""Uploads at a gateway belong to a project, and expire unless a task claims them."""
 
 import hashlib
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,24 +13,25 @@ from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.wire.payloads import encode_payload
 from regional.adapters.payloads import PayloadStore
 from regional.config import Config
-from serverlib.blobs.store import BlobStore
+from serverlib.blobs.client_uploads import ClientUploads
+from serverlib.blobs.space import StoreSpace
+from serverlib.store.memory import MemoryStore
+from tests.support.blob_table import open_table
 
 DAY_MS = 86_400_000
 SIZE = 400_000
 
 
 class Region:
-    """A payload store with a limit of 1 MiB, a manual clock and a fake federation."""
+    """A payload store with a manual clock and a fake federation."""
 
     def __init__(self, path: Path) -> None:
         self.config = Config.model_validate(
             {"region": "eu", "jurisdiction": "DE", "trust_domain": "x.example", "state_dir": path}
-            | {"gateway": {"max_unclaimed": "1MiB", "max_stored": 5 * SIZE}}
         )
-        self.blobs = BlobStore(str(path / "blobs"))
+        self.rows = MemoryStore()
         self.utc_ms = path.stat().st_mtime_ns // 1_000_000
         self.claimed: set[str] | None = set()
-        self.store = PayloadStore(self.config, self.blobs, self, self.check)
 
     def now(self) -> Now:
         return Now(0, "boot", self.utc_ms)
@@ -40,14 +42,19 @@ class Region:
         return self.claimed
 
     async def restart(self) -> None:
-        self.store = PayloadStore(self.config, self.blobs, self, self.check)
+        self.table = await open_table(self.config.state_dir / "blobs", self, self.rows)
+        self.uploads = ClientUploads(StoreSpace(self.table), lambda *_: None)
+        self.store = PayloadStore(self.config, self.uploads, self, self.check)
         await self.store.load()
 
-    async def submit(self, fill: int, project: str = "a") -> tuple[str, str]:
+    async def files(self, *digests: str) -> set[str]:
+        await self.table.expire(partial(self.uploads.review, needed=()))
+        return set(await self.uploads.uploaded("ada", digests))
+
+    async def submit(self, fill: int, project: str = "ada") -> tuple[str, str]:
         """Upload a file and a payload, and return their digests."""
-        file = await self.blobs.put(bytes([fill]) * SIZE)
-        await self.store.reserve(project, file, SIZE)
-        self.store.record_upload(project, file)
+        record = partial(self.uploads.record, project)
+        file = await self.table.blobs.of(project).put(bytes([fill]) * SIZE, record=record)
         await self.store.store(project, payload(file))
         return file, hashlib.sha256(payload(file)).hexdigest()
 
@@ -65,20 +72,9 @@ async def region(tmp_path: Path) -> Region:
 
 async def test_another_project_cannot_use_an_upload_by_its_digest(region: Region) -> None:
     file, digest = await region.submit(1)
-    await region.store.reserve("b", file, SIZE)
     with pytest.raises(IntertieError, match="has not uploaded"):
-        await region.store.store("b", payload(file))
-    assert await region.store.get("b", digest) is None
-
-
-async def test_only_unclaimed_uploads_count_against_the_limit(region: Region) -> None:
-    (_, first), _ = await region.submit(1), await region.submit(2)
-    await region.restart()
-    with pytest.raises(IntertieError, match=r"gateway\.max_unclaimed"):
-        await region.submit(3)
-    await region.submit(3, project="b")
-    region.claimed, region.utc_ms = {first}, region.utc_ms + 2_000
-    await region.submit(3)
+        await region.store.store("bob", payload(file))
+    assert await region.store.get("bob", digest) is None
 
 
 async def test_unclaimed_uploads_expire_only_if_the_federation_confirms_it(region: Region) -> None:
@@ -87,31 +83,15 @@ async def test_unclaimed_uploads_expire_only_if_the_federation_confirms_it(regio
     with pytest.raises(IntertieError):
         await region.store.expire()
     region.claimed = {kept}
-    assert set(await region.store.expire()) == {file, unclaimed}
+    assert await region.store.expire() == 1
     await region.restart()
-    assert await region.store.get("a", unclaimed) is None
-    assert (region.store.has_file(kept_file), region.store.has_file(file)) == (True, False)
+    assert await region.store.get("ada", unclaimed) is None
+    assert await region.files(kept_file, file) == {kept_file}
 
     region.claimed, region.utc_ms = set(), region.utc_ms + 15 * DAY_MS
     await region.store.expire()
-    assert not region.store.has_file(kept_file)
-    assert await region.store.get("a", kept) is not None
-
-
-async def test_uploads_that_tasks_use_are_limited_too(region: Region) -> None:
-    for fill in range(4):
-        _, digest = await region.submit(fill)
-        await region.store.claim("a", digest)
-    await region.restart()
-    with pytest.raises(IntertieError, match=r"gateway\.max_stored"):
-        await region.submit(4)
-    await region.submit(4, project="b")
-
-
-async def test_unfinished_uploads_count_against_the_limit(region: Region) -> None:
-    region.store.check_pending("a", SIZE, pending=SIZE)
-    with pytest.raises(IntertieError, match="unfinished or failed uploads"):
-        region.store.check_pending("a", SIZE, pending=2 * SIZE)
+    assert not await region.files(kept_file)
+    assert await region.store.get("ada", kept) is not None
 
 
 async def test_unclaimed_upload_expires_after_a_day(region: Region) -> None:
@@ -120,4 +100,4 @@ async def test_unclaimed_upload_expires_after_a_day(region: Region) -> None:
     assert not await region.store.expire()
     region.utc_ms += 3 * 60_000
     assert await region.store.expire()
-    assert await region.store.get("a", digest) is None
+    assert await region.store.get("ada", digest) is None

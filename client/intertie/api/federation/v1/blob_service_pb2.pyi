@@ -6,27 +6,53 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class BlobScope(_message.Message):
+    __slots__ = ("task", "run", "claim", "tree")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
+    TREE_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    run: int
+    claim: str
+    tree: str
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., claim: _Optional[str] = ..., tree: _Optional[str] = ...) -> None: ...
+
+class ReserveSpaceRequest(_message.Message):
+    __slots__ = ("scope", "size_bytes", "replace")
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    scope: BlobScope
+    size_bytes: int
+    replace: bool
+    def __init__(self, scope: _Optional[_Union[BlobScope, _Mapping]] = ..., size_bytes: _Optional[int] = ..., replace: bool = ...) -> None: ...
+
+class ReserveSpaceResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class UploadBlobRequest(_message.Message):
-    __slots__ = ("sha256", "size_bytes", "offset", "data", "direct")
+    __slots__ = ("sha256", "size_bytes", "offset", "data", "direct", "scope")
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     DIRECT_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
     sha256: str
     size_bytes: int
     offset: int
     data: bytes
     direct: DirectUpload
-    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., direct: _Optional[_Union[DirectUpload, _Mapping]] = ...) -> None: ...
+    scope: BlobScope
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., direct: _Optional[_Union[DirectUpload, _Mapping]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
 
 class DirectUpload(_message.Message):
-    __slots__ = ("project", "commit")
-    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("commit",)
     COMMIT_FIELD_NUMBER: _ClassVar[int]
-    project: str
     commit: bool
-    def __init__(self, project: _Optional[str] = ..., commit: bool = ...) -> None: ...
+    def __init__(self, commit: bool = ...) -> None: ...
 
 class UploadBlobResponse(_message.Message):
     __slots__ = ("sha256", "size_bytes", "url")
@@ -39,12 +65,12 @@ class UploadBlobResponse(_message.Message):
     def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[str] = ...) -> None: ...
 
 class StatBlobsRequest(_message.Message):
-    __slots__ = ("sha256", "project")
+    __slots__ = ("sha256", "scope")
     SHA256_FIELD_NUMBER: _ClassVar[int]
-    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
     sha256: _containers.RepeatedScalarFieldContainer[str]
-    project: str
-    def __init__(self, sha256: _Optional[_Iterable[str]] = ..., project: _Optional[str] = ...) -> None: ...
+    scope: BlobScope
+    def __init__(self, sha256: _Optional[_Iterable[str]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
 
 class BlobStat(_message.Message):
     __slots__ = ("sha256", "exists", "size_bytes")
@@ -65,20 +91,22 @@ class StatBlobsResponse(_message.Message):
     def __init__(self, blobs: _Optional[_Iterable[_Union[BlobStat, _Mapping]]] = ..., accepts_direct: bool = ...) -> None: ...
 
 class ReadBlobRequest(_message.Message):
-    __slots__ = ("sha256", "offset", "limit", "restoring_task", "accepts_url", "verify")
+    __slots__ = ("sha256", "offset", "limit", "restoring_task", "accepts_url", "verify", "scope")
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     RESTORING_TASK_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_URL_FIELD_NUMBER: _ClassVar[int]
     VERIFY_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
     sha256: str
     offset: int
     limit: int
     restoring_task: str
     accepts_url: bool
     verify: bool
-    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepts_url: bool = ..., verify: bool = ...) -> None: ...
+    scope: BlobScope
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepts_url: bool = ..., verify: bool = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
 
 class ReadBlobResponse(_message.Message):
     __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes")

@@ -52,6 +52,11 @@ class BlobServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReadBlobRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReadBlobResponse.FromString,
                 _registered_method=True)
+        self.ReserveSpace = channel.unary_unary(
+                '/intertie.api.federation.v1.BlobService/ReserveSpace',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceResponse.FromString,
+                _registered_method=True)
 
 
 class BlobServiceServicer(object):
@@ -81,6 +86,13 @@ class BlobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReserveSpace(self, request, context):
+        """Reserves space for the next tree that a node uploads for a run. Only regions serve it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BlobServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -98,6 +110,11 @@ def add_BlobServiceServicer_to_server(servicer, server):
                     servicer.ReadBlob,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReadBlobRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReadBlobResponse.SerializeToString,
+            ),
+            'ReserveSpace': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReserveSpace,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -184,6 +201,33 @@ class BlobService(object):
             '/intertie.api.federation.v1.BlobService/ReadBlob',
             intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReadBlobRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReadBlobResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReserveSpace(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.BlobService/ReserveSpace',
+            intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -547,7 +547,7 @@ class InventoryRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ...) -> None: ...
 
 class ReadBytes(_message.Message):
-    __slots__ = ("id", "task", "run", "rank", "stream", "path", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy")
+    __slots__ = ("id", "task", "run", "rank", "stream", "path", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy", "result_blob", "reader_region")
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
@@ -561,6 +561,8 @@ class ReadBytes(_message.Message):
     READER_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_BLOB_FIELD_NUMBER: _ClassVar[int]
     FOR_COPY_FIELD_NUMBER: _ClassVar[int]
+    RESULT_BLOB_FIELD_NUMBER: _ClassVar[int]
+    READER_REGION_FIELD_NUMBER: _ClassVar[int]
     id: int
     task: str
     run: int
@@ -574,7 +576,9 @@ class ReadBytes(_message.Message):
     reader: str
     checkpoint_blob: str
     for_copy: bool
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ...) -> None: ...
+    result_blob: str
+    reader_region: str
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ...) -> None: ...
 
 class PolicyUpdate(_message.Message):
     __slots__ = ("revision", "sha256", "body")
@@ -733,7 +737,8 @@ class DataDeleted(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class CopyRequest(_message.Message):
-    __slots__ = ("id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only", "check_only")
+    __slots__ = ("is_continued", "id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only", "check_only")
+    IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
@@ -747,6 +752,7 @@ class CopyRequest(_message.Message):
     PROOF_FOR_FIELD_NUMBER: _ClassVar[int]
     PROOF_ONLY_FIELD_NUMBER: _ClassVar[int]
     CHECK_ONLY_FIELD_NUMBER: _ClassVar[int]
+    is_continued: bool
     id: int
     task: str
     source: _files_pb2.CheckpointOrigin
@@ -760,7 +766,7 @@ class CopyRequest(_message.Message):
     proof_for: str
     proof_only: bool
     check_only: bool
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ...) -> None: ...
+    def __init__(self, is_continued: bool = ..., id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ...) -> None: ...
 
 class ReleaseCopy(_message.Message):
     __slots__ = ("id", "task", "run", "when_full")

@@ -1,5 +1,4 @@
 from google.rpc import status_pb2 as _status_pb2
-from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
 from intertie.api.federation.v1 import task_pb2 as _task_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
@@ -150,14 +149,40 @@ class CheckPayloadsResponse(_message.Message):
 class CheckCheckpointsRequest(_message.Message):
     __slots__ = ("runs",)
     RUNS_FIELD_NUMBER: _ClassVar[int]
-    runs: _containers.RepeatedCompositeFieldContainer[_files_pb2.CheckpointOrigin]
-    def __init__(self, runs: _Optional[_Iterable[_Union[_files_pb2.CheckpointOrigin, _Mapping]]] = ...) -> None: ...
+    runs: _containers.RepeatedCompositeFieldContainer[StoredRun]
+    def __init__(self, runs: _Optional[_Iterable[_Union[StoredRun, _Mapping]]] = ...) -> None: ...
+
+class StoredRun(_message.Message):
+    __slots__ = ("task", "run", "manifest")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    MANIFEST_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    run: int
+    manifest: str
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ...) -> None: ...
+
+class StoredRunStatus(_message.Message):
+    __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere")
+    IS_LIVE_FIELD_NUMBER: _ClassVar[int]
+    IS_NEEDED_FIELD_NUMBER: _ClassVar[int]
+    IS_SNAPSHOT_NEEDED_FIELD_NUMBER: _ClassVar[int]
+    IS_SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
+    IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
+    IS_ELSEWHERE_FIELD_NUMBER: _ClassVar[int]
+    is_live: bool
+    is_needed: bool
+    is_snapshot_needed: bool
+    is_superseded: bool
+    is_continued: bool
+    is_elsewhere: bool
+    def __init__(self, is_live: bool = ..., is_needed: bool = ..., is_snapshot_needed: bool = ..., is_superseded: bool = ..., is_continued: bool = ..., is_elsewhere: bool = ...) -> None: ...
 
 class CheckCheckpointsResponse(_message.Message):
-    __slots__ = ("needed",)
-    NEEDED_FIELD_NUMBER: _ClassVar[int]
-    needed: _containers.RepeatedCompositeFieldContainer[_files_pb2.CheckpointOrigin]
-    def __init__(self, needed: _Optional[_Iterable[_Union[_files_pb2.CheckpointOrigin, _Mapping]]] = ...) -> None: ...
+    __slots__ = ("statuses",)
+    STATUSES_FIELD_NUMBER: _ClassVar[int]
+    statuses: _containers.RepeatedCompositeFieldContainer[StoredRunStatus]
+    def __init__(self, statuses: _Optional[_Iterable[_Union[StoredRunStatus, _Mapping]]] = ...) -> None: ...
 
 class BatchCreateTasksItem(_message.Message):
     __slots__ = ("spec", "request_id", "canonical_spec")
@@ -532,20 +557,22 @@ class ListTaskOutputsResponse(_message.Message):
     def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., other_runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ...) -> None: ...
 
 class ReadTaskOutputRequest(_message.Message):
-    __slots__ = ("name", "path", "offset", "rank", "run", "consumer")
+    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    SHA256_FIELD_NUMBER: _ClassVar[int]
     name: str
     path: str
     offset: int
     rank: int
     run: int
     consumer: str
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
+    sha256: str
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ...) -> None: ...
 
 class ReadTaskOutputResponse(_message.Message):
     __slots__ = ("data", "offset")

@@ -1,0 +1,161 @@
+"""Decide how long the data of a task stays once its run here has ended.
+
+Only the federation knows whether a task has moved on, so nothing expires while it is unreachable.
+A snapshot that another region has superseded becomes spare. It is deleted when the space is needed,
+or when this region has two newer ones.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
+from intertie.base.values import changed
+from intertie.errors import IntertieError
+from regional.adapters.copies.rows import copy_of
+from regional.adapters.task_data import (
+    OF_RUN,
+    PINNED,
+    READER,
+    RESULTS,
+    SAVED,
+    SNAPSHOT,
+    UPLOAD,
+    TaskData,
+    task_of,
+)
+from serverlib.blobs.references import LEASE_MS, Reference, StorageClass
+
+REVIEW_MS = 600_000
+DAY_MS = 86_400_000
+
+CheckRuns = Callable[[Sequence[StoredRun]], Awaitable[Sequence[StoredRunStatus]]]
+"""Asks the federation. Raises IntertieError."""
+
+
+def reviewed(
+    reference: Reference, status: StoredRunStatus, now_ms: int, spare_ms: int
+) -> Reference:
+    """Return a task's reference with the class and the times that its status gives it."""
+    name = reference.name
+    if name.startswith(PINNED):
+        is_spare = not status.is_snapshot_needed
+    elif name.endswith(SAVED):
+        is_spare = status.is_continued
+    else:
+        is_spare = name.startswith(OF_RUN) and status.is_superseded
+    if is_spare:
+        expires_ms = min(reference.expires_ms, now_ms + spare_ms)
+        return changed(
+            reference, storage_class=StorageClass.SPARE, expires_ms=expires_ms, review_ms=0
+        )
+    if status.is_needed:
+        reference = changed(reference, expires_ms=max(reference.expires_ms, now_ms + DAY_MS))
+    if not (name.startswith((OF_RUN, PINNED)) or name.endswith(SAVED)):
+        return reference
+    if status.is_live or name.startswith(PINNED):
+        return changed(reference, storage_class=StorageClass.SNAPSHOT, review_ms=now_ms + REVIEW_MS)
+    # A failed task may yet be retried.
+    return changed(reference, storage_class=StorageClass.RESULT, review_ms=now_ms + DAY_MS)
+
+
+class DataReview:
+    """Reviews the references of tasks.
+
+    Args:
+        region: This region's ID, which is also the project of its native tasks.
+        data: The references of the region's runs.
+        check_runs: Asks the federation.
+        spare_ms: How long spare data and caches stay if their space is not needed.
+    """
+
+    def __init__(self, region: str, data: TaskData, check_runs: CheckRuns, spare_ms: int) -> None:
+        self._region = region
+        self._data = data
+        self._references = data.references
+        self._check_runs = check_runs
+        self._spare_ms = spare_ms
+
+    async def review(self, due: Sequence[Reference]) -> None:
+        """Renew or downgrade references. Raises IntertieError if the federation is unreachable."""
+        now_ms, asked = self._references.clock.now().utc_ms, []
+        for reference in due:
+            if reference.storage_class is StorageClass.UNKNOWN:
+                await self._data.sync_project(reference.project)
+            elif reference.storage_class is StorageClass.TRANSFER:
+                await self._review_lease(reference, now_ms)
+            elif reference.storage_class not in (StorageClass.SPARE, StorageClass.CACHE):
+                asked.append(reference)
+        for before, status in zip(asked, await self._statuses(asked), strict=True):
+            after = reviewed(before, status, now_ms, self._spare_ms)
+            fields = ("storage_class", "expires_ms", "review_ms")
+            await self._references.update(
+                before, only_if=before.__eq__, **{name: getattr(after, name) for name in fields}
+            )
+
+    async def _review_lease(self, lease: Reference, now_ms: int) -> None:
+        if lease.name.startswith(UPLOAD):
+            await self._data.sync(task_of(lease), lease.run)  # It drops a lease that is over.
+            await self._references.update(lease, expires_ms=now_ms + LEASE_MS)
+        elif lease.name.startswith(RESULTS) and lease.expires_ms:  # A `task:` input is staged.
+            expires_ms = now_ms + self._spare_ms
+            await self._references.update(
+                lease, storage_class=StorageClass.CACHE, expires_ms=expires_ms
+            )
+
+    async def drop_superseded(self) -> int:
+        """Delete the superseded snapshots of tasks that have two newer ones here."""
+        count = 0
+        while self._data.changed_tasks:
+            task = self._data.changed_tasks.pop()
+            older = _older(await self._data.owned(task))
+            with suppress(IntertieError):  # The task's next snapshot tries again.
+                await self.review([each for each in older if not each.name.startswith(READER)])
+            for reference in older:
+                count += await self._references.drop(reference, _is_droppable)
+        return count
+
+    async def redundant(self, copies: Sequence[Reference]) -> list[Reference]:
+        """Return the copies of snapshots whose tasks have their checkpoint in another region."""
+        copies = [each for each in copies if each.name.startswith(SNAPSHOT) and each.run]
+        with suppress(IntertieError):
+            statuses = zip(copies, await self._statuses(copies), strict=True)
+            return [copy for copy, status in statuses if status.is_elsewhere]
+        return []
+
+    async def _statuses(self, references: Sequence[Reference]) -> list[StoredRunStatus]:
+        guests = [_stored_run(each) for each in references if each.project != self._region]
+        answers = iter(await self._check_runs(guests) if guests else ())
+        return [
+            next(answers) if each.project != self._region else _native_status(each)
+            for each in references
+        ]
+
+
+def _stored_run(reference: Reference) -> StoredRun:
+    manifest = reference.trees[0][0] if reference.trees else ""
+    if (copy := copy_of(reference)) is not None:
+        return StoredRun(task=copy.source_task, run=copy.source_run, manifest=manifest)
+    return StoredRun(task=task_of(reference), run=reference.run, manifest=manifest)
+
+
+def _native_status(reference: Reference) -> StoredRunStatus:
+    is_live = reference.storage_class is StorageClass.SNAPSHOT
+    return StoredRunStatus(is_live=is_live, is_needed=is_live)
+
+
+def _older(owned: Sequence[Reference]) -> list[Reference]:
+    """Return what is kept for earlier runs of a task, if a later one has two other snapshots."""
+    kept = [each for each in owned if each.name.startswith((OF_RUN, f"{SNAPSHOT}copy"))]
+    pairs = [each for each in kept if len(each.trees) > 1]
+    if (newest := max(pairs, key=lambda each: each.run, default=None)) is None:
+        return []
+    return [
+        each
+        for each in owned
+        if each.name.startswith((OF_RUN, f"{READER}region/")) or each.name.endswith(SAVED)
+        if each.run < newest.run and set(each.trees).isdisjoint(newest.trees[:2])
+    ]
+
+
+def _is_droppable(reference: Reference) -> bool:
+    return reference.storage_class in (StorageClass.SPARE, StorageClass.TRANSFER)

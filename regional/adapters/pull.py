@@ -1,0 +1,195 @@
+"""Copy trees and blobs from the federation or from another region, and give them a reference.
+
+Resumed runs, copies, handovers, `task:` inputs and uploads all use this. A pull reserves its whole
+size first, verifies every blob, and resumes at the byte where it stopped, also after a restart.
+
+A digest in a manifest proves nothing: it may name a private file that this region already has. So
+the source must send each blob, unless this region already keeps it for the same task.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain
+from weakref import WeakValueDictionary
+
+from intertie.base.background import cancel_and_wait
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.manifest import MAX_BYTES
+from serverlib.blobs.references import Reference, StorageClass
+from serverlib.blobs.space import StoreSpace
+from serverlib.blobs.store import blobs_of_tree
+
+MAX_TRANSFERS = 8
+"""How many blobs of one pull are copied at once."""
+MAX_BLOBS = 1 << 21
+"""The chunks of 16 TiB. It bounds the memory that another region's manifests can take."""
+_PERMANENT = frozenset({Reason.NOT_FOUND, Reason.INVALID_FIELD, Reason.TOO_LARGE})
+
+ReadBlob = Callable[[str, int], AsyncGenerator[bytes, None]]
+"""Streams the blob with a digest from an offset in bytes. Raises IntertieError."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PullSource:
+    """Where the data of a reference comes from.
+
+    Attributes:
+        blobs: The sizes of further blobs that are in none of its trees, by digest.
+        tasks: The IDs of the tasks whose blobs need not be sent again, the writer first. If there
+            are none, the data is an upload, and the project's other uploads need not be sent.
+        max_tree_bytes: The most that one manifest may list.
+    """
+
+    read: ReadBlob
+    blobs: Mapping[str, int] = field(default_factory=dict)
+    tasks: Sequence[str] = ()
+    max_tree_bytes: int = 1 << 60
+
+
+@dataclass(eq=False)
+class TransferProgress:
+    """`done_bytes` includes the `skipped_bytes` that the region had before the transfer."""
+
+    total_bytes: int = 0
+    done_bytes: int = 0
+    skipped_bytes: int = 0
+
+
+class _Received(set[str]):
+    """The digests that the running pulls of one task's data have received."""
+
+
+class Puller:
+    """Pulls into the region's store. Concurrent pulls share the transfer of their common blobs."""
+
+    def __init__(self, space: StoreSpace) -> None:
+        self._space = space
+        self.references = space.references
+        self._locks = WeakValueDictionary[object, asyncio.Lock]()
+        self._progress = WeakValueDictionary[str, TransferProgress]()
+        self._received = WeakValueDictionary[object, _Received]()
+
+    def progress(self, reference: Reference) -> TransferProgress:
+        """Return an object that the pulls of a reference update for as long as it is held."""
+        return self._progress.setdefault(reference.key, TransferProgress())
+
+    def lease(self, reference: Reference) -> Reference:
+        """Return the lease that holds what an unfinished pull has received."""
+        return self.references.new(reference.project, reference.owner, f"pull/{reference.name}")
+
+    async def pull(self, reference: Reference, source: PullSource) -> None:
+        """Fetch `reference.trees` and `source.blobs`, and then create or replace the reference.
+
+        Raises:
+            IntertieError: QUOTA_EXCEEDED without space; TOO_LARGE; DIGEST_MISMATCH, OFFSET_MISMATCH
+                or INVALID_FIELD for damaged data; an error of the source.
+            StoreUnavailableError: The region's database or blob root has failed.
+        """
+        lease = self.lease(reference)
+        async with self._locks.setdefault(reference.key, asyncio.Lock()):
+            try:
+                sizes = await self._fetch(reference, source)
+                expires_ms = max(reference.expires_ms, self.lease(reference).expires_ms)
+                await self.references.put(changed(reference, expires_ms=expires_ms), sizes)
+            except IntertieError as exc:
+                if exc.reason in _PERMANENT:
+                    await self.references.drop(lease)
+                raise
+            finally:
+                self._space.release(lease)
+            await self.references.drop(lease)
+
+    async def _fetch(self, reference: Reference, source: PullSource) -> dict[str, int]:
+        progress, lease = self.progress(reference), self.lease(reference)
+        received = self._received.setdefault((lease.project, *source.tasks[:1]), _Received())
+        sizes = await self._list(reference, source)
+        held = await self.references.hold(lease, await self._known(lease, source, sizes))
+        if any(sizes[sha256] != size for sha256, size in held.items()):
+            raise invalid("manifest", "has a false size")
+        await self.references.put(lease, held)  # An interrupted pull may have had other trees.
+        progress.total_bytes = sum(sizes.values())
+        progress.skipped_bytes = sum(held.values())
+        progress.done_bytes = progress.skipped_bytes
+        is_copy = reference.storage_class is StorageClass.COPY
+        await self._space.reserve(
+            lease, progress.total_bytes - progress.done_bytes, is_copy=is_copy
+        )
+
+        async def work(digests: Iterator[str]) -> None:
+            for sha256 in digests:
+                async with self._locks.setdefault((id(received), sha256), asyncio.Lock()):
+                    if sha256 in received and await self.references.hold(lease, [sha256]):
+                        progress.done_bytes += sizes[sha256]
+                    else:
+                        await self._receive(reference, source.read, sha256, sizes[sha256])
+                        received.add(sha256)
+
+        missing = (sha256 for sha256 in sizes if sha256 not in held)
+        workers = [asyncio.create_task(work(missing)) for _ in range(MAX_TRANSFERS)]
+        try:
+            await asyncio.gather(*workers)
+        finally:
+            await cancel_and_wait(*workers)
+        if len(await self.references.held_by([lease], sizes)) < len(sizes):
+            raise error(Reason.STREAM_EXPIRED, "The lease of the transfer has ended.")
+        return sizes
+
+    async def _list(self, reference: Reference, source: PullSource) -> dict[str, int]:
+        """Fetch the manifests, and return the sizes of all blobs by digest."""
+        lease, blobs = self.lease(reference), self.references.blobs.of(reference.project)
+        trees = dict.fromkeys(chain(*reference.trees))
+        known = await self._known(lease, source, trees)
+        sizes = dict(source.blobs)
+        for tree in trees:
+            listed = await blobs.tree(tree) if tree in known else {}
+            if not listed:
+                manifest = await _read_manifest(source.read(tree, 0))
+                listed = await asyncio.to_thread(blobs_of_tree, tree, manifest)
+                await self._space.admit(lease, len(manifest))
+                await blobs.put(manifest, lease.key, partial(self._space.record, lease))
+            sizes |= listed
+            if sum(listed.values()) > source.max_tree_bytes or len(sizes) > MAX_BLOBS:
+                raise error(Reason.TOO_LARGE, "The tree is larger than its task can have written.")
+        if min(sizes.values(), default=0) < 0:
+            raise invalid("size", "is negative")
+        return sizes
+
+    async def _known(
+        self, lease: Reference, source: PullSource, digests: Iterable[str]
+    ) -> set[str]:
+        """Return the digests that the source need not send if they exist."""
+        references, holders = self.references, [lease]
+        for task in dict.fromkeys(source.tasks):
+            holders += await references.below(lease.project, f"{task}/")
+        known = await references.held_by(holders, digests)
+        if not source.tasks:
+            classes = (StorageClass.UPLOAD, StorageClass.CACHE)
+            known.update(await references.held_as(lease.project, digests, classes))
+        return known
+
+    async def _receive(self, reference: Reference, read: ReadBlob, sha256: str, size: int) -> None:
+        lease, progress = self.lease(reference), self.progress(reference)
+        blobs = self.references.blobs.of(lease.project)
+        upload = await blobs.begin(sha256, size, owner=lease.key, prove=True)
+        progress.done_bytes += upload.offset
+        if upload.offset < size:
+            async with aclosing(read(sha256, upload.offset)) as stream:
+                async for data in stream:
+                    await self._space.admit(lease, len(data))
+                    await upload.append(upload.offset, data)
+                    progress.done_bytes += len(data)
+        await upload.finish(partial(self._space.record, self.lease(reference)))
+
+
+async def _read_manifest(stream: AsyncGenerator[bytes, None]) -> bytes:
+    manifest = bytearray()
+    async with aclosing(stream):
+        async for data in stream:
+            manifest += data
+            if len(manifest) > MAX_BYTES:
+                raise error(Reason.TOO_LARGE, f"A manifest has over {MAX_BYTES} bytes.")
+    return bytes(manifest)

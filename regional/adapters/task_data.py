@@ -1,0 +1,252 @@
+"""Keep the references of each task in step with its runs.
+
+A node uploads into a lease. Once the core has committed what the node reported, `sync` gives those
+trees their references, and only then ends the lease. A crash in between therefore loses nothing.
+
+    TASK/upload/TOKEN/RANK      the lease of a placement
+    TASK/snapshot/run/N         the two snapshots of a run, and those that its ranks have offered
+    TASK/snapshot/...           a copy, an import, a reader's lease, or a snapshot for another task
+    TASK/results/N/...          the logs and outputs of a run, or a copy of them
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
+from weakref import WeakValueDictionary
+
+from intertie.base.codec import decoder
+from intertie.base.interfaces import Store
+from intertie.base.values import changed
+from intertie.model.names import TaskName, order_of_id, project_of
+from intertie.model.outputs import stored_roots
+from intertie.model.states import Outcome
+from intertie.model.task import StoredFile
+from regional.domain.rows import DONE, LISTED, RUN, SHARD
+from regional.domain.runs.checkpoints import newest_checkpoint, passed_over_of
+from regional.domain.runs.run import RegionRun
+from serverlib.blobs.references import UNKNOWN_OWNER, Reference, References, StorageClass
+from serverlib.runtime.commit_loop import CommitLoop
+
+UPLOAD, SNAPSHOT, RESULTS = "upload/", "snapshot/", "results/"
+OF_RUN = f"{SNAPSHOT}run/"
+IMPORT = f"{SNAPSHOT}import/"
+READER = f"{SNAPSHOT}reader/"
+PINNED = f"{SNAPSHOT}pinned/"
+INPUT = "/input/"
+"""Is in the name for outputs that were fetched for another task."""
+SAVED = "/saved"
+"""Ends the name for the outputs of an interrupted run that its next run starts with."""
+FIRST_REVIEW_MS = 60_000
+_PAGE = 500
+
+_decode = decoder(RegionRun)
+
+
+def id_of(task: str) -> str:
+    """Return the owner of a task's references, given its full name."""
+    return task.rpartition("/")[2]
+
+
+def task_of(reference: Reference) -> str:
+    """Return the full name of the task that owns a reference."""
+    return f"projects/{reference.project}/tasks/{reference.owner}"
+
+
+async def stored_ranks(
+    store: Store, task: str, n: int = 0, kinds: Iterable[str] = (RUN, DONE)
+) -> list[RegionRun]:
+    """Return the committed ranks of a task's run `n`, or of all its runs, in order."""
+    order = order_of_id(TaskName.parse(task, "task").id)
+    bodies: dict[str, bytes] = {}
+    for kind in kinds:  # A run that closes meanwhile is in the second list.
+        after = order
+        while rows := await store.list_rows(
+            kind, LISTED, after=after, before=f"{order}/", limit=_PAGE
+        ):
+            bodies |= {row.ord: row.body for row in rows if not n or f"-{n:06d}" in row.ord}
+            if len(rows) < _PAGE:
+                break
+            after = rows[-1].ord
+    ranks = (_decode(bodies[key]) for key in sorted(bodies))
+    return [rank for rank in ranks if rank.task == task and n in (0, rank.token.epoch.n)]
+
+
+class TaskData:
+    """The references of the region's own runs. Call `load` first.
+
+    Attributes:
+        inherited: For a task whose copy here has the snapshot of another, the IDs of both.
+        changed_tasks: The full names of tasks with newer snapshots. `DataReview` empties it.
+    """
+
+    def __init__(self, commit_loop: CommitLoop, references: References, retention_ms: int) -> None:
+        self._commit_loop = commit_loop
+        self.references = references
+        self.retention_ms = retention_ms
+        self.inherited: dict[str, str] = {}
+        self.changed_tasks: set[str] = set()
+        self._watched: dict[tuple[str, int, str], object] = {}
+        """What was last synced of each rank with a lease, by task, run number and row key."""
+        self._locks = WeakValueDictionary[str, asyncio.Lock]()
+
+    async def load(self) -> None:
+        """Find the leases from before a restart."""
+        async for page in self.references.of_class(StorageClass.TRANSFER):
+            for lease in page:
+                if lease.name.startswith(UPLOAD):
+                    self._watched[task_of(lease), lease.run, lease.detail.decode()] = None
+
+    def lock(self, task: str) -> asyncio.Lock:
+        """Return the lock to hold while a task's references and rows must change together."""
+        return self._locks.setdefault(task, asyncio.Lock())
+
+    def watch(self, rank: RegionRun) -> None:
+        """Sync a rank's run whenever its data changes, until it ends."""
+        self._watched.setdefault((rank.task, rank.token.epoch.n, rank.key), None)
+
+    def lease(self, rank: RegionRun) -> Reference:
+        """Return the lease into which a rank's current placement uploads."""
+        lease = self.references.new(
+            rank.project, id_of(rank.task), f"{UPLOAD}{rank.token}/{rank.rank}"
+        )
+        return changed(lease, run=rank.token.epoch.n, detail=rank.key.encode())
+
+    async def owned(self, task: str, prefix: str = "") -> list[Reference]:
+        """Return a task's references whose names begin with `prefix`."""
+        return await self.references.below(project_of(task), f"{id_of(task)}/{prefix}")
+
+    async def snapshots(self, task: str) -> list[Reference]:
+        """Return the references to a task's snapshots, including the copies for other tasks."""
+        found = await self.owned(task, SNAPSHOT)
+        for heir in [heir for heir, source in self.inherited.items() if source == id_of(task)]:
+            if copy := await self.references.get(project_of(task), f"{heir}/{SNAPSHOT}copy"):
+                found.append(copy)
+        return found
+
+    async def usable_by(self, rank: RegionRun) -> list[Reference]:
+        """Return the references of a rank's task, and the snapshots that it resumes from."""
+        origin, found = rank.request.checkpoint_origin, await self.owned(rank.task)
+        if (
+            origin is not None
+            and origin.task != rank.task
+            and project_of(origin.task) == rank.project
+        ):
+            found += await self.snapshots(origin.task)
+        return found
+
+    async def sync_changed(self) -> None:
+        """Sync the watched runs whose data has changed."""
+        for watched, synced in list(self._watched.items()):
+            task, n, key = watched
+            rank = self._commit_loop.runtime.view.get(RUN, key)
+            if not isinstance(rank, RegionRun) or not rank.is_live:
+                await self.sync(task, n)
+                del self._watched[watched]
+            elif (state := (_snapshots_of([rank]), rank.token, rank.node, rank.imported)) != synced:
+                await self.sync(task, n)
+                self._watched[watched] = state
+
+    async def sync_project(self, project: str) -> None:
+        """Sync all runs of a project. Those that were replayed after a restore had no lease."""
+        for kind in (RUN, DONE):
+            async for row in self._commit_loop.store.scan(SHARD, kind):
+                if project_of(row.key) == project and not (rank := _decode(row.body)).rank:
+                    await self.sync(rank.task, rank.token.epoch.n)
+
+    async def sync(self, task: str, n: int) -> None:
+        """Give the committed data of a run its references, and end the leases that are over."""
+        async with self.lock(task):
+            # Leases first: one that appears after the rows were read belongs to a newer placement.
+            leases = [each for each in await self.owned(task) if each.run == n]
+            ranks = await stored_ranks(self._commit_loop.store, task, n)
+            if ranks:
+                await self._put_run(ranks)
+            placed = {self.lease(rank).name for rank in ranks if rank.is_live and rank.node}
+            is_importing = any(rank.is_live and not rank.imported for rank in ranks)
+            for lease in leases:
+                is_over = lease.name.startswith(UPLOAD) and lease.name not in placed
+                if is_over or (lease.name.startswith(IMPORT) and ranks and not is_importing):
+                    await self.references.drop(lease)
+
+    async def _put_run(self, ranks: Sequence[RegionRun]) -> None:
+        head, n = ranks[0], ranks[0].token.epoch.n
+        result = self.references.new(
+            head.project,
+            id_of(head.task),
+            f"{RESULTS}{n}/own",
+            StorageClass.RESULT,
+            self.retention_ms,
+        )
+        result = changed(result, run=n)
+        has_ended = not any(rank.is_live for rank in ranks)
+        if has_ended:
+            ended_ms = max(rank.result.ended_ms for rank in ranks)
+            result = changed(result, expires_ms=ended_ms + self.retention_ms)
+        has_succeeded = all(rank.result.outcome is Outcome.SUCCEEDED for rank in ranks)
+        resumable = result
+        if not (has_succeeded or (has_ended and head.native)):
+            review_ms = self.references.clock.now().utc_ms + FIRST_REVIEW_MS
+            resumable = changed(result, storage_class=StorageClass.SNAPSHOT, review_ms=review_ms)
+        if await self._put(head, changed(resumable, name=f"{OF_RUN}{n}"), _snapshots_of(ranks), {}):
+            self.changed_tasks.add(head.task)
+        final, saved = list[StoredFile](), list[StoredFile]()
+        for rank in ranks:
+            is_interrupted = rank.result.outcome is not Outcome.SUCCEEDED
+            for file in (*rank.result.logs, *rank.result.outputs):
+                (saved if file.is_saved and is_interrupted else final).append(file)
+        for reference, files in (
+            (result, final),
+            (changed(resumable, name=f"{RESULTS}{n}{SAVED}"), saved),
+        ):
+            trees, blobs = stored_roots(files)
+            await self._put(head, reference, tuple((tree,) for tree in trees), blobs)
+
+    async def _put(
+        self,
+        rank: RegionRun,
+        reference: Reference,
+        groups: tuple[tuple[str, ...], ...],
+        blobs: Mapping[str, int],
+    ) -> bool:
+        """Store a reference with those of some trees that the task has. Return if it has changed.
+
+        A node or an assignment can name any digest, so a tree counts only if the task already holds
+        all of its blobs.
+        """
+        if not (groups or blobs):
+            return False
+        references, project = self.references, reference.project
+        stored = await references.get(project, reference.path)
+        if stored is not None and stored.trees == groups and not blobs:
+            if stored.storage_class is StorageClass.SNAPSHOT and not rank.is_live:
+                fields = ("storage_class", "expires_ms", "review_ms")
+                await references.update(
+                    stored, **{name: getattr(reference, name) for name in fields}
+                )
+            return False
+        listed = {tree: await references.blobs.of(project).tree(tree) for tree in chain(*groups)}
+        wanted = set(blobs).union(*listed.values())
+        held = await references.held_by(await self.usable_by(rank), wanted)
+        if held != wanted:
+            await references.adopt_unknown()
+            if await references.below(project, f"{UNKNOWN_OWNER}/"):
+                held = wanted  # The leases that would prove it are newer than the restored table.
+        sizes = await references.held_as(project, held)
+        complete = {tree for tree, each in listed.items() if each and each.keys() <= sizes.keys()}
+        trees = tuple(group for group in groups if complete.issuperset(group))
+        if not (trees or blobs):
+            return False
+        await references.put(changed(reference, trees=trees), sizes)
+        return True
+
+
+def _snapshots_of(ranks: Sequence[RegionRun]) -> tuple[tuple[str, ...], ...]:
+    """Return the manifests of each snapshot that a run needs, the checkpoint first."""
+    refs = filter(None, (newest_checkpoint(ranks), passed_over_of(ranks)))
+    groups = [snapshot.manifests for ref in refs for snapshot in ref.snapshots]
+    if any(rank.is_live for rank in ranks):  # A gang commits when its last rank has offered.
+        known = {"", *chain(*groups)}
+        offers = filter(None, (rank.placement.offer for rank in ranks))
+        offered = chain(*((offer.manifest, offer.full_manifest) for offer in offers))
+        groups += [(manifest,) for manifest in offered if manifest not in known]
+    return tuple(dict.fromkeys(groups))

@@ -1,0 +1,196 @@
+"""Decide what a node may do with the region's blobs.
+
+A node reaches only the projects of the runs that it holds, and uploads into their leases. A task
+may have stolen the identity of a pilot without a sandbox. Such a pilot therefore sees only what
+belongs to its own runs, and a pilot that has ended sees nothing.
+"""
+
+from collections.abc import AsyncGenerator, Callable, Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import chain
+
+from intertie.api.federation.v1.blob_service_pb2 import BlobScope
+from intertie.errors import IntertieError, Reason, error
+from intertie.identity.spiffe import Role
+from intertie.model.inputs import uploaded_digests
+from intertie.model.pilots import PilotRecord, is_pilot
+from intertie.model.states import Outcome
+from intertie.model.units import format_size
+from regional.adapters.blob_source import FETCHED, BlobSource
+from regional.adapters.task_data import TaskData
+from regional.domain.rows import PILOT
+from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import staged_ranks
+from serverlib.blobs.client_uploads import UPLOADS, ClientUploads, UploadingClient
+from serverlib.blobs.direct import DirectTransfers
+from serverlib.blobs.references import Reference
+from serverlib.blobs.service import BlobCaller
+from serverlib.rpc.call import caller
+from serverlib.runtime.commit_loop import CommitLoop
+
+_DISKS_PER_LEASE, _EXTRA_BYTES = 4, 16 << 30
+"""A run's lease can have its last snapshots, outputs and logs, and a run exceeds its disk before it
+is stopped."""
+
+
+def live_pilot(commit_loop: CommitLoop, node: str) -> PilotRecord | None:
+    """Return the record of a pilot that has connected and has not ended."""
+    record = commit_loop.runtime.view.get(PILOT, node)
+    return record if isinstance(record, PilotRecord) and not record.ended_ms else None
+
+
+@dataclass(eq=False)
+class NodeBlobs:
+    """Authorizes the calls to the BlobService that nodes and the operator use."""
+
+    region: str
+    commit_loop: CommitLoop
+    data: TaskData
+    uploads: ClientUploads
+    source: BlobSource
+    is_attached: Callable[[str], bool]
+
+    def __post_init__(self) -> None:
+        self.space = self.uploads.space
+        self.references = self.space.references
+        bucket = self.references.blobs.bucket
+        self.direct = None if bucket is None else DirectTransfers(bucket)
+        self.claim_lease: Callable[[str], tuple[Reference, int] | None] = lambda _: None
+        """Returns the lease and the size limit of one of the caller's claims in the site cache."""
+        self.granted: dict[str, set[str]] = {}
+
+    async def authorize(self, scope: BlobScope) -> BlobCaller:
+        """Return what the caller may do. Raises NOT_FOUND, or STORE_UNAVAILABLE for a retry."""
+        node = caller().name
+        if caller().role is Role.OPERATOR:
+            return UploadingClient(self.uploads, self.region)
+        if claimed := self.claim_lease(scope.claim):
+            return _NodeCaller(self, *claimed)
+        for rank in staged_ranks(self.commit_loop.runtime.view.values):
+            is_named = rank.task == scope.task and rank.token.epoch.n == scope.run
+            if is_named and rank.node == node and rank.is_live:
+                return _RunCaller(self, rank, is_reader=bool(scope.claim or rank.preparation))
+        # A restored region may yet learn of the run.
+        is_certain = self.is_attached(node) and self.references.may_collect()
+        reason = Reason.NOT_FOUND if is_certain else Reason.STORE_UNAVAILABLE
+        raise error(reason, f"The region has no such run on {node}.")
+
+    def is_restricted(self, node: str) -> bool:
+        """Return whether a node sees only the blobs of its own runs."""
+        record = live_pilot(self.commit_loop, node)
+        return is_pilot(node) and (record is None or not record.is_sandboxed)
+
+    def grant(self, node: str, digests: Iterable[str]) -> None:
+        """Let a node see the blobs of an input, if it is a restricted pilot."""
+        if self.is_restricted(node):
+            self.granted.setdefault(node, set()).update(digests)
+            self.granted = {
+                n: d for n, d in self.granted.items() if live_pilot(self.commit_loop, n)
+            }
+
+
+class _NodeCaller(BlobCaller):
+    """A node that writes up to `max_bytes` into a lease."""
+
+    def __init__(self, nodes: NodeBlobs, lease: Reference, max_bytes: int) -> None:
+        super().__init__(nodes.references.blobs.of(lease.project), nodes.direct)
+        self.owner = lease.key
+        self._nodes = nodes
+        self._lease = lease
+        self._max_bytes = max_bytes
+
+    async def visible(self, digests: Sequence[str]) -> Container[str]:
+        node = caller().name
+        if not self._nodes.is_restricted(node):
+            return digests
+        if live_pilot(self._nodes.commit_loop, node) is None:
+            return ()
+        return self._nodes.granted.get(node, set()).intersection(digests) | await self._own(digests)
+
+    async def _own(self, digests: Sequence[str]) -> set[str]:
+        return await self._nodes.references.held_by([self._lease], digests)
+
+    async def hold(self, digests: Sequence[str]) -> Container[str]:
+        visible = await self.visible(digests)
+        await self._nodes.space.admit(self._lease, 0)  # Its reservation is still in use.
+        return await self._nodes.references.hold(self._lease, (d for d in digests if d in visible))
+
+    async def admit(self, sha256: str, size: int, offset: int) -> None:
+        if not offset:
+            await self._check_size(size)
+        await self._nodes.space.admit(self._lease, size - offset)
+
+    async def record(self, sha256: str, size: int) -> None:
+        await self._nodes.space.record(self._lease, sha256, size)
+
+    async def _check_size(self, size: int) -> None:
+        stored = await self._nodes.references.get(self._lease.project, self._lease.path)
+        if size + (stored.size if stored else 0) > self._max_bytes:
+            message = f"The node may upload only {format_size(self._max_bytes)} for this."
+            raise error(Reason.TOO_LARGE, message, remedy="Raise resources.disk.")
+
+
+class _RunCaller(_NodeCaller):
+    """A node that stages or saves a rank."""
+
+    def __init__(self, nodes: NodeBlobs, rank: RegionRun, *, is_reader: bool) -> None:
+        max_bytes = 0 if is_reader else _DISKS_PER_LEASE * rank.resources.disk + _EXTRA_BYTES
+        super().__init__(nodes, nodes.data.lease(rank), max_bytes)
+        self._rank = rank
+        self._is_reader = is_reader
+
+    async def _own(self, digests: Sequence[str]) -> set[str]:
+        references, named = self._nodes.references, uploaded_digests(self._rank.spec)
+        holders = await self._nodes.data.usable_by(self._rank)
+        for owner in (UPLOADS, FETCHED):
+            holders += [references.new(self._rank.project, owner, each) for each in named]
+        return named.intersection(digests) | await references.held_by(holders, digests)
+
+    async def hold(self, digests: Sequence[str]) -> Container[str]:
+        if self._is_reader:
+            return await self.visible(digests)
+        self._nodes.data.watch(self._rank)
+        return await super().hold(digests)
+
+    async def reserve(self, size: int, *, replace: bool) -> None:
+        if replace and not self._is_reader:
+            await self._nodes.data.sync(self._rank.task, self._lease.run)
+            await self._nodes.references.drop(self._lease)
+        await self._check_size(size)
+        with self._waiting_for_space():
+            await self._nodes.space.reserve(self._lease, size)
+
+    async def admit(self, sha256: str, size: int, offset: int) -> None:
+        with self._waiting_for_space():
+            await super().admit(sha256, size, offset)
+
+    async def record(self, sha256: str, size: int) -> None:
+        await super().record(sha256, size)
+        self._nodes.data.watch(self._rank)
+
+    async def check_restore(self, manifest: str) -> None:
+        data, rank = self._nodes.data, self._rank
+        for n in {self._lease.run, rank.checkpoint.token.epoch.n if rank.checkpoint else 0} - {0}:
+            await data.sync(rank.task, n)
+        if (origin := rank.request.checkpoint_origin) is not None and origin.task != rank.task:
+            await data.sync(origin.task, origin.run)
+        if not any(manifest in chain(*each.trees) for each in await data.usable_by(rank)):
+            raise error(Reason.NOT_FOUND, "The snapshot is missing or damaged where it was saved.")
+
+    def fetch(self, sha256: str) -> AsyncGenerator[int, None]:
+        return self._nodes.source.fetch(self._rank, sha256)
+
+    @contextmanager
+    def _waiting_for_space(self) -> Iterator[None]:
+        """Make the node wait and say why. A cancelled task must end, so it gets the refusal."""
+        try:
+            yield
+        except IntertieError as exc:
+            rank = self._rank
+            outcome = rank.stop.outcome if rank.stop else None
+            is_unwanted = rank.is_cancelled or outcome in (Outcome.CANCELLED, Outcome.SUPERSEDED)
+            # A workspace is stopped in the same way, and must not lose its home.
+            if exc.reason is not Reason.QUOTA_EXCEEDED or (is_unwanted and not rank.spec.workspace):
+                raise
+            raise error(Reason.STORE_UNAVAILABLE, f"{exc.message} {exc.remedy}") from None

@@ -1,0 +1,156 @@
+"""Keep the files that clients upload, at the federation and in regions.
+
+A new blob has a lease for a day. When a task names a file or tree, that gets its own reference.
+A digest alone proves nothing, so a project can name only what it has uploaded. A run can name only
+what it has uploaded itself (ADR 45).
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
+
+from intertie.base.values import changed
+from intertie.model.inputs import uploaded_digests, uploaded_trees
+from intertie.model.spec import TaskSpec
+from serverlib.blobs.references import Reference, StorageClass
+from serverlib.blobs.service import BlobCaller
+from serverlib.blobs.space import StoreSpace
+from serverlib.config import UPLOAD_TIMEOUT_MS
+from serverlib.rpc.call import calling_run
+
+UPLOADS = "uploads"
+"""The owner of the references. Each has the digest of its file or tree as its name."""
+MAX_RUN_UPLOADS = 200_000
+RENEWALS_PER_PERIOD = 8
+_NEW = "new/"
+_HOUR_MS = 3_600_000
+
+CheckQuota = Callable[[str, int, int, int], None]
+"""Takes a project and the bytes of a new blob, of its stored ones and of its unfinished ones."""
+
+
+class ClientUploads:
+    """The uploads of all projects. `check_quota` raises an error to refuse a blob."""
+
+    def __init__(self, space: StoreSpace, check_quota: CheckQuota) -> None:
+        self.space = space
+        self._references = space.references
+        self._check_quota = check_quota
+        self._of_runs: OrderedDict[tuple[str, str], None] = OrderedDict()
+        """The latest uploads by task. After a restart, a client uploads its files again."""
+
+    def stored_bytes(self, project: str) -> int:
+        """Return the size of a project's uploads."""
+        return self._references.usage[project][StorageClass.UPLOAD]
+
+    async def admit(self, project: str, size: int, offset: int = 0, pending: int = 0) -> None:
+        """Raise QUOTA_EXCEEDED unless a project may store a blob that resumes at `offset`."""
+        self._check_quota(project, size, self.stored_bytes(project), pending)
+        await self.space.admit(self._lease(project), size - offset)
+
+    async def record(self, project: str, sha256: str, size: int) -> None:
+        """Note that the caller has sent a whole blob."""
+        await self._references.add(self._lease(project), {sha256: size})
+        if run := calling_run():
+            self._of_runs[run.task, sha256] = None
+            if len(self._of_runs) > MAX_RUN_UPLOADS:
+                self._of_runs.popitem(last=False)
+
+    async def uploaded(self, project: str, digests: Iterable[str]) -> dict[str, int]:
+        """Return the sizes of the blobs that the caller may name, by digest."""
+        if run := calling_run():
+            digests = [each for each in digests if (run.task, each) in self._of_runs]
+        return await self._references.held_as(project, digests, [StorageClass.UPLOAD])
+
+    async def in_tree(self, project: str, tree: str, digests: Iterable[str]) -> set[str]:
+        """Return the digests that belong to an uploaded tree."""
+        return await self._references.held_by([self.reference(project, tree)], digests)
+
+    async def keep(self, project: str, specs: Collection[TaskSpec], keep_ms: int) -> set[str]:
+        """Keep the files of specs for at least about `keep_ms`, and return the missing digests.
+
+        A tree is missing if its manifest is invalid, or lists anything that was not uploaded.
+        """
+        trees = set[str]().union(*map(uploaded_trees, specs))
+        missing = set()
+        for sha256 in set[str]().union(*map(uploaded_digests, specs)):
+            if not await self._keep(project, sha256, keep_ms, is_tree=sha256 in trees):
+                missing.add(sha256)
+        return missing
+
+    async def _keep(self, project: str, sha256: str, keep_ms: int, *, is_tree: bool) -> bool:
+        references, blobs = self._references, self._references.blobs.of(project)
+        wanted = self.reference(project, sha256, keep_ms)
+        stored = await references.get(project, wanted.path) or changed(wanted, expires_ms=0)
+        is_fresh = stored.expires_ms > wanted.expires_ms - keep_ms // RENEWALS_PER_PERIOD
+        if is_fresh and (stored.trees or not is_tree) and not calling_run():
+            return True
+        sizes = await self.uploaded(project, [sha256])
+        if sizes and is_tree:
+            sizes = await blobs.tree(sha256)
+        if not sizes or await self.uploaded(project, sizes) != sizes:
+            return False
+        trees = ((sha256,),) if is_tree else stored.trees
+        expires_ms = max(wanted.expires_ms, stored.expires_ms)
+        await references.add(changed(wanted, trees=trees, expires_ms=expires_ms), sizes)
+        for lease in await references.below(project, f"{UPLOADS}/{_NEW}"):
+            if held := await references.held_by([lease], sizes):
+                await references.update(lease, removed=held)
+        return all(stat.exists for stat in await blobs.stat(list(sizes)))
+
+    async def release(self, project: str, digests: Iterable[str]) -> None:
+        """Delete files and trees that no task names any more."""
+        for sha256 in digests:
+            await self._references.drop(self.reference(project, sha256))
+        await self._references.collect(project)
+
+    async def review(self, due: Sequence[Reference], needed: Container[str]) -> None:
+        """Renew the references whose digests live tasks name."""
+        expires_ms = self._references.clock.now().utc_ms + UPLOAD_TIMEOUT_MS
+        for reference in due:
+            if reference.owner == UPLOADS and reference.name in needed:
+                await self._references.update(reference, expires_ms=expires_ms)
+
+    def reference(self, project: str, name: str, keep_ms: int = 0) -> Reference:
+        """Return a new reference for the file or tree with the digest `name`."""
+        return self._references.new(project, UPLOADS, name, StorageClass.UPLOAD, keep_ms)
+
+    def _lease(self, project: str) -> Reference:
+        """Each hour has its own, so that further uploads do not keep abandoned ones."""
+        hour = self._references.clock.now().utc_ms // _HOUR_MS
+        return self.reference(project, f"{_NEW}{hour}", UPLOAD_TIMEOUT_MS)
+
+
+class UploadingClient(BlobCaller):
+    """A client that uploads for a project, and sees the project's uploads."""
+
+    def __init__(self, uploads: ClientUploads, project: str) -> None:
+        super().__init__(uploads.space.references.blobs.of(project))
+        self._uploads = uploads
+
+    async def visible(self, digests: Sequence[str]) -> Container[str]:
+        return await self._uploads.uploaded(self.store.project, digests)
+
+    async def admit(self, sha256: str, size: int, offset: int) -> None:
+        pending = self.store.pending_bytes(sha256, owner=self.owner)
+        await self._uploads.admit(self.store.project, size, offset, pending)
+
+    async def record(self, sha256: str, size: int) -> None:
+        await self._uploads.record(self.store.project, sha256, size)
+
+
+class UploadReader(BlobCaller):
+    """A caller that reads the files of a task. `may_read` takes a digest that its spec names."""
+
+    def __init__(
+        self, uploads: ClientUploads, project: str, tree: str, may_read: Callable[[str], bool]
+    ) -> None:
+        super().__init__(uploads.space.references.blobs.of(project))
+        self._uploads = uploads
+        self._tree = tree
+        self._may_read = may_read
+
+    async def visible(self, digests: Sequence[str]) -> Container[str]:
+        project = self.store.project
+        if self._tree and self._may_read(self._tree):
+            return await self._uploads.in_tree(project, self._tree, digests)
+        return await self._uploads.uploaded(project, filter(self._may_read, digests))

@@ -1,0 +1,249 @@
+"""No referenced blob is ever deleted, all others go, and space is reserved for whole trees."""
+
+import asyncio
+import shutil
+import tempfile
+from collections.abc import AsyncGenerator, Awaitable, Sequence
+from contextlib import ExitStack, nullcontext, suppress
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+from hypothesis import settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+
+from intertie.base.interfaces import Store, StoreUnavailableError
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason
+from regional.adapters.pull import Puller, PullSource
+from serverlib.blobs.references import (
+    MIN_BLOB_BYTES,
+    UNKNOWN_MS,
+    Reference,
+    References,
+    StorageClass,
+)
+from serverlib.blobs.space import IDLE_MS, StoreSpace
+from serverlib.blobs.store import BlobStore
+from serverlib.store.memory import MemoryStore
+from tests.support.blob_table import digest, manifest_of, open_table, stored_digests
+from tests.support.clock import FakeClock
+from tests.support.faulty_store import Fault, FaultyStore
+
+MIB, YEAR_MS = 1 << 20, 365 * 86_400_000
+PROJECTS = ("ada", "bob")
+PLACES = st.tuples(st.sampled_from(PROJECTS), st.sampled_from("abc"))
+CLASSES = st.sampled_from([StorageClass.SNAPSHOT, StorageClass.RESULT, StorageClass.CACHE])
+CRASHES = st.none() | st.tuples(
+    st.integers(0, 9), st.sampled_from([Fault.FAIL_BEFORE, Fault.FAIL_AFTER])
+)
+Crash = tuple[int, Fault] | None
+
+
+async def renew_nothing(_: Sequence[Reference]) -> None:
+    pass
+
+
+async def pull(table: References, reference: Reference, *files: bytes) -> None:
+    served = {digest(data): data for data in (*files, manifest_of(*files))}
+
+    async def read(sha256: str, offset: int) -> AsyncGenerator[bytes, None]:
+        yield served[sha256][offset:]
+
+    reference = changed(reference, trees=((digest(manifest_of(*files)),),))
+    await Puller(StoreSpace(table)).pull(reference, PullSource(read=read, tasks=[reference.owner]))
+
+
+class Server(RuleBasedStateMachine):
+    """Each step runs beside the collector, and may crash before or after any of its commits."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.stack = ExitStack()
+        self.stack.enter_context(patch("serverlib.blobs.references.BATCH", 2))
+        self.stack.enter_context(patch("os.fsync"))
+        self.root = Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
+        self.runner = self.stack.enter_context(asyncio.Runner())
+        self.clock = FakeClock()
+        self.store = FaultyStore(MemoryStore())
+        self.table = self.runner.run(open_table(self.root, self.clock, self.store))
+        self.allowed: dict[tuple[str, str], list[tuple[bytes, ...] | None]] = {}
+        """What each reference may have. After a crash, that is the old tree or the new one."""
+
+    def reference(
+        self, place: tuple[str, str], kind: StorageClass = StorageClass.RESULT
+    ) -> Reference:
+        return self.table.new(place[0], "task", place[1], kind, YEAR_MS)
+
+    def step(self, work: Awaitable[object], crash: Crash) -> bool:
+        async def run() -> bool:
+            if crash is not None:
+                self.store.inject(*[Fault.NONE] * crash[0], crash[1], *[Fault.FAIL_BEFORE] * 99)
+            results = await asyncio.gather(work, self.table.collect(), return_exceptions=True)
+            while others := asyncio.all_tasks() - {asyncio.current_task()}:
+                await asyncio.wait(others)
+            for result in results:
+                assert not isinstance(result, Exception) or isinstance(
+                    result, StoreUnavailableError
+                )
+            if crash is not None:
+                self.store = FaultyStore(self.store.inner)
+                self.table = await open_table(self.root, self.clock, self.store)
+            return not isinstance(results[0], Exception)
+
+        return self.runner.run(run())
+
+    def expect(
+        self, place: tuple[str, str], files: tuple[bytes, ...] | None, is_done: bool
+    ) -> None:
+        self.allowed[place] = [files] if is_done else [*self.allowed.get(place, [None]), files]
+
+    @rule(place=PLACES, kind=CLASSES, numbers=st.sets(st.integers(0, 5)), crash=CRASHES)
+    def save(
+        self, place: tuple[str, str], kind: StorageClass, numbers: set[int], crash: Crash
+    ) -> None:
+        files = tuple(b"%d" % number for number in numbers)
+        self.expect(
+            place, files, self.step(pull(self.table, self.reference(place, kind), *files), crash)
+        )
+
+    @rule(place=PLACES, crash=CRASHES)
+    def drop(self, place: tuple[str, str], crash: Crash) -> None:
+        self.expect(place, None, self.step(self.table.drop(self.reference(place)), crash))
+
+    @rule(place=PLACES, kind=CLASSES, crash=CRASHES)
+    def reclassify(self, place: tuple[str, str], kind: StorageClass, crash: Crash) -> None:
+        self.step(self.table.update(self.reference(place), storage_class=kind), crash)
+
+    @rule(crash=CRASHES)
+    def leases_expire(self, crash: Crash) -> None:
+        self.clock.advance(7_200)
+        self.step(self.table.expire(renew_nothing), crash)
+
+    @invariant()
+    def every_reference_is_complete(self) -> None:
+        for (project, name), allowed in self.allowed.items():
+            stored = self.runner.run(self.table.get(project, f"task/{name}"))
+            if stored is None or not stored.trees:
+                assert None in allowed
+                continue
+            by_tree = {digest(manifest_of(*files)): files for files in allowed if files is not None}
+            on_disk = {path.name for path in self.root.glob(f"projects/{project}/??/*")}
+            assert on_disk >= {stored.trees[0][0], *map(digest, by_tree[stored.trees[0][0]])}
+
+    def teardown(self) -> None:
+        with self.stack:
+            self.clock.advance(2 * YEAR_MS / 1000)
+            self.runner.run(self.table.expire(renew_nothing))
+            self.runner.run(self.table.collect())
+            assert not stored_digests(self.root)
+            assert not any(self.table.usage.values())
+
+
+TestServer = Server.TestCase
+TestServer.settings = settings(max_examples=15, stateful_step_count=15, deadline=None)
+
+
+async def test_a_blob_counts_once_and_goes_with_its_last_reference(
+    store: Store, tmp_path: Path
+) -> None:
+    table = await open_table(tmp_path, store=store)
+    first, second = (table.new("ada", "task", name, StorageClass.RESULT) for name in "ab")
+    await pull(table, first, b"shared", b"one")
+    await pull(table, second, b"shared", b"two")
+    assert table.usage["ada"] == {StorageClass.RESULT: 5 * MIN_BLOB_BYTES}
+    assert [each.name for each in await table.below("ada", "task/")] == ["a", "b"]
+    await table.drop(first)
+    assert await table.collect() == 2
+    assert stored_digests(tmp_path) == set(
+        map(digest, (b"shared", b"two", manifest_of(b"shared", b"two")))
+    )
+
+
+async def test_blobs_that_a_restored_table_does_not_know_stay_for_14_days(tmp_path: Path) -> None:
+    clock = FakeClock()
+    lost = await open_table(tmp_path, clock)
+    await pull(lost, lost.new("ada", "task", "a"), b"newer than the backup")
+    table = await open_table(tmp_path, clock)
+    await table.sweep_root()
+    for seconds, left in ((UNKNOWN_MS / 1000 - 1, 2), (2, 0)):
+        clock.advance(seconds)
+        await table.expire(renew_nothing)
+        await table.collect()
+        assert len(stored_digests(tmp_path)) == left
+
+
+async def test_an_unmounted_root_is_not_taken_for_a_new_one(tmp_path: Path) -> None:
+    root = tmp_path / "disk"
+    await BlobStore(str(root)).claim("region", tmp_path)
+    shutil.rmtree(root)
+    with pytest.raises(IntertieError, match="no longer has the data"):
+        await BlobStore(str(root)).claim("region", tmp_path)
+    await BlobStore(str(tmp_path / "other")).claim("region", tmp_path)
+
+
+async def test_pressure_drops_caches_then_spare_data_then_redundant_copies(tmp_path: Path) -> None:
+    async def redundant(copies: Sequence[Reference]) -> list[Reference]:
+        return [copy for copy in copies if copy.name != "last"]
+
+    table = await open_table(tmp_path)
+    space, lease = StoreSpace(table, 100 * MIB, None, redundant), table.new("bob", "task", "lease")
+    names = ["cache", "spare", "copy", "last", "snapshot"]
+    for name in names:
+        reference = table.new("ada", "task", name, StorageClass(name.replace("last", "copy")))
+        await table.put(reference, {digest(name.encode()): 18 * MIB})
+    for mib, dropped, fits in (
+        (8, 0, True),
+        (81, 0, False),
+        (9, 1, True),
+        (27, 2, True),
+        (63, 3, False),
+    ):
+        is_reserved = False
+        with suppress(IntertieError):
+            await space.reserve(lease, mib * MIB)
+            is_reserved = True
+        left = {each.name for each in await table.below("ada", "task/")}
+        assert (left, is_reserved) == (set(names[dropped:]), fits)
+
+
+async def test_a_reservation_excludes_others_until_it_is_idle(tmp_path: Path) -> None:
+    clock = FakeClock()
+    table = await open_table(tmp_path, clock)
+    space = StoreSpace(table, 100 * MIB)
+    ada, bob = (table.new(project, "task", "lease") for project in PROJECTS)
+    await space.reserve(ada, 60 * MIB)
+    for ask in (partial(space.reserve, bob, 60 * MIB), partial(space.admit, ada, 61 * MIB)):
+        with pytest.raises(IntertieError, match="The store is full"):
+            await ask()
+    clock.advance(IDLE_MS / 1000 + 1)
+    await space.reserve(bob, 60 * MIB)
+
+
+@pytest.mark.parametrize(("limit", "fits"), [(None, True), (70 * MIB, True), (69 * MIB, False)])
+async def test_copies_use_idle_space_unless_the_operator_limits_them(
+    tmp_path: Path, limit: int | None, fits: bool
+) -> None:
+    table = await open_table(tmp_path)
+    reserve = StoreSpace(table, 100 * MIB, limit).reserve(
+        table.new("ada", "t", "x"), 70 * MIB, is_copy=True
+    )
+    with nullcontext() if fits else pytest.raises(IntertieError, match="max_copy_bytes"):
+        await reserve
+
+
+async def test_a_source_must_send_what_only_another_task_has(tmp_path: Path) -> None:
+    table = await open_table(tmp_path)
+    await pull(table, table.new("ada", "home", "a"), b"private")
+    manifest = manifest_of(b"private")
+
+    async def read(sha256: str, _: int) -> AsyncGenerator[bytes, None]:
+        yield manifest if sha256 == digest(manifest) else b"guessed"
+
+    stolen = changed(table.new("ada", "thief", "a"), trees=((digest(manifest),),))
+    with pytest.raises(IntertieError) as refused:
+        await Puller(StoreSpace(table)).pull(stolen, PullSource(read=read, tasks=["thief"]))
+    assert refused.value.reason is Reason.DIGEST_MISMATCH
+    assert not await table.held_by(await table.below("ada", "thief/"), [digest(b"private")])
