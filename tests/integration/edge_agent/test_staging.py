@@ -51,7 +51,7 @@ async def test_blob_is_fetched_once_for_many_runs(site: Site, agent: Agent) -> N
         site.region.send("n1", command)
     for command in commands:
         assert await site.output(command) == b"shared"
-    await site.region.blobs.delete(digest)
+    await site.region.blobs.delete([digest])
     again = site.command("cat", "a", **site.files(("a", digest, 6, 0o644)))
     site.region.send("n1", again)
     assert await site.output(again) == b"shared"

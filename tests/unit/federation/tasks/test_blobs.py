@@ -1,6 +1,5 @@
 """Blob ownership, and the blobs that live tasks need in each region."""
 
-from federation.domain.events import RetainBlob
 from intertie.base.values import changed
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import Outcome
@@ -12,10 +11,6 @@ A, B = "a" * 64, "b" * 64
 def spec_with(*digests: str) -> TaskSpec:
     files = tuple(FileRef(path=f"f{i}", sha256=d, size=5) for i, d in enumerate(digests))
     return make_spec(run=RunSpec(command=("true",), files=files))
-
-
-def keep(project: str = "demo", sha256: str = A) -> RetainBlob:
-    return RetainBlob(correlation_id=1, project=project, sha256=sha256, size=5)
 
 
 def test_region_needs_blob_while_task_is_there(harness: CoreHarness) -> None:
