@@ -31,7 +31,6 @@ from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.evidence import Evidence
 from intertie.model.manifest import MAX_BYTES, decode_manifest, tree_size
 from intertie.model.names import TaskName
-from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import INPUT_SPACE
 from intertie.model.run_conditions import ProgressStep, StagingProgress
@@ -52,7 +51,7 @@ ListFiles = Callable[
 
 
 class InputStep:
-    """Stages `data` and `model_weights`, except single uploaded files, which come with `run.files`.
+    """Stages `data` and `model_weights`, except plain blobs, which come with `run.files`.
 
     Args:
         cache: Keeps the directories and downloads.
@@ -172,15 +171,18 @@ class InputStep:
 
     async def _unpack(self, run: StagingContext, field: str, item: DataItem) -> Path:
         digest = inputs.digest_of(item)
-        refs = item.files or [FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)]
-        identity = [item.uri, *(ref.sha256 for ref in refs)]
+        _, _, name = item.uri.partition("/")
 
         async def build(target: Path) -> None:
             await self._cache.reserve(target, item.size, item.size)
             files = FileStager(self._chunks, self._region, run, field)
-            await self._write(files, target, await files.expand(refs))
+            entries = await files.open(digest)
+            if name and [(entry.path, entry.is_file) for entry in entries] != [(name, True)]:
+                raise invalid(f"{field}.uri", f"the tree must have only a regular file, {name!r}")
+            await self._write(files, target, entries)
 
-        return await self._cache.get(run, DirectorySpec(field, identity, owner=digest), build)
+        spec = DirectorySpec(field, [item.uri], owner=digest)
+        return await self._cache.get(run, spec, build) / name
 
     async def _task_output(self, run: StagingContext, field: str, item: DataItem) -> Path:
         """The outputs of a task that has succeeded never change, so the URI identifies them."""

@@ -385,6 +385,7 @@ class Snapshotter:
     ) -> _FinalResult:
         """Upload everything that an ended run left. Also returns warnings for the user."""
         self._stop_polling()
+        self._uploader.is_final = True
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
         # Collecting then adds to the output directory, so a restarted agent must not look again.
         record = Path(self._directories.final_snapshot)

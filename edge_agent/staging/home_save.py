@@ -133,6 +133,7 @@ class HomeSaver:
         listing = reader.entries(settled_ns, is_urgent=is_final)
         plan = await asyncio.to_thread(plan_tree, listing, self._memo)
         self._memo = plan.memo
+        await self._blobs.reserve(plan.new_bytes, replace=not is_final)
         tree = await _HomePacker(reader, send, self._complete).pack(plan)
         if not await self._blobs.has_all(list(tree.blobs)):
             self._memo.clear()

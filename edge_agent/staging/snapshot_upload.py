@@ -38,6 +38,8 @@ class SnapshotUploader:
         self._transfers = transfers
         self._memo: PackMemo = {}
         self.fills_cache = True
+        self.is_final = False
+        """Whether the run has ended. It may then report several trees at once."""
         self.cpu_s = 0.0
 
     async def pack(
@@ -49,6 +51,8 @@ class SnapshotUploader:
         """
         plan = await asyncio.to_thread(plan_tree, self._listing(cut.tree, files), self._memo)
         self._memo = plan.memo
+        if not self._command.checkpoint_uri:
+            await self._blobs.reserve(plan.new_bytes, replace=not self.is_final)
         packer = Packer(cut.tree, self._send, may_change)
         location = snapshot_location(self._command) if self._command.checkpoint_uri else ""
         try:

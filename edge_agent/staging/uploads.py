@@ -16,9 +16,8 @@ from edge_agent.run_files.steps import StagingContext
 from intertie.errors import IntertieError, Reason
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.inputs import READ_ONLY, digest_of, items_of
-from intertie.model.manifest import tree_size
+from intertie.model.manifest import Manifest, tree_size
 from intertie.model.spec import FileRef, TaskSpec
-from intertie.tree.bundle import is_bundle
 from intertie.tree.writer import TreeWriter
 
 _FIELD = "run.files"
@@ -33,8 +32,11 @@ async def write_uploads(
         return
     work = Path(run.directories.work)
     files = FileStager(chunks, region, run, _FIELD)
-    large = [ref for ref in refs if ref.size > CHUNK_BYTES and not is_bundle(ref)]
-    entries = await files.expand([ref for ref in refs if ref.size <= CHUNK_BYTES or is_bundle(ref)])
+    large = [ref for ref in refs if ref.is_file and ref.size > CHUNK_BYTES]
+    small = tuple(ref for ref in refs if not ref.is_tree and ref.size <= CHUNK_BYTES)
+    entries = await files.add(Manifest(files=small))
+    for tree in (ref for ref in refs if ref.is_tree):
+        entries += await files.open(tree.sha256)
     await files.write(work, entries, run.uid, run.command.disk - tree_size(large))
     if large:
         writer = TreeWriter(work, large, run.uid)

@@ -11,7 +11,7 @@ from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error, invalid
 from intertie.model.federation_session import PolicyUpdate, ReadBytes
 from intertie.model.gateway import DIRECT
-from intertie.model.inputs import item_blobs, items_of
+from intertie.model.inputs import digest_of, items_of
 from intertie.model.spec import TaskSpec
 from intertie.rules.residency import (
     EMPTY_POLICY,
@@ -74,7 +74,7 @@ class RegionEgress:
 
     def check_payload(self, spec: TaskSpec, reader: str, sha256: str = "") -> None:
         """Like `check`, for a payload or its blob `sha256`, which a gateway sends to `reader`."""
-        inputs = [item for _, item in items_of(spec) if sha256 in item_blobs(item)]
+        inputs = [item for _, item in items_of(spec) if sha256 and sha256 == digest_of(item)]
         constraints = build_constraints(spec.residency, inputs)
         self._check("The task's payload", constraints, (Hop("reader", reader),))
 

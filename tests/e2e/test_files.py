@@ -192,7 +192,9 @@ async def test_large_files_travel_in_chunks_on_every_hop(user: User, tmp_path: P
     content = random.Random(1).randbytes(2 * CHUNK_BYTES + 5)
     (tmp_path / "work").mkdir()
     (tmp_path / "work" / "model").write_bytes(content)
-    spec = user.spec('cp model "$INTERTIE_CHECKPOINT_DIR"')
+    local = (DataItem(name="a", uri="file:work/model"), DataItem(name="b", uri="file:work"))
+    script = 'cmp model data/a; cmp model data/b/model; cp model "$INTERTIE_CHECKPOINT_DIR"'
+    spec = user.spec(script, data=local)
     spec = changed(spec, run=changed(spec.run, workdir="work"))
     first = await user.wait(await user.create(spec, base=tmp_path))
     script = 'cd "$INTERTIE_CHECKPOINT_DIR"; printf x >> model; cp model "$INTERTIE_OUTPUT_DIR"'

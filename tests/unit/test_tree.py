@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from intertie.errors import IntertieError
-from intertie.model.manifest import Manifest, decode_manifest, encode_manifest
 from intertie.model.spec import FileRef
 from intertie.sdk.metering.directory import LogDirectory
 from intertie.tree.download import download_tree
+from intertie.tree.packer import Listed, Packer, plan_tree
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.tree.writer import PARTIAL_FILES, TreeWriter
 from tests.support.trees import describe, make_tree
@@ -40,13 +40,13 @@ def checkout(tmp_path: Path) -> Path:
 
 async def test_download_preserves_tree_and_is_repeatable(tmp_path: Path) -> None:
     tree = TreeReader(make_tree(tmp_path / "from"))
-    manifest = encode_manifest(Manifest(files=tree.with_digests(tree.scan().entries)))
+    packed = await Packer(tree).pack(plan_tree(map(Listed, tree.scan().entries)))
 
     async def read(entry: FileRef, offset: int) -> AsyncGenerator[bytes, None]:
         yield tree.read(entry, offset, entry.size)
 
     for _ in range(2):
-        warnings = await download_tree(tmp_path / "to", decode_manifest(manifest).files, read)
+        warnings = await download_tree(tmp_path / "to", packed.entries(), read)
         assert describe(tmp_path / "to") == describe(tree.root)
         assert warnings == ["symbolic links point outside the download: 'etc' -> '/etc'"]
 

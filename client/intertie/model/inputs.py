@@ -12,7 +12,8 @@ FEDERATION = "the federation"
 """Source name of the federation's blob store. It is not a valid region ID, so it cannot collide."""
 BLOB, LOCAL = "sha256:", "file:"
 """An uploaded blob, and a path next to the task file that the client uploads. `sha256:DIGEST/` is a
-directory, stored as one bundle or as `DataItem.files`."""
+tree (docs/internals/trees.md), and `sha256:DIGEST/file` is the only file of a tree."""
+TREE_FILE = "file"
 S3, HUB, HTTPS = "s3://", "hf://", "https://"
 REMOTE = (S3, HUB, HTTPS)
 """Schemes that the node fetches itself."""
@@ -25,7 +26,7 @@ READ, COPY, MOUNT, WRITE = "read", "copy", "mount", "write"
 VARIABLE = "INTERTIE_DATA_"
 READ_ONLY = 0o444
 
-_BLOB_URI = re.compile(r"sha256:([0-9a-f]{64})/?")
+_BLOB_URI = re.compile(r"sha256:([0-9a-f]{64})(?:/|/file)?")
 _NO_LETTER = re.compile(r"[^A-Z0-9]")
 
 
@@ -46,17 +47,9 @@ def digest_of(item: DataItem) -> str:
     return match[1] if match else ""
 
 
-def item_blobs(item: DataItem) -> dict[str, int]:
-    """Return the size in bytes of each uploaded blob of an input, by digest."""
-    if item.files:
-        return {ref.sha256: ref.size for ref in item.files if ref.is_file}
-    digest = digest_of(item)
-    return {digest: item.size} if digest else {}
-
-
 def is_file_blob(item: DataItem) -> bool:
-    """Return whether an input is one uploaded file. It is staged together with `run.files`."""
-    return bool(digest_of(item)) and not item.uri.endswith("/")
+    """Return whether an input is one plain blob. It is staged together with `run.files`."""
+    return bool(digest_of(item)) and "/" not in item.uri
 
 
 def volume_of(item: DataItem) -> tuple[str, str]:
@@ -110,14 +103,15 @@ def _file(item: DataItem) -> FileRef:
 
 def uploaded_trees(spec: TaskSpec) -> set[str]:
     """Return those of `uploaded_digests` that name the manifest of a tree."""
-    del spec
-    return set()
+    digests = {ref.sha256 for ref in spec.run.files if ref.is_tree}
+    digests.update(digest_of(item) for _, item in items_of(spec) if not is_file_blob(item))
+    return digests - {""}
 
 
 def uploaded_digests(spec: TaskSpec) -> set[str]:
     """Return the digests of the uploaded blobs that a spec references."""
-    digests = {ref.sha256 for ref in spec.run.files if ref.is_file}
-    digests.update(*(item_blobs(item) for _, item in items_of(spec)))
+    digests = {ref.sha256 for ref in spec.run.files}
+    digests.update(digest_of(item) for _, item in items_of(spec))
     return digests - {""}
 
 

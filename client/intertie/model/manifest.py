@@ -107,12 +107,7 @@ def encode_manifest(manifest: Manifest) -> bytes:
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def tree_digest(files: Iterable[FileRef]) -> str:
-    """Return the SHA-256 of the manifest of these entries."""
-    return hashlib.sha256(encode_manifest(Manifest(files=tuple(files)))).hexdigest()
-
-
-EMPTY_MANIFEST = tree_digest(())
+EMPTY_MANIFEST = hashlib.sha256(encode_manifest(Manifest())).hexdigest()
 """The digest of the manifest of an empty tree."""
 
 

@@ -73,7 +73,7 @@ class FileRef(Value, frozen=True, kw_only=True):
 
     `symlink` is the target of a link. `hardlink` is the path of another file of the tree with the
     same inode; both have the digest and size. `mtime_ns` is 0 if unknown. A directory without it
-    gets the default mode.
+    gets the default mode. In `run.files`, the directory `.` with a digest is an uploaded tree.
     """
 
     path: str
@@ -87,8 +87,13 @@ class FileRef(Value, frozen=True, kw_only=True):
 
     @property
     def is_file(self) -> bool:
-        """Whether this is a regular file. Other entries have no blob and an empty `sha256`."""
+        """Whether this is a regular file."""
         return not (self.directory or self.symlink)
+
+    @property
+    def is_tree(self) -> bool:
+        """Whether `sha256` names the manifest of a work directory whose files have `size` bytes."""
+        return self.directory and self.path == "."
 
 
 class When(Value, frozen=True, kw_only=True):
@@ -199,7 +204,7 @@ class RunSpec(Value, frozen=True, kw_only=True):
     """The command to run, with its environment and files.
 
     `command` is the argument list. With `shell`, it is a single script for `bash -e -c`. The client
-    uploads `workdir`, lists its content in `files` and then clears it.
+    uploads `workdir`, adds its tree to `files` and then clears it.
     """
 
     command: tuple[str, ...] = ()
@@ -280,7 +285,6 @@ class DataItem(Value, frozen=True, kw_only=True):
     data_class: str = ""
     mode: str = ""
     path: str = ""
-    files: tuple[FileRef, ...] = ()
 
 
 class IfUnavailable(StrEnum):

@@ -42,6 +42,7 @@ from intertie.model.arrays import member_id
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.dependencies import upstreams_of
+from intertie.model.inputs import uploaded_digests
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import PIPELINE_LABEL, TaskName, full_name
 from intertie.model.outputs import TaskOutput
@@ -381,7 +382,9 @@ class Client(WorkspaceCalls, ServiceCalls):
             request_id=self._ids.uuid7(),
             validate_only=True,
             fail_if_unmatched=fail_if_unmatched,
-            pending_uploads=[] if sent.payload else [ref.sha256 for ref in packed.blobs],
+            pending_uploads=[]
+            if sent.payload
+            else uploaded_digests(sent) & {ref.sha256 for ref in packed.blobs},
         )
         response = await self.connection.unary(TaskServiceStub, "CreateTask", request)
         accepted = changed(spec_from_pb(response.spec), payload=None)

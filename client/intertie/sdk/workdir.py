@@ -3,12 +3,14 @@
 Everything that is left out is reported as a warning on the logger `intertie.files`.
 """
 
+import asyncio
 import hashlib
 import logging
 import stat
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.spec import FileRef
@@ -16,6 +18,7 @@ from intertie.model.texts import abbreviated
 from intertie.model.validate.limits import MAX_FILES_BYTES
 from intertie.sdk.digest_cache import DigestCache
 from intertie.sdk.ignore import IGNORE_FILE, IgnoreRules
+from intertie.tree.packer import Listed, PackedPart, PackedTree, Packer, plan_tree
 from intertie.tree.paths import local_name
 from intertie.tree.reader import RefusedError, TreeReader, broken_links
 
@@ -24,10 +27,10 @@ _WORKDIR = "run.workdir"
 _log = logging.getLogger("intertie.files")
 
 
-def pack_directory(
-    directory: Path, field: str = _WORKDIR, cache: DigestCache | None = None
+def list_directory(
+    directory: Path, field: str, cache: DigestCache
 ) -> tuple[TreeReader, tuple[FileRef, ...]]:
-    """Return a reader for a directory and its hashed entries, sorted by path.
+    """Return a reader for a directory and its entries, sorted by path.
 
     Ignore rules apply only to `run.workdir`, because data is usually ignored by git on purpose.
 
@@ -37,17 +40,25 @@ def pack_directory(
     if not directory.is_dir():
         raise invalid(field, f"{directory} is not a directory")
     tree = TreeReader(directory.resolve())
-    cache = cache or DigestCache(directory, field)
     try:
-        entries = _scan(tree, field, cache)
-        new = tree.with_digests(entry for entry in entries if not cache.get(entry.path))
+        return tree, _scan(tree, field, cache)
+    except OSError as exc:
+        raise invalid(field, str(exc), remedy=_remedy(field)) from None
+
+
+def pack_entries(
+    tree: TreeReader, entries: Iterable[FileRef], field: str, cache: DigestCache
+) -> PackedTree:
+    """Hash those of the listed files that have changed. Raises CallerError if one is unreadable."""
+    plan = plan_tree((Listed(e, cache.versions.get(e.path, "")) for e in entries), cache.old)
+    cache.new = plan.memo
+    thread = ThreadPoolExecutor(1)  # The caller's thread may already have an event loop.
+    try:
+        return thread.submit(asyncio.run, Packer(tree).pack(plan)).result()
     except (OSError, RefusedError) as exc:
         raise invalid(field, str(exc), remedy=_remedy(field)) from None
-    hashed = {entry.path: entry for entry in new}
-    entries = tuple(hashed.get(e.path) or changed(e, sha256=cache.get(e.path)) for e in entries)
-    for entry in entries:
-        cache.put(entry.path, entry.sha256)
-    return tree, entries
+    finally:
+        thread.shutdown(wait=False)
 
 
 def _scan(tree: TreeReader, field: str, cache: DigestCache) -> tuple[FileRef, ...]:
@@ -83,8 +94,11 @@ def file_ref(path: str, file: Path) -> FileRef:
     status = file.stat()
     with file.open("rb") as stream, DigestCache(file, "file") as cache:
         cache.observe("", status)
-        sha256 = cache.get("") or hashlib.file_digest(stream, "sha256").hexdigest()
-        cache.put("", sha256)
+        version = cache.versions.get("", "").encode()
+        known = cache.old.get(version)
+        sha256 = known.chunks[0] if known else hashlib.file_digest(stream, "sha256").hexdigest()
+        if version:
+            cache.new[version] = PackedPart(entries=b"", chunks=(sha256,))
         return FileRef(
             path=path,
             sha256=sha256,

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.model.inputs import (
     class_of,
-    item_blobs,
+    digest_of,
     items_of,
     uploaded_digests,
 )
@@ -25,11 +25,11 @@ def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
     if spec.payload is not None:
         return
     for number, ref in enumerate(spec.run.files):
-        if ref.is_file:
+        if ref.sha256:
             yield f"run.files[{number}].sha256", ref.sha256, ref.size
     for field, item in items_of(spec):
-        for sha256, size in item_blobs(item).items():
-            yield f"{field}.uri", sha256, size
+        if sha256 := digest_of(item):
+            yield f"{field}.uri", sha256, item.size
 
 
 def digests_of(spec: TaskSpec) -> set[str]:
@@ -104,7 +104,7 @@ class BlobUsage:
         if not (spec.data or spec.model_weights):
             return
         items = (item for _, item in items_of(spec) if class_of(spec, item))
-        for sha256 in {sha256 for item in items for sha256 in item_blobs(item)}:
+        for sha256 in set(map(digest_of, items)) - {""}:
             tasks = self.classified.setdefault(sha256, set())
             (tasks.add if is_live else tasks.discard)(task.id)
             if not tasks:

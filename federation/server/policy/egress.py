@@ -12,7 +12,7 @@ from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.inputs import class_of, item_blobs, items_of
+from intertie.model.inputs import class_of, digest_of, items_of
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -148,7 +148,7 @@ class FederationEgress:
         basis, day = constraints_of(spec).basis, day_of(self.clock.now().utc_ms)
         relays = () if spec.residency.allow_relay else self.relays()[1:]
         stops = (*relays, Hop("region", self.jurisdiction_of(region)))
-        inputs = [item for _, item in items_of(spec) if sha256 in item_blobs(item)]
+        inputs = [item for _, item in items_of(spec) if sha256 == digest_of(item)]
         constraints = [Constraints(data_class=class_of(spec, item), basis=basis) for item in inputs]
         return all(
             check_egress(self.policy(), want, self.relay, stops, day).allowed

@@ -20,7 +20,7 @@ from intertie.billing.metering.schema import MAX_TEXT
 from intertie.errors import Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.dependencies import upstreams_of
-from intertie.model.inputs import item_blobs, items_of
+from intertie.model.inputs import digest_of, items_of
 from intertie.model.lending import Lending
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.secrets import secret_names
@@ -245,11 +245,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise invalid("spec.depends_on", "works only for tasks submitted to the federation")
         if spec.array or spec.indexes or spec.matrix:
             raise invalid("spec.array", "native tasks must be submitted individually")
-        named = [
-            (f"run.files[{i}].sha256", f.sha256) for i, f in enumerate(spec.run.files) if f.is_file
-        ]
-        for field, item in items_of(spec):
-            named += [(f"{field}.uri", digest) for digest in item_blobs(item)]
+        named = [(f"run.files[{i}].sha256", f.sha256) for i, f in enumerate(spec.run.files)]
+        named += [(f"{field}.uri", digest_of(item)) for field, item in items_of(spec)]
         missing = await self._uploads.keep(self._region, [spec], UPLOAD_TIMEOUT_MS)
         for field, sha256 in named:
             if sha256 in missing:

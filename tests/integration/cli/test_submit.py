@@ -70,12 +70,12 @@ def test_submit_uploads_files_once_by_digest(harness: CliHarness, tmp_path: Path
     for _ in range(2):
         name = harness.ok("submit", str(tmp_path / "task.yaml"), "-q").strip()
     run = harness.wait_for_run(name)
-    assert [ref.path for ref in run.spec.run.files] == ["big.bin", "main.py"]
+    assert [(ref.path, ref.size) for ref in run.spec.run.files] == [(".", 3_000_012)]
     assert run.spec.run.workdir == ""
     blobs = harness.path / "state" / "blobs"
     digests = [ref.sha256 for ref in run.spec.run.files]
     matches = [path for path in blobs.rglob("*") if any(d in path.name for d in digests)]
-    assert len(matches) >= 2
+    assert len(matches) == 1
 
 
 def test_count_submits_distinct_tasks(harness: CliHarness) -> None:

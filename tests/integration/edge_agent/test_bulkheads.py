@@ -17,10 +17,9 @@ from intertie.model.inputs import BLOB
 from intertie.model.spec import DataItem
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
-from intertie.tree.bundle import Bundle
 from intertie.tree.paths import portable_name
-from intertie.tree.reader import TreeReader
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.stored_trees import put_tree
 from tests.support.waiting import WAIT_TIMEOUT_S
 
 WRITE = "echo a > $INTERTIE_OUTPUT_DIR/a; echo b > $INTERTIE_CHECKPOINT_DIR/b; echo done; "
@@ -88,10 +87,8 @@ async def test_names_that_are_not_utf8_survive_every_transfer(
     name, directory = portable_name(GBK), tmp_path / "data"
     directory.mkdir()
     (directory / GBK).write_text("data ")
-    tree = TreeReader(directory)
-    bundle = Bundle(tree, tree.with_digests(tree.scan().entries))
-    digest = await site.region.blobs.put(bundle.read(0, bundle.size))
-    data = DataItem(name="d", uri=f"{BLOB}{digest}/", size=bundle.size, path=f"d/{name}")
+    digest = await put_tree(site.region.blobs.put, directory)
+    data = DataItem(name="d", uri=f"{BLOB}{digest}/", size=5, path=f"d/{name}")
     script = (
         'n=$(ls w); cat "d/$n/$n" "w/$n"; for to in $INTERTIE_OUTPUT_DIR $INTERTIE_CHECKPOINT_DIR; '
         'do cp "w/$n" $to; ln -s "$n" $to/link; done'

@@ -1,8 +1,10 @@
 """A real agent prepares runs with what its other runs leave unused."""
 
 import hashlib
+import os
 import random
 import subprocess
+import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +23,7 @@ from intertie.model.agent_session import (
     StartRun,
 )
 from intertie.model.evidence import Evidence
+from intertie.model.inputs import digest_of
 from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec
 from intertie.model.token import Token
 from tests.support.edge_agent_harness import Agent, Site, use_store
@@ -28,6 +31,7 @@ from tests.support.processes import alive
 from tests.support.python_builds import tiny_project
 from tests.support.registry import busybox_layer, running_registry
 from tests.support.s3_server import S3Server
+from tests.support.stored_trees import put_tree
 from tests.support.waiting import eventually
 
 BUILD = """
@@ -63,8 +67,11 @@ async def upload(site: Site, files: Mapping[str, str]) -> tuple[FileRef, ...]:
 
 
 async def with_input(site: Site, seed: int, size: int, **changes: Any) -> StartRun:
-    files = await upload(site, {"f": random.Random(seed).randbytes(size // 2).hex()})
-    item = DataItem(name="d", uri=f"sha256:{files[0].sha256}/", size=size, files=files)
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "f").write_bytes(random.Random(seed).randbytes(size))
+        os.utime(Path(directory, "f"), (1, 1))
+        digest = await put_tree(site.region.blobs.put, Path(directory))
+    item = DataItem(name="d", uri=f"sha256:{digest}/", size=size)
     return site.command("wc", "-c", "data/d/f", data=(item,), **changes)
 
 
@@ -242,7 +249,7 @@ async def test_build_is_idle_and_counted_until_its_run_waits_for_it(
 async def test_environment_is_built_while_an_input_is_downloaded(site: Site, agent: Agent) -> None:
     files = await upload(site, tiny_project(""))
     run = await with_input(site, 0, 100, files=files, cpu=2_000, memory=2 << 30)
-    site.block_blob(run.data[0].files[0].sha256)
+    site.block_blob(digest_of(run.data[0]))
     execution = changed(run.execution, python=PythonSpec(requirements=("-e .",)))
     site.region.send("n1", changed(run, execution=execution))
     await eventually(lambda: any(agent.live.directories.trees.glob("*/report.json")))

@@ -75,9 +75,9 @@ async def test_path_traversal_is_rejected(site: Site, agent: Agent) -> None:
 
 async def test_unusable_path_does_not_count_against_the_node(site: Site, agent: Agent) -> None:
     files = site.files(("data", await site.region.blobs.put(b"x"), 1, 0o644))
-    bundle = encode_manifest(Manifest(files=())) + b"\n"
-    uri = f"{BLOB}{await site.region.blobs.put(bundle)}/"
-    command = site.command("true", data=(DataItem(name="d", uri=uri, size=len(bundle)),), **files)
+    tree = encode_manifest(Manifest(files=()))
+    uri = f"{BLOB}{await site.region.blobs.put(tree)}/"
+    command = site.command("true", data=(DataItem(name="d", uri=uri, size=len(tree)),), **files)
     site.region.send("n1", command)
     assert "is unusable" in (await site.region.ended(command)).evidence[Evidence.STAGING_USER]
 

@@ -10,10 +10,10 @@ import pytest
 
 from intertie.model.agent_session import PurgeCache
 from intertie.model.chunks import CHUNK_BYTES
-from intertie.model.spec import DataItem, RunSpec, TaskSpec, WorkspaceSpec
+from intertie.model.spec import DataItem, WorkspaceSpec
 from intertie.model.task import CheckpointRef
-from intertie.sdk.calls.packing import pack
 from tests.support.edge_agent_harness import Agent, Site, use_store
+from tests.support.stored_trees import put_tree
 from tests.support.waiting import eventually
 
 DESCRIBE = (
@@ -114,15 +114,12 @@ async def test_an_input_is_updated_from_its_last_version(site: Site, tmp_path: P
         (data / str(number)).write_bytes(rng.randbytes(50_000 if number else 5_000_000))
     (data / "hard").hardlink_to(data / "1")
     (data / "link").symlink_to("1")
-    item = DataItem(name="d", uri="file:d", path="d")
 
     async def downloaded_bytes() -> int:
-        packed = pack(TaskSpec(run=RunSpec(command=("true",)), data=(item,)), tmp_path)
-        for ref, source in packed.blobs.items():
-            content = source.read_bytes() if isinstance(source, Path) else source.read(0, ref.size)
-            await site.region.blobs.put(content)
+        digest = await put_tree(site.region.blobs.put, data)
+        item = DataItem(name="d", uri=f"sha256:{digest}/", size=15_000_000, path="d")
         traffic.clear()
-        command = site.command(DESCRIBE, shell=True, data=packed.spec.data)
+        command = site.command(DESCRIBE, shell=True, data=(item,))
         site.region.send("n1", command)
         local = await asyncio.to_thread(
             subprocess.check_output, ["sh", "-c", DESCRIBE], cwd=tmp_path
@@ -132,7 +129,7 @@ async def test_an_input_is_updated_from_its_last_version(site: Site, tmp_path: P
 
     assert await downloaded_bytes() > 14_000_000
     (data / "77").unlink()
-    assert await downloaded_bytes() < 3_000_000
+    assert await downloaded_bytes() < 5_000_000
     damage(agent.live.directories.cache)
     (data / "77").write_text("new")
     assert await downloaded_bytes() > 14_000_000

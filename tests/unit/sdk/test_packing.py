@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import random
 from pathlib import Path
 from unittest.mock import patch
 
@@ -9,10 +10,13 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.inputs import uploaded_trees
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
-from intertie.model.validate import validate
 from intertie.sdk import digest_cache
 from intertie.sdk.calls.packing import pack
+from intertie.sdk.calls.upload import read_if_small
+from tests.support.stored_trees import read_tree
 from tests.support.waiting import eventually_sync
 
 
@@ -20,18 +24,41 @@ def make_task(**run: object) -> TaskSpec:
     return TaskSpec(run=RunSpec(command=("true",), **run))  # type: ignore[arg-type] # as RunSpec has it
 
 
-def test_workdir_becomes_sorted_file_list(tmp_path: Path) -> None:
+async def test_workdir_becomes_one_tree(tmp_path: Path) -> None:
     (tmp_path / "work").mkdir()
     (tmp_path / "work" / "b.py").write_text("b")
     (tmp_path / "work" / "a.sh").write_text("a")
-    (tmp_path / "work" / "a.sh").chmod(0o755)
     packed = pack(make_task(workdir="work"), tmp_path)
     assert packed.spec.run.workdir == ""
-    assert [(ref.path, ref.mode) for ref in packed.spec.run.files] == [
-        ("a.sh", 0o755),
-        ("b.py", 0o644),
-    ]
-    assert {Path(str(path)).name for path in packed.blobs.values()} == {"a.sh", "b.py"}
+    blobs = {hashlib.sha256(data).hexdigest(): data for data in read_if_small(packed.blobs) or ()}
+
+    async def read(sha256: str, _size: int) -> bytes:
+        return blobs[sha256]
+
+    (tree,) = packed.spec.run.files
+    assert await read_tree(read, tree.sha256) == {"a.sh": b"a", "b.py": b"b"}
+    assert pack(packed.spec, tmp_path).spec == packed.spec
+
+
+def test_a_changed_large_file_has_one_new_chunk(tmp_path: Path) -> None:
+    (tmp_path / "work").mkdir()
+    (tmp_path / "work/model").write_bytes(random.Random(1).randbytes(CHUNK_BYTES + 1))
+    data = (DataItem(name="a", uri="file:work"), DataItem(name="b", uri="file:work/model"))
+    spec = changed(make_task(workdir="work"), data=data)
+    before = {ref.sha256 for ref in pack(spec, tmp_path).blobs}
+    with (tmp_path / "work/model").open("ab") as file:
+        file.write(b"x")
+    after = pack(spec, tmp_path)
+    known = before | uploaded_trees(after.spec)
+    assert {ref.size for ref in after.blobs if ref.sha256 not in known} == {2}
+
+
+@pytest.mark.parametrize("path", ["data", "data/d"])
+def test_an_input_may_not_replace_an_uploaded_file(tmp_path: Path, path: str) -> None:
+    (tmp_path / "data").touch()
+    item = DataItem(name="d", uri="s3://bucket/d", path=path)
+    with pytest.raises(IntertieError, match=r"data\[0\]\.path"):
+        pack(changed(make_task(workdir="."), data=(item,)), tmp_path)
 
 
 def test_listed_file_overrides_workdir_file(
@@ -108,10 +135,5 @@ def test_unchanged_files_are_not_read_again(
     assert reads_files()
     eventually_sync(lambda: not reads_files())
     for index in (tmp_path / "cache/intertie/digests").iterdir():
-        index.write_bytes(index.read_bytes().replace(b"ab", b"ba"))
+        index.write_bytes(index.read_bytes().replace(b"a", b"b"))
     assert reads_files()
-
-    packed = pack(spec, tmp_path).spec
-    forged = changed(packed.data[0], uri=f"sha256:{'a' * 64}/")
-    with pytest.raises(IntertieError, match=r"data\[0\].files"):
-        validate(changed(packed, data=(forged,)))

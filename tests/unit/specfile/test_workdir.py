@@ -9,9 +9,12 @@ from pathlib import Path
 import pytest
 
 from intertie.errors import CallerError, Reason
+from intertie.model.spec import FileRef
 from intertie.model.validate.limits import MAX_FILES_BYTES
 from intertie.sdk import workdir
-from intertie.sdk.workdir import pack_directory
+from intertie.sdk.digest_cache import DigestCache
+from intertie.sdk.workdir import list_directory, pack_entries
+from intertie.tree.reader import TreeReader
 
 
 def make(directory: Path, *names: str) -> None:
@@ -19,6 +22,12 @@ def make(directory: Path, *names: str) -> None:
         path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(name)
+
+
+def pack_directory(directory: Path) -> tuple[TreeReader, list[FileRef]]:
+    cache = DigestCache(directory, "run.workdir")
+    tree, entries = list_directory(directory, "run.workdir", cache)
+    return tree, pack_entries(tree, entries, "run.workdir", cache).entries()
 
 
 def packed(directory: Path) -> list[str]:

@@ -11,7 +11,7 @@ from intertie.model.validate.limits import MAX_LIST
 from intertie.model.validate.violations import Violations
 
 _REMEDIES = {
-    "run.files": "Exclude some in .intertieignore, or pack them into an archive.",
+    "run.files": "Upload them with run.workdir, or pack them into an archive.",
     "run.python.requirements": "Use a requirements file.",
     "data (the parts of all uploaded directories)": "Upload their parent as one input.",
     "depends_on": "Use an array, which counts as one dependency.",
@@ -105,9 +105,6 @@ def _inner_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     for field in ("data", "model_weights"):
         for i, item in enumerate(getattr(spec, field)):
             yield f"{field}[{i}].at", item.at, MAX_LIST
-            yield f"{field}[{i}].files", item.files, limits.MAX_INPUT_FILES
-    parts = sum(len(item.files) for item in (*spec.data, *spec.model_weights))
-    yield "data (the parts of all uploaded directories)", range(parts), limits.MAX_FILES
 
 
 def _python_lists(field: str, python: Any) -> _Lists:  # noqa: ANN401 - see check_counts

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from intertie.model import inputs
 from intertie.model.dependencies import TASK
 from intertie.model.inputs import BLOB, LOCAL, digest_of, items_of, path_of, variable_of
-from intertie.model.manifest import tree_digest, tree_errors, tree_size
 from intertie.model.names import REGION
 from intertie.model.spec import DataItem, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error, text_error
@@ -62,8 +61,6 @@ def _check_item(field: str, item: DataItem, violations: Violations, *, packed: b
         )
         violations.add(f"{field}.name", message)
     _check_uri(field, item, violations, packed=packed)
-    if item.files:
-        _check_files(field, item, violations)
     if item.mode not in ("", inputs.READ, inputs.COPY, inputs.MOUNT, inputs.WRITE):
         violations.add(f"{field}.mode", f"{item.mode[:40]!r} is not read, copy, mount or write")
     elif item.mode == inputs.MOUNT and not item.uri.startswith(inputs.S3):
@@ -82,15 +79,6 @@ def _check_item(field: str, item: DataItem, violations: Violations, *, packed: b
     for i, region in enumerate(item.at):
         if not REGION.fullmatch(region):
             violations.add(f"{field}.at[{i}]", f"{region[:80]!r} is not a valid region ID")
-
-
-def _check_files(field: str, item: DataItem, violations: Violations) -> None:
-    """Nodes cache a directory by its URI, so the URI must determine the files."""
-    if problem := next(tree_errors(item.files), None):
-        violations.add(f"{field}.files{problem[0]}", problem[1])
-    elif (item.uri, item.size) != (f"{BLOB}{tree_digest(item.files)}/", tree_size(item.files)):
-        remedy = "Remove it, and name the directory with `uri: file:PATH`."
-        violations.add(f"{field}.files", "does not match uri and size", remedy=remedy)
 
 
 def _path_error(path: str) -> str | None:

@@ -17,8 +17,6 @@ MAX_SPEC_BYTES = 2 << 20
 """Size of the canonical spec, which must fit into one batch of session messages."""
 
 MAX_FILES = 10_000
-MAX_INPUT_FILES = 1_000
-"""Bundles and large files of one uploaded directory."""
 MAX_FILES_BYTES = 1 << 40
 MAX_OUTPUTS = 1_000
 MAX_OUTPUT_PATHS_BYTES = 128 << 10

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
+from intertie.base.values import changed
 from intertie.model.manifest import entry_errors
 from intertie.model.secrets import NAME, OPAQUE_ID
 from intertie.model.spec import FileRef, Kind, OutputSpec, RunSpec, TaskSpec
@@ -192,7 +193,9 @@ def _check_files(
 ) -> Iterator[None]:
     for i, ref in enumerate(files):
         yield
-        for field, problem in entry_errors(ref, hashed=packed):
+        # A tree needs a digest and a size, like a file.
+        entry = changed(ref, path="tree", directory=False) if ref.is_tree and ref.sha256 else ref
+        for field, problem in entry_errors(entry, hashed=packed):
             violations.add(f"run.files[{i}].{field}", problem)
         if ref.size > limits.MAX_FILES_BYTES:
             violations.add(f"run.files[{i}].size", f"{ref.size} is not between 0 and 1 TiB")

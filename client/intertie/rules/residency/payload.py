@@ -58,7 +58,7 @@ def _any_uri(uri: str) -> str:
         return uri.partition("/")[0]
     if uri.startswith(REMOTE):
         return ANY_BUCKET
-    return BLOB + _NO_DIGEST + "/" * uri.endswith("/")
+    return BLOB + _NO_DIGEST + "/" * ("/" in uri)
 
 
 METADATA: Mapping[type, Sequence[str]] = {
@@ -98,7 +98,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
         "image": _any_image,
         "python": _any_python,
     },
-    DataItem: {"uri": _any_uri, "path": None, "files": None},
+    DataItem: {"uri": _any_uri, "path": None},
     CheckpointSpec: {
         "uri": lambda uri: uri and ANY_BUCKET,
         **dict.fromkeys(("shards", "paths", "ignore")),

@@ -1,6 +1,6 @@
 """Make a spec portable by replacing local paths with digests.
 
-`run.workdir` becomes a list of files and bundles. Entries of `run.files` without a digest and data
+`run.workdir` becomes a tree in `run.files`. Entries of `run.files` without a digest and data
 with a `file:` URI are read relative to the task file. Nothing is uploaded here.
 """
 
@@ -11,28 +11,22 @@ from pathlib import Path, PurePosixPath
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.arrays import with_size
-from intertie.model.inputs import BLOB, LOCAL, items_of, path_of
-from intertie.model.manifest import tree_digest, tree_size
+from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.inputs import BLOB, LOCAL, TREE_FILE, items_of, path_of
+from intertie.model.manifest import tree_size
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
-from intertie.model.texts import relative_path_error
+from intertie.model.texts import path_conflicts, relative_path_error
 from intertie.model.units import format_size
 from intertie.model.validate import validate
 from intertie.model.validate.variants import smallest_disk
+from intertie.sdk.calls.upload import Source
 from intertie.sdk.digest_cache import DigestCache
-from intertie.sdk.workdir import file_ref, pack_directory
-from intertie.tree.bundle import (
-    MAX_BUNDLES,
-    MAX_UNBUNDLED,
-    SMALL_BYTES,
-    Bundle,
-    average_bundle_bytes,
-    bundle_small_files,
-)
-from intertie.tree.paths import local_name
-from intertie.tree.reader import RefusedError, TreeReader
+from intertie.sdk.workdir import file_ref, list_directory, pack_entries
+from intertie.tree.packer import PackedTree
+from intertie.tree.paths import portable_name
+from intertie.tree.reader import TreeReader, portable_mtime
 
-_MAX_BUNDLES_OF_INPUTS = 2_048
-"""All inputs share this number, so that the spec stays within its size limit."""
+_WORKDIR = "run.workdir"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +34,7 @@ class Packed:
     """A packed spec and the source of each blob that it refers to."""
 
     spec: TaskSpec
-    blobs: Mapping[FileRef, Path | Bundle]
+    blobs: Mapping[FileRef, Source]
 
 
 def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) -> Packed:
@@ -54,69 +48,63 @@ def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) ->
     Raises:
         CallerError: A file is missing or cannot be packed, or the spec is too large.
     """
-    blobs: dict[FileRef, Path | Bundle] = {}
+    blobs: dict[FileRef, Source] = {}
     if files:
         blobs |= {file_ref(path, file): file for path, file in files.items()}
         spec = changed(spec, run=changed(spec.run, files=(*spec.run.files, *blobs)))
-    if spec.run.workdir:
-        with DigestCache(base / spec.run.workdir, "run.workdir") as cache:
-            refs = _pack_files(spec, base, blobs, cache)
-    else:
-        refs = _pack_files(spec, base, blobs, None)
-    max_bundles = min(MAX_BUNDLES, 1 + _MAX_BUNDLES_OF_INPUTS // max(1, len(items_of(spec))))
+    refs = _pack_files(spec, base, blobs)
     packed = changed(
         spec,
         run=changed(spec.run, workdir="", files=refs),
-        data=_pack_items("data", spec.data, base, blobs, max_bundles),
-        model_weights=_pack_items("model_weights", spec.model_weights, base, blobs, max_bundles),
+        data=_pack_items("data", spec.data, base, blobs),
+        model_weights=_pack_items("model_weights", spec.model_weights, base, blobs),
     )
     validate(packed)
     return Packed(with_size(packed), blobs)
 
 
-def _pack_files(
-    spec: TaskSpec, base: Path, blobs: dict[FileRef, Path | Bundle], cache: DigestCache | None
-) -> tuple[FileRef, ...]:
+def _pack_files(spec: TaskSpec, base: Path, blobs: dict[FileRef, Source]) -> tuple[FileRef, ...]:
     """Return `run.files` with the work directory, and add what must be uploaded to `blobs`."""
     run, workdir = spec.run, base / spec.run.workdir
-    tree, entries = (
-        pack_directory(workdir, cache=cache) if run.workdir else (TreeReader(workdir), ())
-    )
-    files = {ref.path: ref for ref in entries}
-    named: dict[str, Path | None] = {}
+    files: dict[str, FileRef] = {}
     for path, field in python_files(run).items():
-        named[path] = workdir / path
-        if path not in files or not files[path].is_file:
-            files[path] = _read(field, path, workdir)
+        files[path] = _read(field, path, workdir)
+        blobs[files[path]] = workdir / path
     for i, listed in enumerate(run.files):
         ref, file = _pack_file(i, listed, base)
-        if file is not None or ref.path not in files:
-            files[ref.path], named[ref.path] = ref, file
-    # A directory that is empty here is not empty on the node if a file or data is placed in it.
-    placed = (*(ref.path for ref in run.files), *(path_of(item) for _, item in items_of(spec)))
-    for path in placed:
-        for parent in map(str, PurePosixPath(path).parents):
-            if parent in files and files[parent].directory:
-                del files[parent]
-    # Validation cannot see into bundles, so entries that conflict with a placed path stay listed.
-    above = {str(parent) for path in placed for parent in PurePosixPath(path).parents}
-    below = tuple(f"{path}/" for path in placed)
-    keep = {*named, *placed, *above, *[path for path in files if path.startswith(below)][:1]}
-    ordered = [files[path] for path in sorted(files)]
-    average = average_bundle_bytes([ref for ref in ordered if ref.size <= SMALL_BYTES])
-    known = cache.bundles if cache else None
-    try:
-        refs, bundles = bundle_small_files(tree, ordered, keep, average, known)
-    except (OSError, RefusedError) as exc:
-        raise invalid("run.workdir", str(exc)) from None
-    field, disk = smallest_disk(spec)
-    if bundles and (size := tree_size(files.values())) > disk:
-        raise invalid(field, f"is less than the {format_size(size)} of run.workdir")
-    blobs |= {bundle.ref: bundle for bundle in bundles}
-    for ref in refs[len(bundles) :]:
-        if ref.is_file and (file := named.get(ref.path, tree.root / local_name(ref.path))):
+        files[ref.path] = ref
+        if file is not None:
             blobs[ref] = file
-    return tuple(refs)
+    if run.workdir:
+        with DigestCache(workdir, _WORKDIR) as cache:
+            tree, listing = list_directory(workdir, _WORKDIR, cache)
+            if entries := [entry for entry in listing if entry.path not in files]:
+                _check_workdir(spec, entries, list(files.values()))
+                sha256 = _add_tree(pack_entries(tree, entries, _WORKDIR, cache), workdir, blobs)
+                files["."] = FileRef(
+                    path=".", directory=True, sha256=sha256, size=tree_size(entries)
+                )
+    return tuple(files[path] for path in sorted(files))
+
+
+def _check_workdir(spec: TaskSpec, entries: Sequence[FileRef], files: Sequence[FileRef]) -> None:
+    """Raise what validation would, if it could see into the tree."""
+    field, disk = smallest_disk(spec)
+    if (size := tree_size(entries)) > disk:
+        raise invalid(field, f"is less than the {format_size(size)} of run.workdir")
+    items = items_of(spec)
+    refs = (*entries, *files)
+    placed = [path_of(item) for _, item in items]
+    directories = {*placed, *(ref.path for ref in refs if ref.directory)}
+    for i, problem in path_conflicts([*(ref.path for ref in refs), *placed], directories):
+        raise invalid("run.files" if i < len(refs) else f"{items[i - len(refs)][0]}.path", problem)
+
+
+def _add_tree(tree: PackedTree, source: Path, blobs: dict[FileRef, Source]) -> str:
+    """Add the blobs of a tree to `blobs`, and return its digest."""
+    for blob in tree.sources():
+        blobs[FileRef(path=str(source), sha256=blob.sha256, size=blob.size)] = blob
+    return tree.manifest.sha256
 
 
 def python_files(run: RunSpec) -> dict[str, str]:
@@ -136,49 +124,38 @@ def python_files(run: RunSpec) -> dict[str, str]:
 
 
 def _pack_items(
-    field: str,
-    items: Sequence[DataItem],
-    base: Path,
-    local: dict[FileRef, Path | Bundle],
-    max_bundles: int,
+    field: str, items: Sequence[DataItem], base: Path, blobs: dict[FileRef, Source]
 ) -> tuple[DataItem, ...]:
-    """Replace `file:` URIs with digests and add those files to `local`."""
-    packed: list[DataItem] = []
-    for i, item in enumerate(items):
-        path = item.uri.removeprefix(LOCAL)
-        if item.uri.startswith(LOCAL) and (base / path).is_dir():
-            item, blobs = _pack_input_directory(f"{field}[{i}].uri", item, base, max_bundles)
-            local |= blobs
-        elif item.uri.startswith(LOCAL):
-            ref = _read(f"{field}[{i}].uri", path, base)
-            local[ref] = base / ref.path
-            item = changed(item, uri=BLOB + ref.sha256, size=ref.size)
-        packed.append(item)
-    return tuple(packed)
+    """Replace `file:` URIs with digests and add what must be uploaded to `blobs`."""
+    return tuple(
+        _pack_item(f"{field}[{i}].uri", item, base, blobs) if item.uri.startswith(LOCAL) else item
+        for i, item in enumerate(items)
+    )
 
 
-def _pack_input_directory(
-    field: str, item: DataItem, base: Path, max_bundles: int
-) -> tuple[DataItem, Mapping[FileRef, Path | Bundle]]:
-    """Split a directory into blobs, so that a change leaves most of them as they are."""
+def _pack_item(field: str, item: DataItem, base: Path, blobs: dict[FileRef, Source]) -> DataItem:
     path = item.uri.removeprefix(LOCAL).removesuffix("/")
     if problem := relative_path_error(path):
         raise invalid(field, problem)
-    try:
-        with DigestCache(base / path, "data") as cache:
-            tree, entries = pack_directory(base / path, field, cache)
-            average = average_bundle_bytes(entries, max_bundles)
-            if len(entries) <= MAX_UNBUNDLED and tree_size(entries) <= average:
-                whole = Bundle(tree, entries)
-                item = changed(item, uri=f"{BLOB}{whole.sha256}/", size=whole.size)
-                return item, {whole.ref: whole}
-            refs, bundles = bundle_small_files(tree, entries, (), average, cache.bundles, average)
-    except (OSError, RefusedError) as exc:
-        raise invalid(field, str(exc)) from None
-    blobs: dict[FileRef, Path | Bundle] = {bundle.ref: bundle for bundle in bundles}
-    blobs |= {ref: tree.root / local_name(ref.path) for ref in refs[len(bundles) :] if ref.is_file}
-    uri = f"{BLOB}{tree_digest(refs)}/"
-    return changed(item, uri=uri, size=tree_size(refs), files=tuple(refs)), blobs
+    source = base / path
+    if not (source.is_dir() or (source.is_file() and source.stat().st_size > CHUNK_BYTES)):
+        ref = _read(field, path, base)
+        blobs[ref] = source
+        return changed(item, uri=BLOB + ref.sha256, size=ref.size)
+    name = "" if source.is_dir() else TREE_FILE
+    with DigestCache(source, "data") as cache:
+        tree, entries = _list_file(source, cache) if name else list_directory(source, field, cache)
+        sha256 = _add_tree(pack_entries(tree, entries, field, cache), source, blobs)
+    return changed(item, uri=f"{BLOB}{sha256}/{name}", size=max(tree_size(entries), 1))
+
+
+def _list_file(file: Path, cache: DigestCache) -> tuple[TreeReader, tuple[FileRef, ...]]:
+    """List one file as `TREE_FILE`. A reader opens the name in `hardlink`."""
+    file = file.resolve()
+    status = file.stat()
+    cache.observe(TREE_FILE, status)
+    entry = FileRef(path=TREE_FILE, size=status.st_size, mtime_ns=portable_mtime(status))
+    return TreeReader(file.parent), (changed(entry, hardlink=portable_name(file.name)),)
 
 
 def _pack_file(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:

@@ -20,8 +20,8 @@ from intertie.model.spec import FileRef
 from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.connection import Connection, is_retryable
-from intertie.tree.bundle import Bundle
 from intertie.tree.reader import RefusedError
+from intertie.tree.sources import BlobContent
 
 CHUNK = 1 << 20
 MAX_CONCURRENT_UPLOADS = 4
@@ -40,7 +40,7 @@ class Progress:
     total: int
 
 
-Source = Path | Bundle | bytes
+Source = Path | BlobContent | bytes
 """The content of a blob, or where to read it."""
 OnProgress = Callable[[Progress], None]
 
@@ -109,7 +109,7 @@ class Uploader:
                 return await attempt()
             except IntertieError as exc:
                 if exc.reason is Reason.DIGEST_MISMATCH and not isinstance(path, bytes):
-                    raise _file_changed_error(path) from exc
+                    raise _file_changed_error(ref) from exc
                 is_resumable = exc.reason is Reason.OFFSET_MISMATCH or is_retryable(exc)
                 stalled_s = backoff.stalled_s(self._connection.clock, sent)
                 if not is_resumable or stalled_s >= self._connection.timeouts.stream_s:
@@ -144,16 +144,16 @@ class Uploader:
 
 def read_if_small(blobs: Mapping[FileRef, Source]) -> list[bytes] | None:
     """Return the contents of blobs if one submission can carry them all, and otherwise None."""
-    files = {ref.sha256: (ref.size, source) for ref, source in blobs.items()}
-    if len(files) > MAX_INLINE_BLOBS or sum(size for size, _ in files.values()) > MAX_INLINE_BYTES:
+    files = {ref.sha256: ref for ref in blobs}.values()
+    if len(files) > MAX_INLINE_BLOBS or sum(ref.size for ref in files) > MAX_INLINE_BYTES:
         return None
     contents = []
-    for digest, (size, source) in files.items():
+    for ref in files:
         data = b""
-        while len(data) < size:
-            data += _read(source, len(data), size - len(data))
-        if not isinstance(source, bytes) and sha256(data).hexdigest() != digest:
-            raise _file_changed_error(source)
+        while len(data) < ref.size:
+            data += _read(ref, blobs[ref], len(data))
+        if sha256(data).hexdigest() != ref.sha256:
+            raise _file_changed_error(ref)
         contents.append(data)
     return contents
 
@@ -163,28 +163,30 @@ async def _chunks(
 ) -> AsyncIterator[pb.UploadBlobRequest]:
     yield pb.UploadBlobRequest(sha256=ref.sha256, size_bytes=ref.size, offset=offset)
     while offset < ref.size:
-        data = await asyncio.to_thread(_read, path, offset, min(CHUNK, ref.size - offset))
+        data = await asyncio.to_thread(_read, ref, path, offset)
         yield pb.UploadBlobRequest(offset=offset, data=data)
         offset += len(data)
         count(len(data))
 
 
-def _read(path: Source, offset: int, size: int) -> bytes:
-    if isinstance(path, bytes):
-        return path[offset : offset + size]
+def _read(ref: FileRef, source: Source, offset: int) -> bytes:
+    size = min(CHUNK, ref.size - offset)
+    if isinstance(source, bytes):
+        return source[offset : offset + size]
     with suppress(OSError, RefusedError):
-        if isinstance(path, Bundle):
-            return path.read(offset, size)
-        with path.open("rb") as file:
-            if data := os.pread(file.fileno(), size, offset):
-                return data
-    raise _file_changed_error(path)
+        if isinstance(source, Path):
+            with source.open("rb") as file:
+                data = os.pread(file.fileno(), size, offset)
+        else:
+            data = source.read(offset, size)
+        if data:
+            return data
+    raise _file_changed_error(ref)
 
 
-def _file_changed_error(path: Path | Bundle) -> IntertieError:
-    changed_path = path.tree.root if isinstance(path, Bundle) else path
+def _file_changed_error(ref: FileRef) -> IntertieError:
     return error(
         Reason.DIGEST_MISMATCH,
-        f"{changed_path} changed while it was being uploaded.",
+        f"{ref.path} changed while it was being uploaded.",
         remedy="Submit again, and do not modify the file until the upload ends.",
     )

@@ -10,8 +10,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import parse
-from intertie.model.manifest import tree_digest
-from intertie.model.spec import DataItem, FileRef, Residency
+from intertie.model.spec import DataItem, Residency
 from intertie.rules.residency import EMPTY_POLICY, Policy, TransferRule
 from serverlib.rpc.call import set_forwarder_jurisdiction
 from tests.support.clock import FakeClock
@@ -77,8 +76,7 @@ def test_classified_blob_is_not_sent_through_a_forbidden_replica(
     policy = Policy(data_classes=(("personal", "of people"),), rules=(rule,))
     item = DataItem(name="d", uri=f"sha256:{A}", size=5, at=("eu",))
     if is_directory:
-        files = (FileRef(path="a", sha256=A, size=5),)
-        item = changed(item, uri=f"sha256:{tree_digest(files)}/", files=files)
+        item = changed(item, uri=f"{item.uri}/")
     task = harness.submit(make_spec(data=(item,), residency=Residency(data_class="personal")))
 
     def may_send(forwarder: str | None) -> bool:

@@ -420,7 +420,7 @@ class MeasuredRtt(_message.Message):
     def __init__(self, region: _Optional[str] = ..., p95: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class DataItem(_message.Message):
-    __slots__ = ("name", "uri", "size_bytes", "at", "data_class", "mode", "path", "files")
+    __slots__ = ("name", "uri", "size_bytes", "at", "data_class", "mode", "path")
     NAME_FIELD_NUMBER: _ClassVar[int]
     URI_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -428,7 +428,6 @@ class DataItem(_message.Message):
     DATA_CLASS_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
-    FILES_FIELD_NUMBER: _ClassVar[int]
     name: str
     uri: str
     size_bytes: int
@@ -436,8 +435,7 @@ class DataItem(_message.Message):
     data_class: str
     mode: str
     path: str
-    files: _containers.RepeatedCompositeFieldContainer[FileRef]
-    def __init__(self, name: _Optional[str] = ..., uri: _Optional[str] = ..., size_bytes: _Optional[int] = ..., at: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., mode: _Optional[str] = ..., path: _Optional[str] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., uri: _Optional[str] = ..., size_bytes: _Optional[int] = ..., at: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., mode: _Optional[str] = ..., path: _Optional[str] = ...) -> None: ...
 
 class CheckpointSpec(_message.Message):
     __slots__ = ("uri", "interval", "write_time", "size_bytes", "settle", "portable", "if_unavailable", "copies", "restore", "shards", "paths", "ignore")
