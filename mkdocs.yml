@@ -120,6 +120,7 @@ nav:
           - Lend an existing cluster: operate/existing-clusters.md
           - Install on Kubernetes: operate/kubernetes.md
           - Set up login and rotate CAs: operate/login.md
+          - Supported hosts: operate/supported-hosts.md
           - Check a node: operate/check-a-node.md
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md

@@ -8,6 +8,7 @@ depend on the node's devices. Its tasks keep running.
 """
 
 import asyncio
+import math
 import os
 import signal
 from collections.abc import Sequence
@@ -24,10 +25,17 @@ from edge_agent.drivers.delegation import is_unit_restarting
 from edge_agent.drivers.translate import may_be_node_fault
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.trials import TrialSettings
-from edge_agent.selftest.watcher import NodeState, NodeWatcher, describe_change, fault_under
+from edge_agent.selftest.watcher import (
+    MAX_INTERVAL_S,
+    NodeState,
+    NodeWatcher,
+    describe_change,
+    fault_under,
+)
 from intertie.base.background import wait_first
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.logs import logger
+from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import AgentRunUpdate
@@ -40,6 +48,8 @@ _POLL_S = 0.1
 _SUPERVISOR_TIMEOUT_S = 2.0
 _MIN_FREE_BYTES = 64 << 20
 _MAX_FAULT_CHARS = 300
+_FIRST_FULL_TEST_S = scaled(60)
+"""The full self-test takes seconds, so it does not delay the agent's start."""
 _EXIT_S = 5
 """The part of the stop timeout that is kept for the agent's own exit."""
 _TASK_SHARE = 2 / 3
@@ -61,6 +71,8 @@ class HostAgent(Application):
             self._check_node, str(device_root()), settings.images.cdi_directories
         )
         self._new_state: NodeState | None = None
+        self._needs_full_test = settings.needs_full_test
+        self._full_test_at_s = math.inf
         self._faults: dict[str, str] = {}
 
     @property
@@ -75,6 +87,7 @@ class HostAgent(Application):
         return changed(
             self.settings,
             had_sandbox=not self.support.sandbox,
+            needs_full_test=self._needs_full_test,
             failed_devices=failed,
             host_faults=self._faults,
         )
@@ -103,6 +116,7 @@ class HostAgent(Application):
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.Signals[DRAIN_SIGNAL]])
         await super().start()
         self._is_serving = True
+        self._full_test_at_s = loop.time() + _FIRST_FULL_TEST_S
 
     async def ended(self) -> None:
         """Wait for a drain, a change of the node, or the end of a component. Raises its error."""
@@ -140,7 +154,8 @@ class HostAgent(Application):
     def _is_check_due(self) -> bool:
         pending = self._readiness.pending
         can_compute = bool(pending) and not pending.isdisjoint(self._idle_devices())
-        return can_compute or self.monitor.has_outdated_health()
+        is_full_test_due = asyncio.get_running_loop().time() >= self._full_test_at_s
+        return can_compute or is_full_test_due or self.monitor.has_outdated_health()
 
     async def _check_node(self) -> NodeState:
         assert self._capability is not None, "not started"
@@ -151,7 +166,12 @@ class HostAgent(Application):
         await readiness.check(self._capability.devices, self._idle_devices())
         devices = await self.monitor.find_devices(self.directories.state)
         trials = TrialSettings.of(self.next_settings)
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._full_test_at_s or self.support.needs_full_test:
+            self._full_test_at_s = now_s + MAX_INTERVAL_S
+            trials = changed(trials, is_full=True)
         support = await check_node(trials, devices, self.directories.selftest)
+        self._needs_full_test = support.needs_full_test
         return NodeState(devices, support, frozenset(readiness.failures))
 
     def _release(self, effects: Sequence[ExternalEffect], logged: Sequence[LogEntry]) -> None:

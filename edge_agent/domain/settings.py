@@ -137,6 +137,8 @@ class AgentSettings(Value, frozen=True, kw_only=True):
     """Set only on a pilot: the time between SIGTERM and SIGKILL for its job."""
     had_sandbox: bool = False
     """Whether the sandbox worked before the agent restarted itself. It then never runs without."""
+    needs_full_test: bool = False
+    """Whether the full self-test failed before the agent restarted itself."""
     host_faults: Mapping[str, str] = field(default_factory=dict)
     """By run, what had stopped working under it when the agent restarted itself."""
     failed_devices: Mapping[str, str] = field(default_factory=dict)

@@ -42,6 +42,8 @@ def claim_cgroup() -> str:
     own = Path(unified.own_directory)
     if own.name == MOVED_LEAF or (own.name == LEAF and own.parent.suffix == ".service"):
         return str(own.parent)
+    if os.statvfs(unified.path).f_flag & os.ST_RDONLY:
+        raise NotDelegatedError(f"{unified.path} is read-only, as in most containers")
     if not (os.access(own / "cgroup.subtree_control", os.W_OK) and _is_delegated(unified)):
         user = "" if os.geteuid() == 0 else " --user"
         raise NotDelegatedError(

@@ -542,10 +542,11 @@ class Sandbox:
         cwd: str = "/",
         stdin: bytes = b"",
         on_line: Callable[[str], None] | None = None,
+        uid: int | None = None,
     ) -> HelperResult:
-        """Run a helper on the host, as the agent's user and with only `env`. See `run_helper`."""
+        """Run a helper on the host with only `env`, as `uid` or the agent. See `run_helper`."""
         command = ContainerCommand(argv, {**python_variables(), **(env or {})}, cwd)
-        return await self._run(command, None, None, limits, stdin, on_line)
+        return await self._run(command, None, uid, limits, stdin, on_line)
 
     async def _run(
         self,

@@ -19,7 +19,7 @@ from edge_agent.run_files.directories import TRAVERSABLE, UMASK
 from edge_agent.sandbox import toolbox
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.computation import check_computation
-from edge_agent.selftest.remedies import missing_compiler
+from edge_agent.selftest.remedies import host_notes, missing_compiler
 from edge_agent.selftest.result import Support, describe_site_access, needs_sandbox, usable_network
 from edge_agent.selftest.trials import TrialSettings
 from edge_agent.selftest.yielding import yield_problems
@@ -41,6 +41,7 @@ def main() -> None:
     parser.add_argument("--config", type=Path, help="the agent's configuration")
     parser.add_argument("--devices", choices=("open", "compute"), help="how to check them")
     parser.add_argument("--veth", action="store_true", help="try veth, also without --config")
+    parser.add_argument("--full", action="store_true", help="also pull, build and stop a task")
     options = parser.parse_args()
     os.umask(UMASK)
     uid = _ANY_TASK_UID if os.geteuid() == 0 else None
@@ -57,6 +58,7 @@ def main() -> None:
         node = agent.node
         state = Path(agent.state_dir)
         parent = parent or next(path for path in (state, *state.parents) if path.exists())
+    settings = changed(settings, is_full=options.full)
     if parent is not None and not (parent.is_dir() and os.access(parent, os.W_OK)):
         sys.exit(f"this user cannot write to {parent}; use the agent's user, or another --dir.")
     with tempfile.TemporaryDirectory(prefix="intertie-", dir=parent) as directory:
@@ -117,6 +119,7 @@ async def _report(
             "task_cp": support.sandbox or toolbox.missing_packages(SessionKind.UPLOAD),
             "task_ssh": support.sandbox or toolbox.missing_packages(SessionKind.SSH),
         },
+        "notes": host_notes(),
         "checks": checks,
     }
 

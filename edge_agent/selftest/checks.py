@@ -15,11 +15,13 @@ from edge_agent.drivers.delegation import NotDelegatedError, claim_cgroup
 from edge_agent.drivers.device_access import has_infiniband, rdma_files
 from edge_agent.sandbox.runtime import HOST_NETWORK
 from edge_agent.selftest import remedies
-from edge_agent.selftest.result import NEEDS_SANDBOX, Support, usable_network
+from edge_agent.selftest.result import NEEDS_SANDBOX, Support, use_what_works
+from edge_agent.selftest.software import check_software
 from edge_agent.selftest.trials import Trial, TrialResult, Trials, TrialSettings, open_trials
 from edge_agent.supervisor.machine import project_quota
 from edge_agent.supervisor.machine.containment import YIELDING
 from intertie.base.values import changed
+from intertie.model.pool import NO_TASKS
 
 _OPEN_FILES = r"""
 echo "memlock|$(ulimit -l)"
@@ -48,6 +50,8 @@ class _CgroupError(Exception):
 
 async def check_node(settings: TrialSettings, devices: NodeDevices, directory: Path) -> Support:
     """Run the self-test. `directory` is a new path on the disk of the agent's state."""
+    if not os.access(f"/proc/self/task/{os.getpid()}/children", os.F_OK):
+        return Support(tasks=remedies.FOR_PROC_CHILDREN)
     if settings.cgroup == "none":
         return await _check(settings, devices, directory, "none")
     try:
@@ -71,6 +75,11 @@ async def _check(
                 problem = remedies.for_image_users(settings.uid, has_process_limit=is_limited)
                 expected = changed(expected, image_users=problem)
             support = await _Checks(trials, devices, directory.parent).run(expected)
+            if support.sandbox and settings.uid is not None:
+                support = changed(support, python_builds=remedies.unreachable_build_tools())
+            if settings.is_full and not support.parts[NO_TASKS]:
+                use_what_works(trials.sandbox, support)
+                support = await check_software(trials, support, settings.task_path)
     except ChildProcessError as exc:  # Its message has the cause.
         return changed(expected, tasks=str(exc))
     except OSError as exc:
@@ -101,7 +110,9 @@ def _check_installation(settings: TrialSettings) -> Support:
 
 
 def _without_sandbox(problem: str) -> Support:
-    return Support(sandbox=problem, network=NEEDS_SANDBOX, images=NEEDS_SANDBOX)
+    return Support(
+        sandbox=problem, network=NEEDS_SANDBOX, images=NEEDS_SANDBOX, caches=NEEDS_SANDBOX
+    )
 
 
 def quota_problem(result: TrialResult) -> str:
@@ -146,12 +157,7 @@ class _Checks:
         return await self._check_rdma(await self._check_disk_quotas(support))
 
     async def _run(self, trial: Trial, support: Support) -> TrialResult:
-        sandbox = self._trials.sandbox
-        sandbox.unavailable = support.sandbox
-        sandbox.network = usable_network(sandbox.settings, support)
-        sandbox.has_network_namespaces = support.has_network_namespaces
-        sandbox.has_veth = not support.veth
-        sandbox.has_image_users = not support.image_users
+        use_what_works(self._trials.sandbox, support)
         result = await self._trials.run(trial)
         if result.stage == "cgroup":
             raise _CgroupError(f"a task cannot enter its cgroup: {result.error}")
@@ -197,8 +203,7 @@ class _Checks:
             support = changed(support, image_users=result.error)
             result = await self._run(Trial(has_image=True), support)
         if result.error and result.stage != "exec":
-            remedy = "put state_dir on a local file system"
-            support = changed(support, images=f"{result.error}; {remedy}")
+            support = changed(support, images=f"{result.error}; {remedies.FOR_OVERLAYS}")
         return support
 
     async def _works_without_host_paths(self, support: Support) -> bool:

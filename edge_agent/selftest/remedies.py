@@ -12,10 +12,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
+import uv
 
 import edge_agent
 from edge_agent.sandbox.host import read_text
 from edge_agent.supervisor.container.id_ranges import HOST_IDS
+from edge_agent.supervisor.container.veth import OWNED_TABLES_SINCE
+from edge_agent.supervisor.machine import linux
 from intertie.base.programs import SYSTEM_PATH, find_program, program
 
 MIN_CRUN = (1, 8)
@@ -38,6 +41,20 @@ FOR_NETWORK_NAMESPACES = (
     "tasks share the host's network, and those with `network: none` go to other nodes; to run "
     "them, allow network namespaces (sysctl user.max_net_namespaces, RestrictNamespaces=)"
 )
+FOR_PROC_CHILDREN = "a task's processes cannot be found; use a kernel with CONFIG_PROC_CHILDREN"
+FOR_OVERLAYS = "put state_dir on a local file system, with Linux 4.19 as root or else 5.11"
+FOR_FULL_TEST = {
+    "tasks": "it did not get its stop signal, so check the agent's security profile and CAP_KILL",
+    "images": "check skopeo, nft and /etc/containers",
+    "python_builds": "check that all users can run the python3 of task_path",
+    "caches": FOR_OVERLAYS,
+}
+_KERNEL_LIMITS = {
+    (4, 18): "kernels before 4.18 are not supported",
+    OWNED_TABLES_SINCE: "`nft flush ruleset` disconnects tasks with veth, and opens gangs' tunnels",
+    (5, 19): "under a root agent, images, caches and inputs with many files start slowly",
+}
+"""What holds before each version of Linux, and no trial shows."""
 _CRUN_TIMEOUT_S = 30
 _NAMESPACE_SETTINGS = (
     ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
@@ -105,6 +122,25 @@ def unreadable_installation() -> str:
     return ""
 
 
+def unreachable_build_tools() -> str:
+    """Return why a task's user cannot build without a sandbox, which would mount the tools."""
+    for tool in (uv.find_uv_bin(), edge_agent.__file__):
+        for parent in Path(tool).parents:
+            if not parent.stat().st_mode & stat.S_IXOTH:
+                return f"the users of tasks cannot reach {tool}; run chmod o+x {parent}"
+    return ""
+
+
+def host_notes() -> dict[str, str]:
+    """Return what the doctor says about an old kernel and about SELinux."""
+    notes = {}
+    if limits := [text for version, text in _KERNEL_LIMITS.items() if version > linux.KERNEL]:
+        notes["old_kernel"] = f"{'; '.join(limits)} (docs/operate/supported-hosts.md)"
+    if read_text("/sys/fs/selinux/enforce").strip() == "1":
+        notes["selinux"] = "enforcing, which is untested; after a failure, run ausearch -m avc"
+    return notes
+
+
 def for_sandbox(stage: str, *, allows_host_network: bool = False) -> str:
     """Return the remedy for a sandbox whose start has failed at a stage."""
     if read_text("/proc/sys/user/max_user_namespaces").strip() == "0":
@@ -120,9 +156,14 @@ def for_sandbox(stage: str, *, allows_host_network: bool = False) -> str:
         if os.geteuid() and read_text(Path("/proc/sys", *name.split("."))).strip() == forbidding:
             remedy = f"run the agent as root, or set sysctl {name}={allowing}"
             return f"user namespaces are restricted: {remedy}"
+    otherwise = "run the agent as root outside a container"
+    if os.geteuid() == 0:
+        otherwise = (
+            "use the node for your own pool's tasks without images, as in a rented container"
+        )
     return (
         "allow user namespaces in the AppArmor or seccomp profile "
-        "(docs/operate/check-a-node.md), or run the agent as root outside a container"
+        f"(docs/operate/check-a-node.md), or {otherwise}"
     )
 
 
@@ -130,6 +171,9 @@ def for_tasks(directory: Path) -> str:
     """Return the remedy for a task that fails even without a sandbox, or cannot run its script."""
     if os.statvfs(directory).f_flag & os.ST_NOEXEC:
         return f"{directory} is on a `noexec` file system; set state_dir to another one"
+    for parent in (directory, *directory.parents) if os.geteuid() == 0 else ():
+        if not parent.stat().st_mode & stat.S_IXOTH:
+            return f"run chmod o+x {parent}, or set another state_dir"
     return f"check that other users can enter {directory} and run /bin/sh"
 
 
@@ -153,7 +197,8 @@ def for_limits(backend: str) -> str:
     if not missing:
         return ""
     if kind != "cgroup2":
-        return without_cgroups("this user cannot create cgroups; run the agent as root", missing)
+        remedy = "run the agent as root" if os.geteuid() else "make /sys/fs/cgroup writable"
+        return without_cgroups(f"this user cannot create cgroups; {remedy}", missing)
     remedy = "enable it on the kernel's command line, or delegate it to this container"
     if os.geteuid() != 0:
         remedy = "add `Delegate=cpu memory pids` with `sudo systemctl edit user@.service`"

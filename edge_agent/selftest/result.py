@@ -31,6 +31,9 @@ class Support(Value, frozen=True, kw_only=True):
         image_users: An image has only one user ID. That is normal without root, so it is not
             among the `problems`.
         device_images: An image cannot use the accelerators.
+        python_builds: `run.python` cannot be built.
+        caches: `run.caches` start empty, and inputs are read-only.
+        needs_full_test: The full test has found a problem that the short one would miss.
         rdma: The node has RDMA devices, but a gang cannot use them.
         has_rdma: Whether RDMA devices exist and were tried.
         has_infiniband: Whether an InfiniBand port is active.
@@ -54,6 +57,9 @@ class Support(Value, frozen=True, kw_only=True):
     images: str = ""
     image_users: str = NEEDS_SANDBOX
     device_images: str = ""
+    python_builds: str = ""
+    caches: str = ""
+    needs_full_test: bool = False
     rdma: str = ""
     has_rdma: bool = False
     has_infiniband: bool = False
@@ -73,6 +79,8 @@ class Support(Value, frozen=True, kw_only=True):
             "network": self.network,
             "images": self.images,
             "device_images": self.device_images,
+            "python_builds": self.python_builds,
+            "caches": self.caches,
             "rdma": self.rdma,
         }
 
@@ -81,7 +89,7 @@ class Support(Value, frozen=True, kw_only=True):
         """The parts that an operator can repair, without mere consequences and own choices."""
         found = self.parts | {f"device {index}": text for index, text in self.devices.items()}
         if self.sandbox:
-            del found["network"], found["images"]
+            del found["network"], found["images"], found["caches"]
         if self.has_infiniband and not self.has_rdma:  # The operator has not allowed it.
             del found["rdma"]
         if self.is_sandbox_off:
@@ -90,7 +98,7 @@ class Support(Value, frozen=True, kw_only=True):
 
 
 def restrict(sandbox: Sandbox, support: Support) -> None:
-    """Make a sandbox use only what works.
+    """Make the agent's sandbox use only what works.
 
     Raises:
         IntertieError: CONFIG_INVALID if the operator requires a sandbox and there is none.
@@ -98,6 +106,11 @@ def restrict(sandbox: Sandbox, support: Support) -> None:
     if support.sandbox and (setting := needs_sandbox(sandbox.settings)):
         message = f"{setting}, but there is no sandbox: {support.sandbox}."
         raise error(Reason.CONFIG_INVALID, message, remedy=_NO_SANDBOX_REMEDY)
+    use_what_works(sandbox, support)
+
+
+def use_what_works(sandbox: Sandbox, support: Support) -> None:
+    """Switch off the parts of a sandbox that have failed."""
     sandbox.unavailable = support.sandbox
     sandbox.network = usable_network(sandbox.settings, support)
     sandbox.has_network_namespaces = support.has_network_namespaces
@@ -174,8 +187,7 @@ def advertise(
     if why := unenforced_limit(settings, support):
         tags["guests"] = "false"
         problems["guests"] = why
-    # A build can run the task's code, which must not be root.
-    if (is_missing and sandbox.helper_uid is not None) or (is_offline and not has_wheels):
+    if support.python_builds or (is_offline and not has_wheels):
         tags["python_builds"] = "false"
     if tags["images"] == "true" and not support.image_users:
         tags["image_users"] = "true"

@@ -18,7 +18,7 @@ from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
 from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import LOG_NAME, SupervisorProcess
 from edge_agent.run_files.directories import Directories, RunDirectories
-from edge_agent.run_files.steps import Image, Mount, Prepared
+from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext, StagingStep
 from edge_agent.run_files.trees import RunTrees, remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
@@ -26,9 +26,10 @@ from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.machine.containment import YIELDING
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import Ended, RunView
-from edge_agent.supervisor.spec import StartSpec
+from edge_agent.supervisor.spec import StartSpec, StopRequest
 from intertie.base.timeouts import scaled
 from intertie.base.values import Value, changed
+from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.spec import RunSpec
 from intertie.model.token import Epoch, Token
@@ -48,7 +49,7 @@ class TrialSettings(Value, frozen=True, kw_only=True):
     """The agent's settings that affect the start of a task.
 
     `uid` is a user ID that no run has, or None if tasks run as the agent's user. `private` has the
-    agent's own directories.
+    agent's own directories. `is_full` adds the trials of `software.py`, which take seconds.
     """
 
     uid: int | None
@@ -60,6 +61,7 @@ class TrialSettings(Value, frozen=True, kw_only=True):
     cdi_directories: tuple[str, ...] = CDI_DIRECTORIES
     is_pilot: bool = False
     had_sandbox: bool = False
+    is_full: bool = False
 
     @classmethod
     def of(cls, settings: AgentSettings) -> "TrialSettings":
@@ -75,6 +77,7 @@ class TrialSettings(Value, frozen=True, kw_only=True):
             cdi_directories=settings.images.cdi_directories,
             is_pilot=settings.pilot_grace_ms is not None,
             had_sandbox=settings.had_sandbox,
+            is_full=settings.needs_full_test,
         )
 
     def create_sandbox(self, directory: Path) -> Sandbox:
@@ -95,6 +98,10 @@ class Trial(Value, frozen=True, kw_only=True):
     has_network: bool = False
     is_gang: bool = False
     mounts: tuple[Mount, ...] = ()
+    run: RunSpec = RunSpec()
+    caches: tuple[tuple[str, ...], ...] = ()
+    is_stopped: bool = False
+    """Whether it gets the stop signal as soon as it has printed something."""
     cpu: int = 1_000
     memory: int = 256 << 20
     disk: int = 0
@@ -124,7 +131,7 @@ class Trials:
         self, settings: TrialSettings, devices: NodeDevices, directories: Directories
     ) -> None:
         self._settings = settings
-        self._directories = directories
+        self.directories = directories
         self._devices = {each.index: each for group in devices.by_plugin.values() for each in group}
         self.sandbox = settings.create_sandbox(directories.sandbox)
         self.backend = ""
@@ -151,7 +158,7 @@ class Trials:
                 self._client, hello = await connecting
             except OSError:
                 if not supervisor.is_running() or asyncio.get_running_loop().time() > deadline:
-                    log = host.read_text(self._directories.supervisor / LOG_NAME).strip()
+                    log = host.read_text(self.directories.supervisor / LOG_NAME).strip()
                     message = f"the supervisor did not start: {log[-300:]}"
                     raise ChildProcessError(message) from None
                 await asyncio.sleep(_POLL_S)
@@ -162,18 +169,27 @@ class Trials:
         if self._client is not None:
             self._client.close()
 
-    async def run(self, trial: Trial) -> TrialResult:
-        """Run a trial to its end."""
+    async def run(self, trial: Trial, step: StagingStep | None = None) -> TrialResult:
+        """Run a trial to its end. `step` stages what `trial.run` names."""
         if self.sandbox.unavailable or not self.sandbox.has_network_namespaces:
             trial = changed(trial, has_network=True)
         command = _start_command(trial, len(self._endings) + 1)
         ending = self._endings[command.task] = asyncio.get_running_loop().create_future()
         key = RunKey(command.task, command.token)
         try:
-            directories = RunTrees(self._directories, has_quotas=trial.disk > 0).create(key, 0)
-            self._stage(trial, directories)
+            directories = RunTrees(self.directories, has_quotas=trial.disk > 0).create(key, 0)
+            prepared = self._stage(trial, directories)
+            if step is not None:
+                uid = self._settings.uid
+                context = StagingContext(
+                    command=command, directories=directories, uid=uid, progress=lambda _: None
+                )
+                prepared = await step.prepare(context, prepared)
+            prepared.write(directories)
             spec = self._specs.build(StartProcess(key, command, 0, None, ""), directories)
-            ended = await self._execute(spec, ending)
+            ended = await self._execute(spec, ending, is_stopped=trial.is_stopped)
+        except IntertieError as error:
+            return TrialResult(error=" ".join(error.message.split())[:500], stage="staging")
         except OSError as error:
             message = str(error) if error.filename or not error.strerror else error.strerror
             return TrialResult(error=message, stage="staging")
@@ -189,10 +205,17 @@ class Trials:
         problem = f"a task ended with {status}: {errors or ended.by.lower()}"
         return TrialResult(output, problem, disk_bytes=ended.disk_bytes or 0)
 
-    async def _execute(self, spec: StartSpec, ending: asyncio.Future[Ended]) -> Ended:
+    async def _execute(
+        self, spec: StartSpec, ending: asyncio.Future[Ended], *, is_stopped: bool
+    ) -> Ended:
         assert self._client is not None, "not connected"
         assert spec.timeout_ms is not None, "each trial has a timeout"
         await self._client.request("start", **spec.to_body())
+        if is_stopped:
+            while not (_read_log(spec.stdout) or ending.done() or self._client.closed.done()):
+                await asyncio.wait([ending], timeout=_POLL_S)
+            stop = StopRequest(spec.run, spec.token, "selftest", grace_ms=scaled(_KILL_MS))
+            await self._client.request("stop", **stop._asdict())
         # A process that hangs in a driver cannot be killed, so its run never ends.
         await asyncio.wait(
             (ending, self._client.closed),
@@ -208,11 +231,11 @@ class Trials:
         if view.ended is not None and not ending.done():
             ending.set_result(view.ended)
 
-    def _stage(self, trial: Trial, directories: RunDirectories) -> None:
+    def _stage(self, trial: Trial, directories: RunDirectories) -> Prepared:
         script = Path(directories.work, _SCRIPT)
         script.write_text(f"#!{_SHELL}\n{trial.script}\n", encoding="utf-8")
         script.chmod(0o755)
-        prepared = Prepared(mounts=trial.mounts)
+        prepared = Prepared(mounts=trial.mounts, caches=trial.caches)
         if trial.has_image:
             devices = [self._devices[index] for index in trial.devices]
             shell = (Mount(source=path, target=path) for path in host.program_files(_SHELL))
@@ -226,10 +249,10 @@ class Trials:
                 device_edits=device_edits(devices, self._settings.cdi_directories, _HOOK_TIMEOUT_S),
                 mounts=(*trial.mounts, *shell),
             )
-        prepared.write(directories)
+        return prepared
 
     def _empty_image(self) -> str:
-        root = self._directories.trees / "image"
+        root = self.directories.trees / "image"
         (root / "etc" / "ld.so.conf.d").mkdir(parents=True, exist_ok=True)
         (root / "etc" / "ld.so.conf").write_text("include /etc/ld.so.conf.d/*.conf\n")
         return str(root)
@@ -276,7 +299,8 @@ async def open_trials(
 
 
 def _start_command(trial: Trial, number: int) -> StartRun:
-    execution = RunSpec(
+    execution = changed(
+        trial.run,
         command=(f"./{_SCRIPT}", *trial.arguments),
         cwd=".",
         network="" if trial.has_network or trial.is_gang else NO_NETWORK,

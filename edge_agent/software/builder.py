@@ -3,7 +3,7 @@
 Installing a package can run the task's code. The build therefore runs in the sandbox, and only the
 same user and project use its result. It may write to that user's package cache, whose files the
 environment shares through hard links (ADR 37). The agent follows no link that a build has made. A
-node without a sandbox builds only if its tasks have the agent's user anyway.
+node without a sandbox builds as the task's user.
 """
 
 import asyncio
@@ -40,6 +40,7 @@ from edge_agent.software.build_plan import BUILD_HOME, BuildPlan, as_pip_argumen
 from edge_agent.software.index import PYPI_SERVERS, index_servers
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
+from edge_agent.supervisor.machine.walk import for_each
 from intertie.base.programs import SYSTEM_PATH, program
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
@@ -233,10 +234,24 @@ class PythonBuilder:
             # A package that is copied is in both directories, so each may reach the limit.
             with kernel_limit(kept, entry, 2 * max_bytes), _cache_moved(kept, entry):
                 await self.plan(run, changed(build.request, source=str(source), home=str(home)))
-                report = await self._install_within_limits(job, used)
+                async with self._owned_by_build(run, entry):
+                    report = await self._install_within_limits(job, used)
         changed(report, code_digest=build.code_digest).write(entry)
         for path in (home, entry.with_name("source")):
             await asyncio.to_thread(remove_tree, str(path))
+
+    @asynccontextmanager
+    async def _owned_by_build(self, run: StagingContext, entry: Path) -> AsyncIterator[None]:
+        """Without a sandbox, lend an entry to the run's user ID, which other users get later."""
+        helper = self._sandbox.helper_uid
+        if not self._sandbox.unavailable or helper is None or run.uid is None:
+            yield
+            return
+        try:
+            await asyncio.to_thread(_change_owner, entry, helper, run.uid)
+            yield
+        finally:
+            await asyncio.to_thread(_change_owner, entry, run.uid, helper)
 
     async def _install_within_limits(self, job: _Job, used: int) -> BuildReport:
         run = job.build.run
@@ -432,6 +447,8 @@ class PythonBuilder:
             "UV_CACHE_DIR": f"{job.cache}/uv",
             "UV_LINK_MODE": "hardlink" if has_links else "copy",
         }
+        if self._sandbox.unavailable and job.build.run.uid is not None:
+            env["UV_COMPILE_BYTECODE"] = "1"  # The task will not own its environment.
         return await self._run(job, install, env, json.dumps(request))
 
     def _commands(self, job: _Job) -> list[tuple[list[str], dict[str, str]]]:
@@ -476,7 +493,7 @@ class PythonBuilder:
         limits = changed(build_limits(build.run), disk_bytes=max_bytes)
         policy = await self._egress_policy(build)
         try:
-            if self._sandbox.unavailable and self._sandbox.helper_uid is None:
+            if self._sandbox.unavailable:
                 on_host = _host_paths(mounts)
                 return await self._sandbox.run_process(
                     [on_host(each) for each in argv],
@@ -485,6 +502,7 @@ class PythonBuilder:
                     cwd=on_host(INSIDE.work),
                     stdin=on_host(stdin).encode(),
                     on_line=job.progress.on_line,
+                    uid=build.run.uid,
                 )
             return await self._sandbox.run_helper(
                 argv,
@@ -569,6 +587,17 @@ def _cache_moved(kept: Path, entry: Path) -> Iterator[None]:
     finally:
         with suppress(OSError):  # The build has deleted or locked it. The next one starts empty.
             (entry / _CACHE).rename(kept / _CACHE)
+
+
+def _change_owner(entry: Path, old: int, new: int) -> None:
+    """Give an entry to a user. Skip the files of others, to which a build may have made links."""
+
+    def chown(parent: int, each: os.DirEntry[str]) -> None:
+        if each.stat(follow_symlinks=False).st_uid == old:
+            os.chown(each.name, new, new, dir_fd=parent, follow_symlinks=False)
+
+    os.chown(entry, new, new)
+    for_each(str(entry), chown)
 
 
 def _toolchain(build: PythonBuild) -> str:

@@ -160,7 +160,7 @@ class PythonStep:
         limits = build_limits(run)
         if self._sandbox.unavailable:
             argv = (*copy, generated.replace(LOCAL, str(layer)), work)
-            result = await self._sandbox.run_process(argv, limits=limits)
+            result = await self._sandbox.run_process(argv, limits=limits, uid=run.uid)
         else:
             mounts = [
                 Mount(source=str(layer), target=LOCAL),
@@ -190,7 +190,7 @@ class PythonStep:
             excluded=tuple(path for name, path in env.items() if name.startswith(VARIABLE)),
             # The planner writes these values to a file, where no secret may be.
             variables=dict(expand_variables(env, {}).items() & known.items()),
-            uid=self._sandbox.helper_uid,
+            uid=run.uid if self._sandbox.unavailable else self._sandbox.helper_uid,
         )
         plan, result = await self._builder.plan(run, request)
         names = {*plan.variables, *filter(_BUILD_VARIABLE.fullmatch, known)}
@@ -209,7 +209,7 @@ class PythonStep:
             run.command.principal,  # Any build of this user can change the environment's files.
             *(repr(build.variables), repr(self._builder.sources(build))),
             repr(sorted(await asyncio.to_thread(os.listdir, wheels)) if wheels else ()),
-            # A root agent without a sandbox must not touch a cached layer, and a task with a
+            # A build without a sandbox has the paths of the host, and a task with a
             # network must not get the code of one without.
             *(str(bool(self._sandbox.unavailable)), run.command.execution.network),
         ]

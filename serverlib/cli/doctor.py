@@ -51,7 +51,7 @@ def doctor(
 
     Example: intertie server agent doctor --config node/config.toml --devices
     """
-    options = ["--devices", "compute" if devices else "open"]
+    options = ["--full", "--devices", "compute" if devices else "open"]
     if config is not None:
         options += ["--config", str(config)]
     if directory is not None or (config is None and os.access(".", os.W_OK)):
@@ -109,7 +109,11 @@ def _results(report: Mapping[str, Any]) -> dict[str, str]:
     else:
         level, text = "none", f"tasks can read the node's private key; {_NO_GUESTS}"
     results = {"isolation": level, "isolation_means": text, "site_access": report["site_access"]}
+    results |= report["notes"]
     untried = {
+        "images": problems["tasks"],
+        "python_builds": problems["tasks"],
+        "caches": problems["tasks"],
         "device_images": not report["opened"] or problems["images"],
         "rdma": not report["has_rdma"],
     }

@@ -85,12 +85,12 @@ def _start(request: Body, lifeline: int, join: Join) -> int:
     lower_limit(resource.RLIMIT_CORE, 0)
     lower_limit(resource.RLIMIT_NOFILE, 65_536)
     command = launcher.ContainerCommand(*request["command"])
-    if request["container"] is None:
-        join(0)
-        return _start_on_host(command)
     if request["uid"] is not None:
         for pipe in (1, 2):
             os.fchown(pipe, request["uid"], -1)
+    if request["container"] is None:
+        join(0)
+        return _start_on_host(command, request["uid"])
     started = launcher.launch(
         ContainerSpec(**request["container"]),
         command,
@@ -101,8 +101,14 @@ def _start(request: Body, lifeline: int, join: Join) -> int:
     return started.pid
 
 
-def _start_on_host(command: launcher.ContainerCommand) -> int:
+def _start_on_host(command: launcher.ContainerCommand, uid: int | None) -> int:
     argv, env, cwd = command
+    if uid is not None:
+        os.setgroups(())
+        os.setresgid(uid, uid, uid)
+        os.setresuid(uid, uid, uid)
+        linux.die_with_parent(signal.SIGKILL)
+        linux.set_no_new_privs()
     try:
         os.chdir(cwd)
         return os.posix_spawn(argv[0], list(argv), env, setsigdef=(signal.SIGPIPE, signal.SIGXFSZ))

@@ -92,6 +92,7 @@ def test_serve_check_propagates_exit_code(service: str, tmp_path: Path) -> None:
     assert "colour" in completed.stderr
 
 
+@pytest.mark.heavy
 def test_doctor_reports_values_and_sources(harness: CliHarness) -> None:
     output = harness.json("server", "agent", "doctor")
     assert output["cpu"]["source"]

@@ -1,11 +1,19 @@
 """A root agent on an old kernel, and in a rented container."""
 
 import os
+import shutil
+from pathlib import Path
 
 import pytest
 
+from intertie.base.values import changed
+from intertie.model.spec import DataItem, PythonSpec
 from tests.support.edge_agent_harness import Site
-from tests.support.old_hosts import LINUX_4_18
+from tests.support.old_hosts import LINUX_4_18, RENTED_CONTAINER
+from tests.support.python_builds import tiny_project
+from tests.support.registry import write_wheel
+from tests.support.s3_server import S3Server
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can imitate these hosts")
 
@@ -29,3 +37,69 @@ async def test_a_task_runs_and_stops_with_the_system_calls_of_linux_4_18(site: S
     site.region.stop_run("n1", command, notice_ms=4_000)
 
     assert (await site.output(command)).endswith(b"Read-only file system\nready\nstopped\n")
+
+
+@pytest.mark.heavy
+async def test_a_rented_container_builds_as_the_tasks_user(site: Site, tmp_path: Path) -> None:
+    wheels = site.root / "wheels"
+    wheels.mkdir()
+    write_wheel(wheels, "alpha")
+
+    async def run(word: str, s3: S3Server) -> list[str]:
+        project = tiny_project("alpha", word)
+        project["backend.py"] += "open('src/uid', 'w').write(str(os.getuid()))"
+        files = []
+        for name, text in project.items():
+            files.append((name, await site.region.blobs.put(text.encode()), len(text), 0o644))
+        script = (
+            'test "$(cat src/uid)" = "$(id -u)"; test -z "$(find $VIRTUAL_ENV/.. -uid $(id -u))"; '
+            "app; alpha; cat data/set/a"
+        )
+        command = site.command(script, shell=True, env=s3.env, **site.files(*files))
+        command = changed(
+            command,
+            execution=changed(command.execution, python=PythonSpec(requirements=("-e .",))),
+            data=(DataItem(name="set", uri="s3://bucket/set/"),),
+        )
+        site.region.send("n1", command)
+        end = await site.region.ended(command)
+        assert end.exit_code == 0, (end.evidence, await site.output(command, "stderr"))
+        return (await site.output(command)).decode().split()
+
+    with S3Server(tmp_path) as s3:
+        await s3.store.put_async("set/a", b"data")
+        agent = site.agent(
+            python__wheel_dir=str(wheels),
+            network__mirrors__packages="none",
+            sandbox__allow_egress=[s3.address],
+        )
+        agent.spawn(RENTED_CONTAINER)
+        await site.region.attached("n1")
+        capability = site.region.hellos[-1].capability
+        assert capability.isolation == "user"
+        assert "python_builds" not in capability.sandbox_tags
+        for word in ("first", "second"):
+            assert await run(word, s3) == [word, word, "alpha", "1.0", "data"]
+
+    save = "cd $INTERTIE_CHECKPOINT_DIR; echo saved > state; sleep 99"
+    first = site.command(save, shell=True, checkpoint_interval_ms=300, checkpoint_settle_ms=150)
+    site.region.send("n1", first)
+    checkpoint = await site.region.committed(first, 1)
+    second = changed(
+        site.command("cat $INTERTIE_CHECKPOINT_DIR/state", shell=True), checkpoint=checkpoint
+    )
+    site.region.send("n1", second)
+    assert await site.output(second) == b"saved\n"
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(300)
+async def test_a_node_that_cannot_pull_stops_offering_images(site: Site) -> None:
+    script = f'mount --bind /bin/false {shutil.which("skopeo")} && exec "$@"'
+    site.agent().spawn(("unshare", "--mount", "sh", "-c", script, "sh"))
+
+    await eventually(lambda: len(site.region.hellos) > 1, 240, what="the agent restarts")
+
+    capability = site.region.hellos[-1].capability
+    assert capability.sandbox_tags["images"] == "false"
+    assert "cannot pull" in capability.problems["images"]

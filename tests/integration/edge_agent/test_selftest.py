@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import uv
 
 from tests.support import unprivileged
 from tests.support.cdi import FAILING_HOOK, PRIVILEGED_HOOK, cdi_file
 from tests.support.device_hosts import RENDER_GROUP, Host, npu_910b, npu_table
+from tests.support.old_hosts import LINUX_4_18, RENTED_CONTAINER
 from tests.support.unprivileged import WITHOUT_NETWORK_NAMESPACES
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can choose an agent's user")
@@ -43,9 +45,11 @@ def host() -> Iterator[Host]:
     shutil.rmtree(root)
 
 
-def selftest(host: Host, settings: str = "", prefix: Sequence[str] = ()) -> dict[str, Any]:
+def selftest(
+    host: Host, settings: str = "", prefix: Sequence[str] = (), *more: str
+) -> dict[str, Any]:
     host.write({"agent.toml": CONFIG.format(root=host.root, settings=settings)})
-    options = ("--config", str(host.root / "agent.toml"), "--devices", "open")
+    options = ("--config", str(host.root / "agent.toml"), "--devices", "open", *more)
     env = {"INTERTIE_DEVICE_ROOT": str(host.root), "PATH": f"{host.bin}:{os.environ['PATH']}"}
     command = [*prefix, sys.executable, "-m", "edge_agent.selftest", *options]
     done = subprocess.run(command, env=os.environ | env, capture_output=True, check=False, cwd="/")
@@ -138,6 +142,41 @@ def test_a_hanging_hook_is_named(host: Host) -> None:
 
     assert problem.startswith("a hook hangs")
     assert "waiting for the driver" in problem
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("prefix", [LINUX_4_18, unprivileged.COMMAND], ids=["old", "rootless"])
+def test_the_full_test_passes(host: Host, prefix: Sequence[str]) -> None:
+    parts = selftest(host, "", prefix, "--full")["parts"]
+
+    assert {part for part, problem in parts.items() if problem} <= {"limits"}, parts
+
+
+@pytest.mark.heavy
+def test_the_full_test_finds_broken_programs_and_names_selinux(host: Host) -> None:
+    script = f"""
+        mount --bind /bin/false {shutil.which("skopeo")}
+        mount --bind /bin/false {uv.find_uv_bin()}
+        mount -t tmpfs tmpfs /sys/fs
+        mkdir /sys/fs/selinux /sys/fs/cgroup
+        echo 1 > /sys/fs/selinux/enforce
+        exec "$@"
+    """
+    prefix = ("unshare", "--mount", "sh", "-ec", script, "sh")
+
+    report = selftest(host, "sandbox.veth = false", prefix, "--full")
+
+    assert "cannot pull" in report["parts"]["images"]
+    assert "uv failed" in report["parts"]["python_builds"]
+    assert "untested" in report["notes"]["selinux"]
+
+
+@pytest.mark.heavy
+def test_root_in_a_rented_container_can_build(host: Host) -> None:
+    parts = selftest(host, "", RENTED_CONTAINER, "--full")["parts"]
+
+    assert (parts["tasks"], parts["python_builds"]) == ("", "")
+    assert "as root" not in parts["sandbox"] + parts["limits"]
 
 
 def test_an_old_crun_is_named_and_not_used(host: Host) -> None:
