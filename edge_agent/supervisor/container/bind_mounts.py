@@ -36,7 +36,8 @@ def mount_all(spec: ContainerSpec) -> None:
             os.mknod(name)
         linux.bind(source, name)
         mount[HOST_SOURCE] = source
-        mount["source"] = f"{bundle}/{name}"
+        # Relative to the bundle. With an absolute path, crun 1.8.1 omits the mounts below it.
+        mount["source"] = name
         if "ro" in mount["options"]:
             read_only.add(name)
     for point, (_, flags) in linux.mounts().items():

@@ -21,14 +21,14 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can imitate
 async def test_a_task_runs_and_stops_with_the_system_calls_of_linux_4_18(site: Site) -> None:
     shared = site.root / "shared"
     (shared / "a mount").mkdir(parents=True)
-    mount = f'mount -t tmpfs -o noexec tmpfs "{shared}/a mount" && exec "$@"'
+    mount = f'mount -t tmpfs -o noexec x "{shared}/a mount"; touch "{shared}/a mount/x"; exec "$@"'
     agent = site.agent(sandbox__mode="required", sandbox__host_paths=[str(shared)])
     agent.spawn(("unshare", "--mount", "sh", "-c", mount, "sh", *LINUX_4_18))
     await site.region.attached("n1")
     assert site.region.hellos[-1].capability.sandbox_tags["images"] == "true"
     # A signal to the task's process group does not reach another session.
     child = "trap 'echo stopped; exit' TERM; echo ready; sleep 99 & wait"
-    script = f'set +e; touch "{shared}/a mount/file" 2>&1; '
+    script = f'ls "{shared}/a mount/x"; set +e; touch "{shared}/a mount/file" 2>&1; '
     script += f'trap : TERM; setsid sh -c "{child}" & wait; wait'
     command = site.command(script, shell=True)
     site.region.send("n1", command)
@@ -98,7 +98,7 @@ async def test_a_node_that_cannot_pull_stops_offering_images(site: Site) -> None
     script = f'mount --bind /bin/false {shutil.which("skopeo")} && exec "$@"'
     site.agent().spawn(("unshare", "--mount", "sh", "-c", script, "sh"))
 
-    await eventually(lambda: len(site.region.hellos) > 1, 240, what="the agent restarts")
+    await eventually(lambda: len(site.region.hellos) > 1, 150, what="the agent restarts")
 
     capability = site.region.hellos[-1].capability
     assert capability.sandbox_tags["images"] == "false"
