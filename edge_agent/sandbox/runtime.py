@@ -74,6 +74,7 @@ _SYSCTL = {
     "net.ipv6.conf.default.disable_ipv6": "1",  # slirp4netns forwards only IPv4
 }
 _INIT_DIRECTORY, _INIT = "/dev/.init", "trap '' TERM; read"
+_HELPER_VARIABLES = {"PATH": SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
 _MIN_LIMITS = HelperLimits()
 
 _log = logger(__name__)
@@ -522,8 +523,7 @@ class Sandbox:
                 run=limits.run,
                 mounts=self._helper_binds(mounts, has_image=bool(rootfs)),
             )
-            defaults = {"PATH": SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
-            defaults |= {} if rootfs else python_variables()
+            defaults = _HELPER_VARIABLES | ({} if rootfs else python_variables())
             command = ContainerCommand(argv, {**defaults, **self.variables(), **(env or {})}, cwd)
             return await self._run(command, spec, uid, limits, stdin, on_line)
         finally:

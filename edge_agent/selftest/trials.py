@@ -189,7 +189,9 @@ class Trials:
             spec = self._specs.build(StartProcess(key, command, 0, None, ""), directories)
             ended = await self._execute(spec, ending, is_stopped=trial.is_stopped)
         except IntertieError as error:
-            return TrialResult(error=" ".join(error.message.split())[:500], stage="staging")
+            return TrialResult(
+                error=" ".join(error.message.split())[:500].rstrip("."), stage="staging"
+            )
         except OSError as error:
             message = str(error) if error.filename or not error.strerror else error.strerror
             return TrialResult(error=message, stage="staging")
