@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.supervisor.container.layers import is_whiteout
+from edge_agent.supervisor.machine.walk import for_each
 from intertie.errors import invalid
 
 SET_ID = stat.S_ISUID | stat.S_ISGID
@@ -38,6 +39,17 @@ def strip_privileges(root: Path, field: str) -> None:
         if exc.errno == errno.ENAMETOOLONG:
             raise invalid(field, "has a path that is too long for this node") from None
         raise
+
+
+def change_owner(root: Path, old: int, new: int) -> None:
+    """Give a tree to a user. Skip the files of others, to which a build may have made links."""
+
+    def chown(parent: int, each: os.DirEntry[str]) -> None:
+        if each.stat(follow_symlinks=False).st_uid == old:
+            os.chown(each.name, new, new, dir_fd=parent, follow_symlinks=False)
+
+    os.chown(root, new, new)
+    for_each(str(root), chown)
 
 
 def _strip(path: str, mode: int) -> None:

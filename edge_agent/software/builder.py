@@ -27,6 +27,7 @@ from edge_agent.domain.runtimes import ANY_MARKER
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
+from edge_agent.run_files.privileges import change_owner
 from edge_agent.run_files.steps import Image, Mount, StagingContext
 from edge_agent.run_files.tree_scan import kernel_limit, scan_tree
 from edge_agent.run_files.trees import remove_tree
@@ -40,7 +41,6 @@ from edge_agent.software.build_plan import BUILD_HOME, BuildPlan, as_pip_argumen
 from edge_agent.software.index import PYPI_SERVERS, index_servers
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
-from edge_agent.supervisor.machine.walk import for_each
 from intertie.base.programs import SYSTEM_PATH, program
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
@@ -248,10 +248,10 @@ class PythonBuilder:
             yield
             return
         try:
-            await asyncio.to_thread(_change_owner, entry, helper, run.uid)
+            await asyncio.to_thread(change_owner, entry, helper, run.uid)
             yield
         finally:
-            await asyncio.to_thread(_change_owner, entry, run.uid, helper)
+            await asyncio.to_thread(change_owner, entry, run.uid, helper)
 
     async def _install_within_limits(self, job: _Job, used: int) -> BuildReport:
         run = job.build.run
@@ -587,17 +587,6 @@ def _cache_moved(kept: Path, entry: Path) -> Iterator[None]:
     finally:
         with suppress(OSError):  # The build has deleted or locked it. The next one starts empty.
             (entry / _CACHE).rename(kept / _CACHE)
-
-
-def _change_owner(entry: Path, old: int, new: int) -> None:
-    """Give an entry to a user. Skip the files of others, to which a build may have made links."""
-
-    def chown(parent: int, each: os.DirEntry[str]) -> None:
-        if each.stat(follow_symlinks=False).st_uid == old:
-            os.chown(each.name, new, new, dir_fd=parent, follow_symlinks=False)
-
-    os.chown(entry, new, new)
-    for_each(str(entry), chown)
 
 
 def _toolchain(build: PythonBuild) -> str:
