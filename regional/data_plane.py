@@ -123,7 +123,7 @@ class DataPlane:
         """Add the services for `task:` inputs and remote inputs to the server that nodes call."""
         config, access = self._config, self.node_blobs
         inputs = InputServicer(
-            config.region, ranks, self.reader.report, self.peers, self._puller, access.grant
+            config.region, ranks, self.reader, self.peers, self._puller, access.grant
         )
         add_InputServiceServicer_to_server(inputs, server)
         clock, keep_ms = self.references.clock, config.blob.retention

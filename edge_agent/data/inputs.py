@@ -27,9 +27,10 @@ from edge_agent.supervisor.machine.walk import for_each
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model import inputs
+from intertie.model.chunks import Extent
 from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.evidence import Evidence
-from intertie.model.manifest import MAX_BYTES, decode_manifest, tree_size
+from intertie.model.manifest import tree_size
 from intertie.model.names import TaskName
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import INPUT_SPACE
@@ -45,9 +46,7 @@ from intertie.tree.writer import TreeWriter
 
 _WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
 
-ListFiles = Callable[
-    [StagingContext, str, str], Awaitable[tuple[list[FileRef], list[FileRef], list[str]]]
-]
+ListFiles = Callable[[StagingContext, str, str], Awaitable[tuple[list[FileRef], list[Extent]]]]
 
 
 class InputStep:
@@ -60,7 +59,7 @@ class InputStep:
         transfers: Checks the destinations of outputs.
         remote: Fetches remote inputs.
         paths: Has the operator's volumes.
-        list_files: Returns the entries, bundles and chunk lists of a `task:` input.
+        list_files: Returns the entries and extents of a `task:` input.
         has_sandbox: Whether runs get inputs as mounts. Otherwise they get symbolic links.
     """
 
@@ -189,13 +188,10 @@ class InputStep:
 
         async def build(target: Path) -> None:
             await self._cache.reserve(target, item.size, item.size)
-            entries, bundles, chunk_lists = await self._list_files(run, field, item.uri)
+            entries, extents = await self._list_files(run, field, item.uri)
             files = FileStager(self._chunks, self._region, run, field)
-            await files.expand(bundles)
-            chunks: dict[str, tuple[str, ...]] = {}
-            for digest in chunk_lists:
-                chunks |= decode_manifest(await self._region.get(digest, MAX_BYTES)).chunks
-            await self._write(files, target, await files.expand(entries, chunks))
+            await asyncio.to_thread(files.add_located, entries, extents)
+            await self._write(files, target, entries)
             if (target / INPUT_ROOT).is_symlink():
                 raise error(Reason.INVALID_FIELD, f"{field}: the input is a symbolic link.")
 

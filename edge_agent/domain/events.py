@@ -13,7 +13,7 @@ from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionT
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
-from intertie.model.task import SaveState, StoredFile
+from intertie.model.task import OutputTree, SaveState, StoredFile
 from intertie.model.telemetry import DiskProblem, NodeTelemetry
 from intertie.model.token import Token
 from serverlib.runtime.effects import Erase, Write
@@ -301,7 +301,7 @@ class Collected(Value, frozen=True, kw_only=True):
     """The outputs, logs and final snapshot of an ended run are in the region's blob store."""
 
     key: RunKey
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
     unmatched_outputs: tuple[int, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     saved: SavedCheckpoint | None = None

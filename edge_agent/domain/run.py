@@ -17,7 +17,7 @@ from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import NODE_KINDS, ConditionKind, RunCondition, with_conditions
 from intertie.model.secrets import secret_names
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from intertie.model.token import Token
 
 MAX_MESSAGE_CHARS = 2_000
@@ -97,7 +97,7 @@ class End(Value, frozen=True, kw_only=True):
     signal: int = 0
     evidence: Mapping[Evidence, str] = field(default_factory=dict)
     message: str = ""
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
     unmatched_outputs: tuple[int, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     diagnosis: Diagnosis | None = None

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
-from itertools import accumulate, starmap
+from itertools import accumulate, islice, starmap
 from pathlib import Path
 
 from edge_agent.run_files.blobs import RegionBlobs
@@ -13,7 +13,7 @@ from edge_agent.run_files.steps import StagingContext
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.background import in_order
 from intertie.errors import Reason, error
-from intertie.model.chunks import CHUNK_BYTES, ChunkLists, chunk_ranges
+from intertie.model.chunks import CHUNK_BYTES, Extent, chunk_ranges
 from intertie.model.manifest import (
     MAX_BYTES,
     MAX_FILES,
@@ -23,8 +23,7 @@ from intertie.model.manifest import (
 )
 from intertie.model.spec import FileRef
 from intertie.model.units import format_size
-from intertie.tree.bundle import decode_header, is_bundle
-from intertie.tree.contents import TreeContents, _Blob, _Location
+from intertie.tree.contents import TreeContents
 from intertie.tree.writer import TreeWriter
 
 MAX_DIRECTORIES = 2 * MAX_FILES
@@ -92,6 +91,13 @@ class FileStager:
         self.expect({bundle.index: bundle.index_size for bundle in manifest.bundles})
         return await self._contents.add(manifest, self.read, max_entries)
 
+    def add_located(self, entries: Sequence[FileRef], extents: Sequence[Extent]) -> None:
+        """Add files, given the extents of each distinct content in their order. Blocks."""
+        rest = iter(extents)
+        for entry in {(entry.sha256, entry.size): entry for entry in entries}.values():
+            own = list(islice(rest, len(chunk_ranges(entry.size))))
+            self._contents.add_extents(entry, own, self.read)
+
     async def write(
         self, root: Path, entries: Sequence[FileRef], uid: int | None, max_bytes: int
     ) -> None:
@@ -134,23 +140,3 @@ class FileStager:
         ) as read:
             async for _ in read:
                 await self._cache.trim()  # The cache skips what arrives faster than it can write.
-
-    async def expand(
-        self, refs: Sequence[FileRef], chunks: ChunkLists | None = None
-    ) -> list[FileRef]:
-        """Return the entries of an upload or of outputs that are not yet stored as a tree."""
-        found = self._contents._locations  # noqa: SLF001 - until all are trees
-        entries = [ref for ref in refs if not is_bundle(ref)]
-        for ref in refs:
-            blobs: tuple[_Blob, ...] = (_Blob(ref.sha256, ref.size, self.read),)
-            if is_bundle(ref):
-                members, offsets = decode_header((await blobs[0].fetch()).partition(b"\n")[0])
-                found |= {
-                    (e.sha256, e.size): _Location(blobs, offsets.get(e.sha256, 0)) for e in members
-                }
-                entries += members
-            elif chunks and ref.sha256 in chunks:
-                ranges = zip(chunks[ref.sha256], chunk_ranges(ref.size), strict=True)
-                blobs = tuple(_Blob(chunk, size, self.read) for chunk, (_, size) in ranges)
-            found.setdefault((ref.sha256, ref.size), _Location(blobs))
-        return entries

@@ -1,40 +1,27 @@
-"""Select and hash the outputs of an ended run. All calls but `upload_outputs` block."""
+"""Select and upload the outputs of an ended run. All calls but `upload_outputs` block."""
 
-import hashlib
+import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from msgspec.structs import asdict
-
-from edge_agent.run_files.blobs import RegionBlobs, UploadSource
-from edge_agent.run_files.chunks import ChunkReader
+from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cpu_allowance import CpuAllowance
-from edge_agent.run_files.sources import task_files
 from intertie.base.values import changed
+from intertie.functions.protocol import RESULTS_FILE
 from intertie.model.agent_session import StartRun
-from intertie.model.chunks import CHUNK_BYTES
-from intertie.model.manifest import MAX_FILES, Manifest, encode_manifest, tree_size
+from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.outputs import (
-    BUNDLE_PREFIX,
-    MAX_LISTING_BYTES,
     MAX_MATCH_STEPS,
     OutputPatterns,
     missing_outputs,
     unmatched_patterns,
 )
 from intertie.model.spec import FileRef
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree
 from intertie.model.texts import abbreviated, relative_path_error
-from intertie.tree.bundle import Bundle
+from intertie.tree.packer import Listed, Packer, plan_tree
 from intertie.tree.reader import Pace, RefusedError, TreeReader, broken_links, link_destination
-from intertie.tree.sources import Bytes
 
-_MAX_LISTED = MAX_LISTING_BYTES // 16
-"""More entries than this always exceed the size of a listing."""
-_DIGESTS_BYTES = 160
-"""What the digest and the chunk list add to the entry of a large file."""
-_BUNDLE_ENTRY_BYTES = 640
-"""For the two bundles that a rank can have."""
 _MAX_RESOLVED_LINKS = 100
 """Each costs a scan. Further links to undeclared files stay links, with a warning."""
 
@@ -46,10 +33,10 @@ IsSaved = Callable[[FileRef], bool]
 class Outputs:
     """What to upload and report. An error fails a run that would otherwise succeed."""
 
-    files: tuple[StoredFile, ...] = ()
-    blobs: Sequence[UploadSource] = ()
-    large: Sequence[FileRef] = ()
-    """Files that are not hashed yet. `upload_outputs` adds them to `files`."""
+    saved: list[FileRef] = field(default_factory=list)
+    """The entries that snapshots cover."""
+    unsaved: list[FileRef] = field(default_factory=list)
+    trees: tuple[OutputTree, ...] = ()
     unmatched: tuple[int, ...] = ()
     """For a rank of a gang: the indexes of the declared outputs that it did not write."""
     errors: list[str] = field(default_factory=list)
@@ -63,7 +50,7 @@ def saved_by(start: StartRun, *, is_undeclared: bool) -> IsSaved:
     covers_all = not is_undeclared or "." in start.checkpoint_paths
 
     def is_saved(entry: FileRef) -> bool:
-        path = entry.hardlink or entry.path  # Hard links must stay in one bundle.
+        path = entry.hardlink or entry.path  # Hard links must stay in one tree.
         return (covers_all or bool(paths.matching(path))) and not ignored.matching(path)
 
     return is_saved
@@ -98,60 +85,35 @@ def read_outputs(
         result.errors.append(missing_outputs([start.outputs[index] for index in unmatched]))
     if len(selected) > MAX_FILES:
         raise RefusedError(f"the list of {len(selected)} files is too long")
-    is_ambiguous = any(path.startswith(BUNDLE_PREFIX) for path in paths)
-    max_listing_bytes = MAX_LISTING_BYTES // start.nodes
-    large = [entry for entry in selected if entry.size > CHUNK_BYTES]
-    large_bytes = _listing_bytes(large) + len(large) * _DIGESTS_BYTES
-    if large and not is_ambiguous and large_bytes + _BUNDLE_ENTRY_BYTES <= max_listing_bytes:
-        result.large = large
-        selected = [entry for entry in selected if entry.size <= CHUNK_BYTES]
-        max_listing_bytes -= large_bytes
-    entries = tree.with_digests(selected)
-    if is_ambiguous or _listing_bytes(entries) > max_listing_bytes:
-        groups: dict[bool, list[FileRef]] = {}
-        for entry in entries:
-            groups.setdefault(is_saved(entry), []).append(entry)
-        for saved, group in groups.items():
-            bundle = Bundle(tree, group)
-            result.blobs = [*result.blobs, bundle]
-            result.files += (StoredFile(**asdict(bundle.ref), is_saved=saved),)
-    else:
-        result.blobs = task_files(tree, entries)
-        result.files = tuple(StoredFile(**asdict(e), is_saved=is_saved(e)) for e in entries)
+    for entry in selected:
+        (result.saved if is_saved(entry) else result.unsaved).append(entry)
     return result
 
 
-def _listing_bytes(entries: Sequence[FileRef]) -> int:
-    return len(encode_manifest(Manifest(files=tuple(entries[:_MAX_LISTED]))))
-
-
 async def upload_outputs(
-    tree: TreeReader, outputs: Outputs, blobs: RegionBlobs, is_saved: IsSaved
+    reader: TreeReader, outputs: Outputs, blobs: RegionBlobs, *, is_undeclared: bool
 ) -> None:
-    """Upload the result of `read_outputs`. Large files are read once, and move as chunks.
+    """Upload the result of `read_outputs`, and set its `trees`.
 
     Raises:
         RefusedError: a file has changed since it was listed.
         IntertieError: the region rejected a blob.
         OSError: a file cannot be read.
     """
-    reader, sources = ChunkReader(tree, blobs.send_chunk), list(outputs.blobs)
-    inodes: dict[str, tuple[str, str]] = {}
-    for entry in outputs.large:
-        if (inode := entry.hardlink or entry.path) not in inodes:
-            content = hashlib.sha256()  # Users compare this digest with that of their copy.
-            chunks = await reader.digests(entry, on_data=content.update)
-            sha256 = content.hexdigest()
-            listed = FileRef(path="content", sha256=sha256, size=entry.size)
-            manifest = Manifest(files=(listed,), chunks={sha256: chunks})
-            chunk_list = Bytes(encode_manifest(manifest))
-            # No run refers to the chunks yet, so the region may have deleted the first ones.
-            sources += task_files(tree, [changed(entry, sha256=sha256)], manifest.chunks)
-            sources.append(chunk_list)
-            inodes[inode] = sha256, chunk_list.sha256
-        stored = StoredFile(**asdict(changed(entry, sha256=inodes[inode][0])))
-        outputs.files += (changed(stored, chunk_list=inodes[inode][1], is_saved=is_saved(entry)),)
-    await blobs.upload(sources)
+    for entries in filter(None, (outputs.saved, outputs.unsaved)):
+        plan = await asyncio.to_thread(plan_tree, map(Listed, entries))
+        await blobs.reserve(plan.new_bytes, replace=False)
+        # Users compare the checksums with those of their copies.
+        packed = await Packer(reader, blobs.send_chunk, with_checksums=True).pack(plan)
+        await blobs.upload([packed.manifest])
+        tree = OutputTree(
+            sha256=packed.manifest.sha256,
+            size=tree_size(entries),
+            is_saved=entries is outputs.saved,
+            is_undeclared=is_undeclared,
+            is_call_results=all(entry.path == RESULTS_FILE for entry in entries),
+        )
+        outputs.trees += (tree,)
 
 
 def select_outputs(tree: TreeReader, patterns: Sequence[str], result: Outputs) -> list[FileRef]:

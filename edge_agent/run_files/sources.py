@@ -1,34 +1,11 @@
-"""Upload sources for task files, logs and manifests.
-
-A small file is hashed first and read again during the upload. If it changes in between, the region
-rejects it because the digest does not match.
-"""
+"""Upload sources for logs."""
 
 import hashlib
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 from edge_agent.supervisor.logs import LogReader
-from intertie.model.chunks import ChunkLists, chunk_ranges
-from intertie.model.spec import FileRef
-from intertie.tree.reader import TreeReader
-from intertie.tree.sources import FileChunk
 
 _STEP_BYTES = 256 << 10
-
-
-def task_files(
-    tree: TreeReader, entries: Sequence[FileRef], chunks: ChunkLists | None = None
-) -> list[FileChunk]:
-    """Return the blobs to upload for hashed entries."""
-    blobs = []
-    for entry in entries:
-        if chunks and entry.sha256 in chunks:
-            ranges = zip(chunks[entry.sha256], chunk_ranges(entry.size), strict=True)
-            blobs += [FileChunk(tree, entry, digest, size, at) for digest, (at, size) in ranges]
-        elif entry.is_file:
-            blobs.append(FileChunk(tree, entry, entry.sha256, entry.size))
-    return blobs
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,8 +27,9 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.failure import Diagnosis
-from intertie.model.outputs import output_names
+from intertie.model.spec import FileRef
 from intertie.model.task import StoredFile
+from intertie.model.texts import abbreviated
 from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
 from intertie.tree.reader import RefusedError, TreeReader
 
@@ -95,8 +96,8 @@ class Collector:
             else:
                 outputs = await self._outputs(tree, request.command, is_undeclared=True)
                 outputs.errors.clear()  # The task asked for nothing, so the warning is enough.
-            if request.is_evicted:
-                outputs.warnings += _not_restored(outputs.files)
+                if request.is_evicted and outputs.unsaved:
+                    outputs.warnings.append(_not_restored(outputs.unsaved))
             outputs.errors += found.errors
             outputs.warnings += found.warnings
         with self._bulkhead.catch(key, "logs", internal_errors.append):
@@ -109,7 +110,7 @@ class Collector:
                 result = changed(result, diagnosis=await self._diagnose(request))
         return changed(
             result,
-            outputs=outputs.files,
+            outputs=outputs.trees,
             unmatched_outputs=outputs.unmatched,
             output_error="; ".join(outputs.errors),
             # Also a warning, because the result of a run that the region stopped does not change.
@@ -172,8 +173,7 @@ class Collector:
         is_saved = saved_by(start, is_undeclared=is_undeclared)
         try:
             outputs = await asyncio.to_thread(read_outputs, tree, start, exported, is_saved)
-            await upload_outputs(tree, outputs, self._blobs, is_saved)
-            outputs.files = tuple(changed(f, is_undeclared=is_undeclared) for f in outputs.files)
+            await upload_outputs(tree, outputs, self._blobs, is_undeclared=is_undeclared)
         except (IntertieError, RefusedError, OSError) as error:
             if not tree.root.exists() and not start.outputs:
                 return Outputs()
@@ -200,14 +200,12 @@ class Collector:
         return tuple(stored)
 
 
-def _not_restored(files: Sequence[StoredFile]) -> list[str]:
-    names = output_names(file for file in files if file.is_undeclared and not file.is_saved)
-    if not names:
-        return []
-    return [
+def _not_restored(files: Sequence[FileRef]) -> str:
+    names = abbreviated([repr(file.path) for file in files])
+    return (
         f"kept as outputs of this run, but the next run starts without them: {names} "
         "(to restore them, list them in `checkpoint.paths`)"
-    ]
+    )
 
 
 def _tail_digest(directories: RunDirectories) -> str:

@@ -66,7 +66,6 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
-from intertie.model.workspaces import HOME_COPY_VARIABLE
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
 _BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.TOO_LARGE})
@@ -246,11 +245,9 @@ class Stager:
             ranks = await files.manifests(_manifests_to_restore(snapshot, start))
             digests = {digest for rank in ranks for digest in rank.blobs}
             self._cache.discard({ChunkOwner(start.task, is_snapshot=True)}, keep=digests)
-            if start.workspace is None and HOME_COPY_VARIABLE not in start.execution.env:
+            if start.workspace is None:
                 return await self._write_snapshot(run, snapshot, ranks, files)
             await restore_home(run, ranks, files)
-        if start.workspace is None:  # Any task can set the variable: no extra disk space.
-            return Restored(step=snapshot.step)
         home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
         return Restored(step=snapshot.step, home_bytes=home_bytes)
 

@@ -28,7 +28,6 @@ from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
 from intertie.model.names import project_of
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
-from regional.adapters.chunked_outputs import OutputChunks
 from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
 from regional.adapters.task_data import (
@@ -84,7 +83,6 @@ class RunReader:
         self._store = store
         self._data = data
         self._references = data.references
-        self._chunks = OutputChunks(data.references.blobs)
         self._read_from_node = read_from_node
         self._egress = egress
         self._limit = FairLimit(MAX_READS, "reads in progress in this region")
@@ -106,16 +104,13 @@ class RunReader:
 
     async def stream(self, request: ReadBytes) -> AsyncGenerator[tuple[int, bytes], None]:
         """Yield (offset, data) up to the end. With `wait_ms`, follow a log until its run ends."""
-        if request.path or request.checkpoint_blob or request.result_blob:
-            segments, check_egress = await self._find_file(request)
-            end = _end(segments[-1]) if segments else 0
-            offset = request.offset if request.offset >= 0 else max(0, end + request.offset)
-            # An offset past the end goes to the last segment, which refuses it.
-            for file in segments[bisect_right(segments, offset, key=_end) :] or segments[-1:]:
-                async for data in self._blobs(request).read(file.sha256, offset - file.start):
-                    check_egress()
-                    yield offset, data
-                    offset += len(data)
+        if request.checkpoint_blob or request.result_blob:
+            blob, check_egress = await self._find_blob(request)
+            offset = request.offset
+            async for data in self._blobs(request).read(blob.sha256, offset):
+                check_egress()
+                yield offset, data
+                offset += len(data)
             return
         while True:
             chunk = await self._read(request)
@@ -137,14 +132,24 @@ class RunReader:
             return msgspec.json.decode(data, type=RunUpdate)
         return _report_for_copy(await self._ranks(request))
 
+    async def result(
+        self, task: str, n: int, sha256: str, offset: int
+    ) -> AsyncGenerator[bytes, None]:
+        """Stream a blob of a run's results for use within this region. Raises NOT_FOUND."""
+        request = _local_request(task, n)
+        await self._holder(request, sha256)
+        async for data in self._blobs(request).read(sha256, offset):
+            yield data
+
     async def _read(self, request: ReadBytes) -> ByteChunk:
         if request.checkpoint_blob and request.limit < 1:
             await self._keep_snapshot(request, await self._holder(request, request.checkpoint_blob))
             return _chunk(request, b"", 0, final=True)
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
-        if request.path or request.checkpoint_blob or request.result_blob:
-            return await self._read_stored((await self._find_file(request))[0], request)
+        if request.checkpoint_blob or request.result_blob:
+            blob, _ = await self._find_blob(request)
+            return await self._read_stored([blob], request)
         if request.stream not in (*STREAMS, REPORT):
             raise invalid("stream", f"{request.stream[:40]!r} is not one of {', '.join(STREAMS)}")
         if (copy := await self._results_copy(request)) is not None:
@@ -271,30 +276,23 @@ class RunReader:
                 changed(lease, run=request.run, trees=(group,), detail=holder.detail), sizes
             )
 
-    async def _find_file(
-        self, request: ReadBytes
-    ) -> tuple[Sequence[StoredFile], Callable[[], None]]:
-        """Return the requested blob or output if it may be sent, and a way to check again."""
+    async def _find_blob(self, request: ReadBytes) -> tuple[StoredFile, Callable[[], None]]:
+        """Return the requested blob if it may be sent, and a way to check again."""
         digest = request.checkpoint_blob or request.result_blob
-        holder = await self._holder(request, digest) if digest else None
-        if copy := copy_of(holder) if holder else await self._results_copy(request):
+        holder = await self._holder(request, digest)
+        if copy := copy_of(holder):
             check = partial(
                 self._egress.check_copy, request.task, constraints_of_copy(copy), request
             )
         else:
             check = partial(self._egress.check, await self._find_run(request), request)
         check()
-        if holder is None:
-            stored = _output(await self.report(request.task, request.run), request)
-            return await self._chunks.segments(
-                project_of(request.task), stored[0]
-            ) if stored else (), check
         if request.checkpoint_blob and not request.offset:
             await self._keep_snapshot(request, holder)
         (stat,) = await self._blobs(request).stat([digest])
         if not stat.exists:
             raise blob_not_found(digest)
-        return [StoredFile(path="", sha256=digest, size=stat.size)], check
+        return StoredFile(path="", sha256=digest, size=stat.size), check
 
     async def _read_live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
         response = await self._read_from_node(
@@ -340,26 +338,7 @@ def _report_for_copy(ranks: Sequence[RegionRun]) -> RunUpdate:
 
 
 def _local_request(task: str, n: int) -> ReadBytes:
-    return ReadBytes(
-        id=0, task=task, run=n, rank=0, stream=REPORT, path="", offset=0, limit=0, wait_ms=0
-    )
-
-
-def _output(run: RunUpdate, request: ReadBytes) -> list[StoredFile]:
-    if run.state is not RunState.ENDED:
-        raise error(
-            Reason.WRONG_STATE,
-            f"Run {request.run} of {request.task} has not ended, so it has no outputs yet.",
-            remedy="Wait until the run has ended.",
-        )
-    outputs = tuple(file for file in run.outputs if file.rank == request.rank)
-    if not any(file.path == request.path for file in outputs):
-        raise error(
-            Reason.NOT_FOUND,
-            f"Run {request.run} of {request.task} has no output {request.path[:200]!r}.",
-            remedy="List its outputs.",
-        )
-    return _segments(outputs, request.path)
+    return ReadBytes(id=0, task=task, run=n, rank=0, stream=REPORT, offset=0, limit=0, wait_ms=0)
 
 
 def _segments(files: tuple[StoredFile, ...], path: str) -> list[StoredFile]:

@@ -20,7 +20,7 @@ from intertie.base.values import changed
 from intertie.model.names import TaskName, order_of_id, project_of
 from intertie.model.outputs import stored_roots
 from intertie.model.states import Outcome
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.checkpoints import newest_checkpoint, passed_over_of
 from regional.domain.runs.run import RegionRun
@@ -189,11 +189,12 @@ class TaskData:
             resumable = changed(result, storage_class=StorageClass.SNAPSHOT, review_ms=review_ms)
         if await self._put(head, changed(resumable, name=f"{OF_RUN}{n}"), _snapshots_of(ranks), {}):
             self.changed_tasks.add(head.task)
-        final, saved = list[StoredFile](), list[StoredFile]()
+        final, saved = list[StoredFile | OutputTree](), list[OutputTree]()
         for rank in ranks:
             is_interrupted = rank.result.outcome is not Outcome.SUCCEEDED
-            for file in (*rank.result.logs, *rank.result.outputs):
-                (saved if file.is_saved and is_interrupted else final).append(file)
+            final += rank.result.logs
+            for tree in rank.result.outputs:
+                (saved if tree.is_saved and is_interrupted else final).append(tree)
         for reference, files in (
             (result, final),
             (changed(resumable, name=f"{RESULTS}{n}{SAVED}"), saved),

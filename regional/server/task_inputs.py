@@ -1,33 +1,34 @@
 """Serve `task:` inputs to nodes: find an upstream task's outputs and copy them into this region."""
 
 import asyncio
+import hashlib
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
-    Awaitable,
     Callable,
     Iterable,
-    Sequence,
 )
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from intertie.api.agent.v1 import input_service_pb2 as pb
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceServicer
-from intertie.api.federation.v1.task_service_pb2 import ListProducersResponse, ProducerRuns
-from intertie.base.values import changed
+from intertie.api.federation.v1.task_service_pb2 import (
+    ListProducersResponse,
+    ProducerRuns,
+    RunLocation,
+)
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, without_consumer
 from intertie.model.federation_session import RunUpdate
 from intertie.model.listings import check_listing
-from intertie.model.manifest import MAX_BYTES, MAX_FILES
-from intertie.model.outputs import merge_cost, merge_outputs, stored_roots
-from intertie.model.spec import FileRef
-from intertie.model.task import CheckpointOrigin, StoredFile
+from intertie.model.manifest import MAX_FILES
+from intertie.model.outputs import TaskOutput, merge_outputs
+from intertie.model.task import CheckpointOrigin
 from intertie.rules.residency import Constraints, constraints_of
-from intertie.tree.bundle import is_bundle, read_bundle_header
-from intertie.wire.tasks import FILE_REF
+from intertie.tree.outputs import ListingBudget, list_tree
+from intertie.wire.tasks import EXTENT, FILE_REF
 from regional.adapters.pull import Puller, PullSource, ReadBlob
 from regional.adapters.task_data import (
     INPUT,
@@ -37,16 +38,23 @@ from regional.adapters.task_data import (
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
 from serverlib.blobs.progress import progress_of
-from serverlib.blobs.references import Reference
 from serverlib.rpc.call import Context, caller
-from serverlib.rpc.slices import Slices
 
 FILES_PER_MESSAGE = 200
-MAX_MERGE_BYTES = 256 << 20
+MAX_LISTING_BYTES = 384 << 20
 """Enough for 100,000 files with paths of 200 bytes that are 12 directories deep."""
 
-LocalReport = Callable[[str, int], Awaitable[RunUpdate]]
-"""Returns the report of a run of this region, given its task and number."""
+
+class LocalResults(Protocol):
+    """The runs whose results this region has. See `regional.adapters.run_reader`."""
+
+    async def report(self, task: str, n: int) -> RunUpdate:
+        """Return the report of a run, which lists its outputs."""
+        ...
+
+    def result(self, task: str, n: int, sha256: str, offset: int) -> AsyncGenerator[bytes, None]:
+        """Stream a blob of its results."""
+        ...
 
 
 class InputPeers(Protocol):
@@ -67,23 +75,13 @@ class InputPeers(Protocol):
         ...
 
 
-class _Output(FileRef, frozen=True, kw_only=True):
-    """An entry of a producer's outputs. `stored` is its blob, or the bundle that contains it."""
-
-    run: int
-    rank: int
-    origin: CheckpointOrigin
-    stored: StoredFile
-    is_undeclared: bool
-
-
 class InputServicer(InputServiceServicer):
     """Implements InputService.
 
     Args:
         region: This region's ID.
         ranks: Finds the run that needs an input.
-        local: Lists the outputs of this region's runs.
+        local: Reads the outputs of this region's runs.
         peers: Asks the federation, and copies from other regions.
         puller: Writes to the region's store, from which the node then downloads the files.
         grant: Allows a node to download some blobs.
@@ -93,7 +91,7 @@ class InputServicer(InputServiceServicer):
         self,
         region: str,
         ranks: Ranks,
-        local: LocalReport,
+        local: LocalResults,
         peers: InputPeers,
         puller: Puller,
         grant: Callable[[str, Iterable[str]], None] = lambda _node, _digests: None,
@@ -102,7 +100,6 @@ class InputServicer(InputServiceServicer):
         self._ranks = ranks
         self._local = local
         self._peers = peers
-        self._blobs = puller.references.blobs
         self._puller = puller
         self._grant = grant
 
@@ -128,32 +125,39 @@ class InputServicer(InputServiceServicer):
     ) -> AsyncGenerator[pb.ListInputFilesResponse, None]:
         upstream, path = split_task_uri(uri)
         count = ready_bytes = 0
+        sent: set[tuple[str, int]] = set()
         async for producer, is_array in self._producers(run, without_consumer(upstream)):
             root = f"{INPUT_ROOT}/{producer.index}/{path}".rstrip("/") if is_array else INPUT_ROOT
             name = producer.display_name or producer.task
-            tree = await self._outputs(run, producer)
+            try:
+                tree = await self._outputs(run, producer)
+            except IntertieError as exc:
+                raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
             entries = await asyncio.to_thread(select_output, tree, path, root, name)
             if (count := count + len(entries)) > MAX_FILES:
                 message = f"The input has more than {MAX_FILES} files."
                 raise error(Reason.TOO_LARGE, message, remedy="Select fewer with task:NAME/PATH.")
-            blobs = {e.stored.sha256: e for e in entries if isinstance(e, _Output) and e.is_file}
-            for entry in blobs.values():
-                progress = self._puller.progress(self._reference(run, entry.origin, entry.stored))
-                copy = self._copy(run, name, entry.origin, entry.stored)
-                async with aclosing(
-                    progress_of(copy, partial(getattr, progress, "done_bytes"))
-                ) as offsets:
-                    async for offset in offsets:
-                        yield pb.ListInputFilesResponse(ready_bytes=ready_bytes + offset)
-                lists, sizes = stored_roots([entry.stored])
-                self._grant(run.node, sizes or await self._blobs.of(run.project).tree(lists[0]))
-                ready_bytes += entry.stored.size
-                yield pb.ListInputFilesResponse(ready_bytes=ready_bytes, chunk_lists=lists)
-            bundles = filter(is_bundle, (_file_ref(entry.stored) for entry in blobs.values()))
-            yield pb.ListInputFilesResponse(bundles=map(FILE_REF.to_pb, bundles))
-            for start in range(0, len(entries), FILES_PER_MESSAGE):
-                part = map(_file_ref, entries[start : start + FILES_PER_MESSAGE])
-                yield pb.ListInputFilesResponse(files=map(FILE_REF.to_pb, part))
+            files: list[TaskOutput] = []
+            for entry in entries:
+                if isinstance(entry, TaskOutput) and (entry.sha256, entry.size) not in sent:
+                    sent.add((entry.sha256, entry.size))
+                    files.append(entry)
+            for location in producer.runs:
+                blobs = {e.sha256: e.size for f in files if f.run == location.n for e in f.extents}
+                if blobs and location.region != self._region:
+                    async with aclosing(self._pull(run, producer, location, blobs)) as offsets:
+                        async for offset in offsets:
+                            yield pb.ListInputFilesResponse(ready_bytes=ready_bytes + offset)
+                self._grant(run.node, blobs)
+                ready_bytes += sum(blobs.values())
+            extents = [extent for file in files for extent in file.extents]
+            for start in range(0, max(len(entries), len(extents)), FILES_PER_MESSAGE):
+                part = slice(start, start + FILES_PER_MESSAGE)
+                yield pb.ListInputFilesResponse(
+                    files=map(FILE_REF.to_pb, entries[part]),
+                    extents=map(EXTENT.to_pb, extents[part]),
+                    ready_bytes=ready_bytes,
+                )
 
     async def _producers(
         self, run: RegionRun, upstream: str
@@ -175,86 +179,55 @@ class InputServicer(InputServiceServicer):
         if count < page.array_size:
             raise _deleted(f"{page.array_size - count} members of {name}")
 
-    async def _outputs(self, run: RegionRun, producer: ProducerRuns) -> dict[str, _Output]:
+    async def _outputs(self, run: RegionRun, producer: ProducerRuns) -> dict[str, TaskOutput]:
         """Return the same tree as `intertie task outputs`, by path."""
-        name, outputs = producer.display_name or producer.task, list[_Output]()
-        slices, cost = Slices(), 0
+        outputs, budget = list[TaskOutput](), ListingBudget(MAX_LISTING_BYTES)
         for location in producer.runs:
-            origin = CheckpointOrigin(task=producer.task, run=location.n, region=location.region)
-            report = await self._report(run, name, origin)
+            origin = _origin(producer, location)
+            if origin.region == self._region:
+                report = await self._local.report(origin.task, origin.run)
+            else:
+                report = await self._peers.report(run, origin)
             if location.listing_sha256:
                 check_listing(report, location.listing_sha256, origin.region)
-            _check_size(report.outputs, producer, origin)
-            for stored in report.outputs:
-                if stored.is_saved and location.is_continued:
-                    continue
-                entries: Sequence[FileRef] = [_file_ref(stored)]
-                if is_bundle(entries[0]):
-                    await self._copy(run, name, origin, stored)
-                    stream = self._blobs.of(run.project).read(stored.sha256)
-                    entries, _ = await read_bundle_header(stream, stored.path, stored.sha256)
-                where = {"run": origin.run, "rank": stored.rank, "origin": origin, "stored": stored}
-                for entry in entries:
-                    outputs.append(
-                        _Output(**_fields(entry) | where, is_undeclared=stored.is_undeclared)
-                    )
-                    cost += merge_cost(entry.path)
-                    await slices.pause()
-                if len(outputs) > 2 * MAX_FILES:  # A task can write bundles of its own making.
-                    raise error(Reason.TOO_LARGE, f"{name} has over {2 * MAX_FILES} output files.")
-        if cost > MAX_MERGE_BYTES:
-            message = f"{name} has too many output files in deeply nested directories."
-            raise error(Reason.TOO_LARGE, message, remedy="Pack them into an archive.")
+            read = partial(self._read, run, origin)
+            for tree in report.outputs:
+                if not (tree.is_saved and location.is_continued):
+                    outputs += await list_tree(tree, origin.run, read, budget, is_continued=False)
         return await asyncio.to_thread(merge_outputs, outputs)
 
-    async def _report(self, run: RegionRun, name: str, origin: CheckpointOrigin) -> RunUpdate:
-        try:
-            if origin.region == self._region:
-                return await self._local(origin.task, origin.run)
-            return await self._peers.report(run, origin)
-        except IntertieError as exc:
-            raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
+    def _read(
+        self, run: RegionRun, origin: CheckpointOrigin, sha256: str, offset: int, _size: int = 0
+    ) -> AsyncGenerator[bytes, None]:
+        if origin.region == self._region:
+            return self._local.result(origin.task, origin.run, sha256, offset)
+        read = self._peers.reader(origin, run.task, constraints_of(run.spec), results=True)
+        return read(sha256, offset)
 
-    def _reference(self, run: RegionRun, origin: CheckpointOrigin, file: StoredFile) -> Reference:
-        """The upstream task owns it, so its readers share it. After an hour it becomes a cache."""
-        name = f"{RESULTS}{origin.run}{INPUT}{file.sha256}"
-        return self._puller.references.new(run.project, id_of(origin.task), name)
-
-    async def _copy(
-        self, run: RegionRun, name: str, origin: CheckpointOrigin, file: StoredFile
-    ) -> None:
-        trees, sizes = stored_roots([file])
-        if origin.region != self._region:
-            read = self._peers.reader(origin, run.task, constraints_of(run.spec), results=True)
-            reference = changed(self._reference(run, origin, file), trees=(trees,))
-            await self._puller.pull(
-                reference, PullSource(read=read, blobs=sizes, tasks=[reference.owner])
+    def _pull(
+        self, run: RegionRun, producer: ProducerRuns, location: RunLocation, blobs: dict[str, int]
+    ) -> AsyncGenerator[int, None]:
+        """Copy some blobs of a run from another region, and yield how many bytes have arrived."""
+        origin = _origin(producer, location)
+        if 0 < producer.max_run_bytes < sum(blobs.values()):
+            raise error(
+                Reason.TOO_LARGE,
+                f"{origin.region} lists more outputs of {origin.task} than its resources.disk "
+                "allows.",
+                remedy="Report this to the operator of that region.",
             )
-        elif not (await self._blobs.of(run.project).stat([*trees, *sizes]))[0].exists:
-            raise _deleted(name)
+        # The upstream task owns them, so its readers share them. After an hour they become a cache.
+        selection = hashlib.sha256("".join(blobs).encode()).hexdigest()
+        name = f"{RESULTS}{origin.run}{INPUT}{selection}"
+        reference = self._puller.references.new(run.project, id_of(origin.task), name)
+        read = partial(self._read, run, origin)
+        source = PullSource(read=read, blobs=blobs, tasks=[reference.owner])
+        progress = self._puller.progress(reference)
+        return progress_of(self._puller.pull(reference, source), lambda: progress.done_bytes)
 
 
-def _check_size(
-    listing: Sequence[StoredFile], producer: ProducerRuns, origin: CheckpointOrigin
-) -> None:
-    """Refuse to store more than the upstream task can have written."""
-    blobs = {(file.sha256, file.size) for file in listing}
-    headers = MAX_BYTES * sum(is_bundle(_file_ref(file)) for file in listing)
-    content_bytes = sum(size for _, size in blobs) - headers
-    if producer.max_run_bytes and content_bytes > producer.max_run_bytes:
-        raise error(
-            Reason.TOO_LARGE,
-            f"{origin.region} lists more outputs of {origin.task} than its resources.disk allows.",
-            remedy="Report this to the operator of that region.",
-        )
-
-
-def _fields(entry: FileRef | StoredFile) -> dict[str, Any]:
-    return {name: getattr(entry, name) for name in FileRef.__struct_fields__}
-
-
-def _file_ref(entry: FileRef | StoredFile) -> FileRef:
-    return FileRef(**_fields(entry))
+def _origin(producer: ProducerRuns, location: RunLocation) -> CheckpointOrigin:
+    return CheckpointOrigin(task=producer.task, run=location.n, region=location.region)
 
 
 def _deleted(name: str) -> IntertieError:

@@ -5,15 +5,21 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import Protocol
 from weakref import WeakValueDictionary
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.base.values import changed
+from intertie.errors import Reason, error, invalid
 from intertie.model.names import project_of
-from intertie.model.outputs import BUNDLE_PREFIX, TaskOutput, merge_outputs
-from intertie.model.task import StoredFile
-from intertie.tree.outputs import ListingBudget, expand_bundle, stored_output
+from intertie.model.outputs import TaskOutput, merge_outputs
+from intertie.model.task import OutputTree
+from intertie.tree.outputs import (
+    ListingBudget,
+    list_tree,
+    stream_output,
+)
 from intertie.wire.tasks import TASK_OUTPUT
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.outbox import take_batch
@@ -31,25 +37,19 @@ class OutputSource(Protocol):
         """Return the runs that this server can read, of those that ListRunLocations selects."""
         ...
 
-    async def stored(self, run: int) -> Sequence[StoredFile]:
-        """Return the files and bundles of a run."""
-        ...
-
-    def read(
-        self, run: int, rank: int, path: str, offset: int, size: int = 0
-    ) -> AsyncGenerator[bytes, None]:
-        """Stream a stored file or bundle. The caller needs only `size` bytes, unless that is 0."""
+    async def stored(self, run: int) -> Sequence[OutputTree]:
+        """Return the trees of a run."""
         ...
 
     def read_blob(
         self, run: int, sha256: str, offset: int, size: int = 0
     ) -> AsyncGenerator[bytes, None]:
-        """Like `read`, for any blob of a run's results."""
+        """Stream a blob of a run. The caller needs only `size` bytes, unless that is 0."""
         ...
 
 
 class OutputFiles:
-    """Implements ListTaskOutputs and ReadTaskOutput, and caches the contents of bundles."""
+    """Implements ListTaskOutputs and ReadTaskOutput, and caches the listings."""
 
     def __init__(self, tokens: Tokens) -> None:
         self._tokens = tokens
@@ -63,17 +63,14 @@ class OutputFiles:
         """Return one page of outputs, sorted by path, rank and run."""
         if request.page_size < 0:
             raise invalid("page_size", "must not be negative")
-        bound = (request.parent, f"{request.run} {request.all_runs} {request.as_stored}")
+        bound = (request.parent, f"{request.run} {request.all_runs}")
         after = self._tokens.open_page("outputs", bound, request.page_token)
-        runs = await source.runs(request.run, all_runs=request.all_runs or request.as_stored)
-        if request.as_stored:
-            outputs = sorted(await _stored(source, runs), key=_position)
-        else:
-            merge = not (request.run or request.all_runs)
-            outputs = await self._files(source, request.parent, runs, merge=merge)
+        runs = await source.runs(request.run, all_runs=request.all_runs)
+        merge = not (request.run or request.all_runs)
+        outputs = await self._files(source, request.parent, runs, merge=merge)
         start = bisect_right(outputs, after, key=_position)
         size = min(request.page_size or MAX_PAGE, MAX_PAGE)
-        page = take_batch(map(TASK_OUTPUT.to_pb, outputs[start : start + size]))
+        page = take_batch(map(_to_pb, outputs[start : start + size]))
         end = start + len(page)
         more = _position(outputs[end - 1]) if end < len(outputs) else ""
         token = self._tokens.seal_page("outputs", bound, more)
@@ -82,38 +79,21 @@ class OutputFiles:
     async def read(
         self, source: OutputSource, request: pb.ReadTaskOutputRequest
     ) -> AsyncGenerator[pb.ReadTaskOutputResponse, None]:
-        """Stream one file, wherever it is stored, or a whole bundle."""
+        """Stream one file, or one blob."""
         if not (request.path or request.sha256):
             raise invalid("path", "is required")
         if (offset := request.offset) < 0:
             raise invalid("offset", "must not be negative")
         if request.sha256:
             check_digests([request.sha256])
-            async with aclosing(source.read_blob(request.run, request.sha256, offset)) as stream:
-                async for data in stream:
-                    yield pb.ReadTaskOutputResponse(data=data, offset=offset)
-                    offset += len(data)
-            return
-        if request.run:  # A path that is stored under its own name needs no listing.
-            try:
-                stream = source.read(request.run, request.rank, request.path, offset)
-                async with aclosing(stream):
-                    async for data in stream:
-                        yield pb.ReadTaskOutputResponse(data=data, offset=offset)
-                        offset += len(data)
-                return
-            except IntertieError as exc:
-                if exc.reason is not Reason.NOT_FOUND or request.path.startswith(BUNDLE_PREFIX):
-                    raise
-        file = await self._find(source, request)
-        if offset > file.size:
-            raise invalid("offset", f"{offset} is not between 0 and {file.size}")
-        start = file.stored_offset + offset
-        stream = source.read(file.run, file.rank, file.stored_path, start, file.size - offset)
+            stream = source.read_blob(request.run, request.sha256, offset)
+        else:
+            file = await self._find(source, request)
+            if offset > file.size:
+                raise invalid("offset", f"{offset} is not between 0 and {file.size}")
+            stream = stream_output(file, offset, partial(source.read_blob, file.run))
         async with aclosing(stream):
-            while offset < file.size:
-                if not (data := (await anext(stream, b""))[: file.size - offset]):
-                    raise error(Reason.DIGEST_MISMATCH, f"{file.path!r} is shorter than listed.")
+            async for data in stream:
                 yield pb.ReadTaskOutputResponse(data=data, offset=offset)
                 offset += len(data)
 
@@ -135,14 +115,22 @@ class OutputFiles:
         self, source: OutputSource, task: str, runs: Sequence[pb.RunLocation], *, merge: bool
     ) -> list[TaskOutput]:
         """Return sorted single files. `merge` leaves out what a later run has replaced."""
-        stored = [each for each in await _stored(source, runs) if not (merge and each.is_continued)]
+        stored = [
+            (run.n, run.is_continued, tree)
+            for run in runs
+            for tree in await source.stored(run.n)
+            if not (merge and run.is_continued and tree.is_saved)
+        ]
         key = (task, merge, *stored)
         # The lock bounds the memory that one project's listings take while they are built.
         async with self._locks.setdefault(project_of(task), asyncio.Lock()):
             if key not in self._cache:
                 budget = ListingBudget(MAX_CACHED_BYTES)
                 budget.spend_on(task)
-                files = await _expanded(source, stored, budget)
+                files = []
+                for n, is_continued, tree in stored:
+                    read = partial(source.read_blob, n)
+                    files += await list_tree(tree, n, read, budget, is_continued=is_continued)
                 self._cache[key] = await asyncio.to_thread(_sorted, files, merge), budget.spent
                 self._cached_bytes += budget.spent
             self._cache.move_to_end(key)
@@ -152,26 +140,9 @@ class OutputFiles:
             return self._cache[key][0]
 
 
-async def _stored(source: OutputSource, runs: Sequence[pb.RunLocation]) -> list[TaskOutput]:
-    return [
-        stored_output(file, run.n, is_continued=run.is_continued)
-        for run in runs
-        for file in await source.stored(run.n)
-    ]
-
-
-async def _expanded(
-    source: OutputSource, stored: Sequence[TaskOutput], budget: ListingBudget
-) -> list[TaskOutput]:
-    files = []
-    for output in stored:
-        budget.spend_on(output.path + output.symlink)
-        if output.path.startswith(BUNDLE_PREFIX):
-            stream = source.read(output.run, output.rank, output.path, 0)
-            files += await expand_bundle(output, stream, budget)
-        else:
-            files.append(output)
-    return files
+def _to_pb(output: TaskOutput) -> pb.TaskOutput:
+    """The chunks of one file could exceed the size of a message."""
+    return TASK_OUTPUT.to_pb(changed(output, extents=()) if len(output.extents) > 1 else output)
 
 
 def _sorted(files: Sequence[TaskOutput], merge: bool) -> list[TaskOutput]:

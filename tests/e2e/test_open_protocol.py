@@ -86,7 +86,7 @@ async def create(user: User, spec: TaskSpec) -> None:
 async def test_both_servers_serve_logs_and_single_files(
     user: User, residency: Residency, at_gateway: bool
 ) -> None:
-    script = f"echo hello; {WRITE_500}; : > empty; seq 99999 > big"
+    script = f"echo hello; {WRITE_500}; : > empty; seq 99999 > big; yes | head -c 9M > chunks"
     task = await user.submit(script, residency=residency, placement=Placement(only=("berlin",)))
     name, server = str(task.name), user.client.connection
     if at_gateway:
@@ -96,11 +96,17 @@ async def test_both_servers_serve_logs_and_single_files(
     await user.wait(task)
 
     files = FILES | {"empty": b"", "big": b"".join(b"%d\n" % i for i in range(1, 100_000))}
+    files["chunks"] = b"y\n" * (9 << 19)
     assert [(each.path, each.sha256) for each in await listed(server, name)] == [
         (path, hashlib.sha256(files[path]).hexdigest()) for path in sorted(files)
     ]
-    assert len(await listed(server, name, as_stored=True)) == 1
-    for path, run, offset in [("d/7", 0, 0), ("d/99", 1, 3), ("empty", 1, 0), ("big", 0, 70_000)]:
+    for path, run, offset in [
+        ("d/7", 0, 0),
+        ("d/99", 1, 3),
+        ("empty", 1, 0),
+        ("big", 0, 70_000),
+        ("chunks", 1, (8 << 20) - 3),
+    ]:
         request = pb.ReadTaskOutputRequest(name=name, path=path, run=run, offset=offset)
         assert await read(server, "ReadTaskOutput", request) == files[path][offset:]
     for path, run, offset, reason in [

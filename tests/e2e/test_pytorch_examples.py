@@ -68,7 +68,9 @@ async def test_a_reclaimed_fine_tune_resumes_in_another_region(
     assert (before.outcome, after.region != before.region) == (Outcome.RECLAIMED, True)
     log = (await user.logs(task)).decode()
     assert re.search(r"(?s)starting from \S+/checkpoint-\d+.*finished at step 170", log), log
-    assert "model/model.safetensors" in [file.path for file in after.outputs]
+    assert "model/model.safetensors" in [
+        file.path async for file in user.client.list_outputs(str(task.name))
+    ]
 
 
 def torch_files() -> dict[str, Path]:

@@ -9,8 +9,9 @@ import pytest
 from intertie.base.clock import SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.spec import DataItem, Placement, Residency, RunSpec, TaskSpec
+from intertie.model.spec import DataItem, FileRef, Placement, Residency, RunSpec, TaskSpec
 from intertie.model.states import TaskState
+from intertie.sdk.calls.homes import select_shared
 from tests.e2e.test_copies import EAST, WEST, destroy, federation
 from tests.e2e.test_workspaces import FILL, Lab
 from tests.support.cluster import SMALL, RealCluster, User
@@ -28,26 +29,32 @@ def reader(uri: str, script: str = "cat data/d/code") -> TaskSpec:
 
 
 async def test_a_task_gets_a_directory_as_it_was_at_the_submission(
-    user: User, lab: Lab, caplog: pytest.LogCaptureFixture
+    cluster: RealCluster, user: User, lab: Lab, caplog: pytest.LogCaptureFixture
 ) -> None:
     await lab.create()
-    await lab.run("mkdir src; echo one > src/code; echo key > private")
-    await lab.run("echo key > src/.env; ln -s ../private src/link")
+    await lab.run("mkdir src; echo one > src/code; echo $((6*7))-private > private")
+    await lab.run("cp private src/.env; ln -s ../private src/link")
     request_id = SystemIds().uuid7()
-    task = await user.client.create_task(reader("task:lab/src"), request_id=request_id)
+    spec = reader("task:lab/src", "cat data/d/code; ls -A data/d")
+    task = await user.client.create_task(spec, request_id=request_id)
+    assert (await user.client.create_task(spec, request_id=request_id)).id == task.id
     await lab.run("echo two > src/code")
-    repeated = await user.client.create_task(reader("task:lab/src"), request_id=request_id)
 
-    assert repeated.id == task.id
-    assert await user.logs(await user.wait(task)) == b"one\n"
-    copy = await user.client.find_task("lab.files")
-    copied = {file.path: file.symlink async for file in user.client.list_outputs(str(copy.name))}
-    assert copied == {"src/code": "", "src/link": "../private"}
-    assert await lab.run("cat src/.env") == b"key\n"
-    for notice in ("'src/.env'", "'src/link' -> '../private'", "later edits are not included"):
+    assert await user.logs(await user.wait(task)) == b"one\ncode\nlink\n"
+    assert (task.waits_for, task.producers) == ((), ())
+    for notice in ("'src/.env'", "'link' -> '../private'"):
         assert notice in caplog.text
-    assert copy.checkpoint is not None
-    assert copy.checkpoint.is_inherited, "the home must not be stored again"
+    blobs = cluster.layout.process("federation").rglob("blobs/**/*")
+    uploaded = [blob.read_bytes() for blob in blobs if blob.is_file()]
+    assert any(b"../private" in data for data in uploaded)
+    assert not any(b"42-private" in data for data in uploaded)
+
+
+@pytest.mark.parametrize("target", ["/etc", "..", ".", "/intertie/checkpoint", "link", "missing"])
+def test_a_link_shares_only_a_path_within_the_home(target: str) -> None:
+    home = [FileRef(path="link", symlink=target), FileRef(path="etc", directory=True)]
+    with pytest.raises(IntertieError, match="has no 'link'"):
+        select_shared(home, "link", "data[0].uri")
 
 
 @pytest.mark.heavy
@@ -71,11 +78,14 @@ async def test_a_pipeline_reads_a_stopped_and_restricted_home(
     await lab.create(residency=inside)
     await lab.run(f"{FILL}\nmkdir 'a b'; echo zero > 'a b/0'; ln -s ~/empty link")
     await lab.stop()
-    for uri, problem in (("task:lab", "name a directory"), ("task:lab/typo", "has no 'typo'")):
+    for uri, problem in (
+        ("task:lab", "name a directory"),
+        ("task:lab/typo", "has no 'typo'"),
+        ("task:lab/${INTERTIE_RANK}", "cannot have a variable"),
+    ):
         with pytest.raises(IntertieError, match=problem):
             await user.create(reader(uri))
     steps = {
-        "task:lab/a b/${INTERTIE_ARRAY_INDEX}": "grep zero data/d",
         "task:lab/a b/0": "grep zero data/d",
         "task:lab/link": "test -s data/d/hard; test -d data/d/inner",
         "task:lab/large": "test $(wc -c < data/d) = 9000000",
@@ -104,13 +114,15 @@ async def test_a_workspace_reads_outputs_and_gets_others_at_a_start(
     await user.wait(await user.submit(fit.format("two"), name="fit"))
     if is_restricted:
         await lab.stop()
-    inputs = "data=[{name: d, uri: 'task:fit/model'}, {name: e, uri: 'task:lab/kept'}]"
+    inputs = "data=[{name: d, uri: 'task:fit/model'}, {name: e, uri: 'task:fit'}]"
+    refused = cluster.cli("workspace", "start", "lab", "--set", inputs.replace("fit'", "lab/kept'"))
+    assert "Only a new task" in refused.stderr
     started = cluster.cli("workspace", "start", "lab", "--set", inputs)
     assert started.returncode == 0, started.stderr
     if not is_restricted:
         await lab.stop()
         await lab.start()
-    assert await lab.run('cat "$INTERTIE_DATA_D" "$INTERTIE_DATA_E"') == b"two\none\n"
+    assert await lab.run('cat "$INTERTIE_DATA_D" "$INTERTIE_DATA_E/model"') == b"two\ntwo\n"
     await user.client.delete_tasks([str(first.name)])
 
 

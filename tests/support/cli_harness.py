@@ -36,7 +36,6 @@ from intertie.identity.spiffe import federation_dns_name
 from intertie.model.federation_session import LeaseRenew
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import StoredFile
 from intertie.model.units import HOUR_MS
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Timeouts
@@ -265,13 +264,9 @@ class CliHarness:
         outcome: Outcome = Outcome.SUCCEEDED,
         outputs: dict[str, bytes] | None = None,
     ) -> None:
-        files = []
-        for path, data in (outputs or {}).items():
-            self.write(task, path, data)
-            digest = hashlib.sha256(data).hexdigest()
-            files.append(StoredFile(path=path, sha256=digest, size=len(data)))
+        trees = self.attached_region.serve_outputs(task, outputs or {})
         self.wait_for_run(task)
-        self.report(task, state=RunState.ENDED, outcome=outcome, outputs=tuple(files))
+        self.report(task, state=RunState.ENDED, outcome=outcome, outputs=trees)
 
     def publish(self) -> None:
         """Push the new metering entries to the federation."""

@@ -29,14 +29,14 @@ from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.states import FailureClass, Outcome, RunState, WaitReason
-from intertie.model.task import CheckpointRef, StoredFile, Wait
-from intertie.tree.bundle import bundle_path
+from intertie.model.task import CheckpointRef, OutputTree, StoredFile, Wait
 from serverlib.rpc.call import Context
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics
 from tests.support.fakes.peer import byte_range
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.pki import FederationPki
+from tests.support.stored_trees import bundled_tree
 
 HOSTILE = "=1+1 \x1b]52;c;eA==\x07\x1b[2J\u202e<script>x()</script>\r\nFORGED [/bold] {{7*7}} %s"
 """A formula, terminal sequences, a change of direction, HTML, a forged line and markup."""
@@ -85,7 +85,7 @@ class DishonestRegion(FakeRegion):
     """A fake region whose reports need not match what it serves.
 
     Attributes:
-        served: What a read returns, by output path, checkpoint digest or log stream.
+        served: What a read returns, by digest or log stream.
         endless: Those of them whose content is repeated for ever.
     """
 
@@ -110,16 +110,18 @@ class DishonestRegion(FakeRegion):
         if self._server is not None:
             await self._server.stop(0)
 
-    def output(self, path: str, data: bytes, **lies: Any) -> StoredFile:
-        """Serve `data` under `path`, and return an entry in which `lies` replace the truth."""
-        self.served[path] = self.served[digest(data)] = data
-        return changed(StoredFile(path=path, sha256=digest(data), size=len(data)), **lies)
+    def output(self, path: str, data: bytes, **lies: Any) -> OutputTree:
+        """Serve a tree of one file, in whose entry `lies` replace the truth."""
+        entry = changed(FileRef(path=path, sha256=digest(data), size=len(data)), **lies)
+        manifest = encode_manifest(Manifest(files=(entry,)))
+        self.served |= {entry.sha256: data, digest(manifest): manifest}
+        return OutputTree(sha256=digest(manifest), size=1)
 
-    def bundle(self, entries: Sequence[FileRef], content: bytes = b"") -> StoredFile:
-        """Serve a bundle with the right digest, whatever its entries claim."""
-        data = encode_manifest(Manifest(files=tuple(entries))) + b"\n" + content
-        self.served[digest(data)] = data
-        return self.output(bundle_path(digest(data), data), data)
+    def bundle(self, entries: Sequence[FileRef], content: bytes = b"") -> OutputTree:
+        """Serve a tree of one bundle with the right digests, whatever its entries claim."""
+        tree, blobs = bundled_tree(entries, content)
+        self.served |= blobs
+        return tree
 
     async def snapshot(self, task: str, entries: Sequence[FileRef]) -> CheckpointRef:
         """Serve a manifest, and return a checkpoint that claims to be small."""
@@ -158,7 +160,7 @@ class DishonestRegion(FakeRegion):
         return start, chunk, start + len(chunk) >= len(data)
 
     def _chunk(self, request: ReadBytes) -> ByteChunk:
-        name = request.path or request.checkpoint_blob or request.result_blob or request.stream
+        name = request.checkpoint_blob or request.result_blob or request.stream
         start, data, final = self.read(name, request.offset)
         return ByteChunk(
             id=request.id, data=data, offset=start, next_offset=start + len(data), final=final
@@ -186,7 +188,7 @@ class _Reads(pb_grpc.TaskServiceServicer):
     async def ReadTaskOutput(
         self, request: pb.ReadTaskOutputRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
-        async for each in self._stream(pb.ReadTaskOutputResponse, request.path, request.offset):
+        async for each in self._stream(pb.ReadTaskOutputResponse, request.sha256, request.offset):
             yield each
 
     async def ReadTaskCheckpoint(

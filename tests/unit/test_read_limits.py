@@ -44,7 +44,7 @@ async def test_in_a_region(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def read(task: str) -> str:
         request = ReadBytes(
-            id=0, task=task, run=1, rank=0, stream="stdout", path="", offset=0, limit=1, wait_ms=0
+            id=0, task=task, run=1, rank=0, stream="stdout", offset=0, limit=1, wait_ms=0
         )
         return (await reader.read(request)).error
 

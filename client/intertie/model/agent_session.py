@@ -3,7 +3,7 @@
 proto/intertie/api/agent/v1/session.proto documents every field.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from intertie.base.values import Value, field
 from intertie.model.debug import DialBack
@@ -16,27 +16,15 @@ from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.task import CheckpointRef, KeepSnapshots, SaveState, StoredFile
+from intertie.model.task import CheckpointRef, KeepSnapshots, OutputTree, SaveState, StoredFile
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.model.workspaces import SetIdleTimeout
 
-MAX_OUTPUT_FILES = 10_000
-MAX_OUTPUT_PATH_BYTES = 1_000_000
 UNCHANGED = "UNCHANGED"
 """The reason of a verdict on snapshots that add nothing to the checkpoint."""
 OUT_OF_STEP = "OUT_OF_STEP"
 """The verdict on snapshots between which the ranks of a gang have saved again."""
-
-
-def output_list_error(paths: Sequence[str]) -> str:
-    """Return why the paths do not fit into one run update, or "" if they fit."""
-    if len(paths) > MAX_OUTPUT_FILES:
-        return f"{len(paths)} files; the limit is {MAX_OUTPUT_FILES}"
-    size = sum(len(path.encode()) for path in paths)
-    if size > MAX_OUTPUT_PATH_BYTES:
-        return f"the paths total {size} bytes; the limit is {MAX_OUTPUT_PATH_BYTES}"
-    return ""
 
 
 # --- agent -> region -----------------------------------------------------------------------------
@@ -107,7 +95,7 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     message: str = ""
     resumed_step: int = 0
     image_digest: str = ""
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
     unmatched_outputs: tuple[int, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     diagnosis: Diagnosis | None = None

@@ -6,6 +6,8 @@ Chunks move in parallel, and one that the receiver already has is not sent again
 import hashlib
 from collections.abc import Mapping, Sequence
 
+from intertie.base.values import Value
+
 CHUNK_BYTES = 8 << 20
 """The size of every chunk but a file's last. It is part of the stored format."""
 
@@ -14,6 +16,14 @@ ZERO_CHUNK = "2daeb1f36095b44b318410b3f4e8b5d989dcc7bb023d1426c492dab0a3053e74"
 
 ChunkLists = Mapping[str, tuple[str, ...]]
 """The digests of the chunks of files, in order, by the digest of the file."""
+
+
+class Extent(Value, frozen=True, kw_only=True):
+    """A blob of `size` bytes. From `offset`, it holds a file or the next chunk of one."""
+
+    sha256: str
+    size: int
+    offset: int = 0
 
 
 def chunk_ranges(size: int) -> list[tuple[int, int]]:

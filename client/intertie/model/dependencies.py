@@ -63,7 +63,8 @@ def check_can_succeed(field: str, upstream: TaskSpec) -> None:
     """Raise INVALID_FIELD for an upstream service or workspace, whose dependents never start."""
     remedies = {
         Kind.SERVICE: "Name a task that ends. If one has the same name, pass its ID.",
-        Kind.WORKSPACE: "To read its files, use task:WORKSPACE/PATH with the CLI or SDK.",
+        Kind.WORKSPACE: "Only a new task or workspace can read task:WORKSPACE/PATH, with the CLI "
+        "or SDK.",
     }
     if upstream.kind in remedies:
         problem = f"{upstream.name} is a {upstream.kind}, so it never succeeds"

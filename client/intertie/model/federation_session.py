@@ -16,7 +16,14 @@ from intertie.model.queueing import QueueInfo
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
 from intertie.model.states import FailureClass, Outcome, Party, RunState
-from intertie.model.task import CheckpointOrigin, CheckpointRef, KeepSnapshots, StoredFile, Wait
+from intertie.model.task import (
+    CheckpointOrigin,
+    CheckpointRef,
+    KeepSnapshots,
+    OutputTree,
+    StoredFile,
+    Wait,
+)
 from intertie.model.token import Epoch, Token
 from intertie.model.workspaces import SetIdleTimeout
 
@@ -136,7 +143,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     passed_over: CheckpointRef | None = None
     image_digest: str = ""
     checkpoint: CheckpointRef | None = None
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     excluded: tuple[str, ...] = ()
     failures: tuple[Failure, ...] = ()
@@ -461,7 +468,7 @@ class ResyncRequest(Value, frozen=True, kw_only=True):
 
 
 class ReadBytes(Value, frozen=True, kw_only=True):
-    """Requests a chunk of a log (`stream`) or output (`path`), waiting up to `wait_ms` for data.
+    """Requests a chunk of a log (`stream`) or of a blob, waiting up to `wait_ms` for data.
 
     A negative offset counts from the end. `relay` and `reader` are the jurisdiction paths of the
     relaying replica and of the reader, or empty if undeclared.
@@ -472,7 +479,6 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     run: int
     rank: int
     stream: str
-    path: str
     offset: int
     limit: int
     wait_ms: int

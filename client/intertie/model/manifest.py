@@ -7,7 +7,7 @@ Agents read manifests written by other machines, so decoding validates every pat
 import hashlib
 import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from posixpath import commonprefix
 from typing import Any, TypeVar
@@ -34,7 +34,7 @@ the work directory are below these prefixes."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)
-_OPTIONAL_KEYS = frozenset({"bundles", "chunks", "live", "order", "location"})
+_OPTIONAL_KEYS = frozenset({"bundles", "checksums", "chunks", "live", "order", "location"})
 _MAX_LINK_BYTES = 4095
 
 T = TypeVar("T")
@@ -59,6 +59,7 @@ class Manifest(Value, frozen=True, kw_only=True):
     Attributes:
         files: The entries that are in no bundle.
         chunks: The blobs of each file that has several. Any other file is one blob.
+        checksums: In outputs, the SHA-256 of the content of each file in `chunks`.
         live: The logs and databases of a snapshot, which are no part of a save.
         order: The paths that changed last, by change time (ctime), the newest last.
         location: Where the blobs are below a `checkpoint.uri` (`intertie.tree.s3`).
@@ -67,6 +68,7 @@ class Manifest(Value, frozen=True, kw_only=True):
     bundles: tuple[BundleRef, ...] = ()
     files: tuple[FileRef, ...] = ()
     chunks: ChunkLists = msgspec.field(default_factory=dict)
+    checksums: Mapping[str, str] = msgspec.field(default_factory=dict)
     live: tuple[str, ...] = ()
     order: tuple[str, ...] = ()
     location: str = ""
@@ -134,11 +136,12 @@ def decode_manifest(data: bytes) -> Manifest:
         bundles=_optional(body, "bundles", tuple[BundleRef, ...]),
         files=files,
         chunks=_optional(body, "chunks", dict[str, tuple[str, ...]]),
+        checksums=_optional(body, "checksums", dict[str, str]),
         live=_optional(body, "live", tuple[str, ...]),
         order=_optional(body, "order", tuple[str, ...]),
         location=_optional(body, "location", str),
     )
-    _check_chunks(manifest.chunks, files)
+    _check_chunks(manifest)
     for bundle in manifest.bundles:
         for sha256, size in ((bundle.index, bundle.index_size), (bundle.sha256, bundle.size)):
             if not (_SHA256.fullmatch(sha256) and 0 <= size <= CHUNK_BYTES):
@@ -155,8 +158,11 @@ def _optional(body: dict[str, object], key: str, kind: type[T]) -> T:
         raise invalid(f"manifest.{key}", str(exc)) from None
 
 
-def _check_chunks(lists: ChunkLists, files: Sequence[FileRef]) -> None:
-    sizes = {(ref.sha256, ref.size) for ref in files if ref.is_file and ref.sha256 in lists}
+def _check_chunks(manifest: Manifest) -> None:
+    if not all(map(_SHA256.fullmatch, manifest.checksums.values())):
+        raise invalid("manifest.checksums", "must be SHA-256 digests")
+    lists = manifest.chunks
+    sizes = {(ref.sha256, ref.size) for ref in manifest.files if ref.sha256 in lists}
     if not len(sizes) == len(dict(sizes)) == len(lists):
         raise invalid("manifest.chunks", "each key must be the digest of files of one size")
     for sha256, size in sizes:

@@ -1,51 +1,34 @@
-"""Which paths the `outputs` of a task select, and how a large output tree is stored.
-
-The end of a run lists its outputs in one message. A tree with a larger listing is stored as a
-single output, a bundle (`intertie.tree.bundle`). Readers expand it.
-"""
+"""Which paths the `outputs` of a task select, and how those of its runs and ranks combine."""
 
 import math
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 from itertools import accumulate
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple
 
-from intertie.base.values import Value
 from intertie.errors import Reason, error
+from intertie.model.chunks import Extent
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome
-from intertie.model.task import Run, StoredFile
+from intertie.model.task import OutputTree, Run, StoredFile
 from intertie.model.texts import abbreviated
 
-BUNDLE_PREFIX = ".intertie-bundle-"
-"""The path of a bundle starts with this prefix and its digest."""
-MAX_LISTING_BYTES = 64 << 10
-"""Largest manifest that is not bundled, shared by the ranks of a gang: about 400 files."""
 MAX_MATCH_STEPS = 10_000_000
 """The work that a node spends on matching a tree: 100 globs for each of 100,000 files."""
 _CHARACTER_PAIRS_PER_STEP = 256
 
 
-class TaskOutput(Value, frozen=True, kw_only=True):
-    """An entry of a task's output tree (see `FileRef`), and the run and rank that wrote it.
+class TaskOutput(FileRef, frozen=True, kw_only=True):
+    """An entry of a task's outputs, and the run and rank that wrote it.
 
-    `stored_path` and `stored_offset` locate its bytes in the region.
+    `sha256` is that of the content, at any size. `extents` locate the content in the region.
     """
 
-    path: str
-    sha256: str
-    size: int
     run: int
-    mode: int = 0o644
-    mtime_ns: int = 0
-    directory: bool = False
-    symlink: str = ""
-    hardlink: str = ""
     rank: int = 0
-    stored_path: str = ""
-    stored_offset: int = 0
     is_continued: bool = False
     is_undeclared: bool = False
+    extents: tuple[Extent, ...] = ()
 
 
 class _TrieNode:
@@ -182,27 +165,9 @@ def missing_outputs(patterns: Sequence[str]) -> str:
     return f"the output {abbreviated(patterns)} was not written to {places}"
 
 
-def output_names(files: Iterable[StoredFile]) -> str:
-    """Name some stored outputs in a message, or return "" if there are none."""
-    names = [
-        "a tree of many files" if file.path.startswith(BUNDLE_PREFIX) else repr(file.path)
-        for file in files
-    ]
-    return abbreviated(names)
-
-
 def merge_cost(path: str) -> int:
     """Return the bytes that `merge_outputs` may build for an entry: the path of each parent."""
     return len(path) * (1 + path.count("/"))
-
-
-def bundle_layout(entries: Iterable[FileRef], start: int) -> list[tuple[int, FileRef]]:
-    """Return each distinct content of a bundle with its byte offset; the first is at `start`."""
-    layout = []
-    for entry in {entry.sha256: entry for entry in entries if entry.size}.values():
-        layout.append((start, entry))
-        start += entry.size
-    return layout
 
 
 def continued_runs(runs: Sequence[Run]) -> set[int]:
@@ -229,29 +194,7 @@ def runs_with_outputs(runs: Sequence[Run]) -> list[Run]:
     ]
 
 
-class _RunOutput(Protocol):
-    """An entry of the outputs of one run and rank."""
-
-    @property
-    def path(self) -> str: ...
-    @property
-    def sha256(self) -> str: ...
-    @property
-    def symlink(self) -> str: ...
-    @property
-    def directory(self) -> bool: ...
-    @property
-    def run(self) -> int: ...
-    @property
-    def rank(self) -> int: ...
-    @property
-    def is_undeclared(self) -> bool: ...
-
-
-E = TypeVar("E", bound=_RunOutput)
-
-
-def merge_outputs(outputs: Sequence[E]) -> dict[str, E]:
+def merge_outputs(outputs: Sequence[TaskOutput]) -> dict[str, TaskOutput]:
     """Combine runs and ranks into one tree, and return its entries by their new paths.
 
     A newer run replaces what an older one left at a path. Within a run the lowest rank keeps the
@@ -260,13 +203,13 @@ def merge_outputs(outputs: Sequence[E]) -> dict[str, E]:
     """
     last_declared = max((output.run for output in outputs if not output.is_undeclared), default=0)
     outputs = [each for each in outputs if not each.is_undeclared or each.run >= last_declared]
-    tree: dict[str, E] = {}
-    directories: dict[str, E] = {}
+    tree: dict[str, TaskOutput] = {}
+    directories: dict[str, TaskOutput] = {}
 
     def parents(path: str) -> list[str]:
         return list(accumulate(path.split("/")[:-1], "{}/{}".format))
 
-    def obstacle(path: str) -> E | None:
+    def obstacle(path: str) -> TaskOutput | None:
         above = (tree[parent] for parent in parents(path) if parent in tree)
         file_above = next((entry for entry in above if not entry.directory), None)
         return tree.get(path) or directories.get(path) or file_above
@@ -290,12 +233,10 @@ def merge_outputs(outputs: Sequence[E]) -> dict[str, E]:
     return tree
 
 
-def stored_roots(files: Iterable[StoredFile]) -> tuple[tuple[str, ...], dict[str, int]]:
-    """Return the manifests of some logs and outputs, and the sizes of their single blobs."""
-    trees, sizes = set(), {}
-    for file in files:
-        if file.chunk_list:
-            trees.add(file.chunk_list)
-        elif file.sha256:
-            sizes[file.sha256] = file.size
+def stored_roots(
+    files: Sequence[StoredFile | OutputTree],
+) -> tuple[tuple[str, ...], dict[str, int]]:
+    """Return the manifests of some outputs, and the sizes of the blobs of some logs."""
+    trees = {each.sha256 for each in files if isinstance(each, OutputTree)}
+    sizes = {each.sha256: each.size for each in files if isinstance(each, StoredFile)}
     return tuple(sorted(trees)), sizes

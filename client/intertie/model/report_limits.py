@@ -4,15 +4,15 @@ A region resends the end of a run until the federation accepts it, so an oversiz
 shortened and not refused. Regions do that before they send, and the federation does it again.
 """
 
+import re
 from collections.abc import Sequence
 
 from intertie.base.values import changed
 from intertie.model.failure import Failure
 from intertie.model.federation_session import RunUpdate
-from intertie.model.outputs import BUNDLE_PREFIX, MAX_LISTING_BYTES
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.states import FailureClass, Outcome
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from intertie.model.texts import shortened
 from intertie.model.validate.limits import MAX_BYTES, MAX_GANG
 
@@ -35,27 +35,17 @@ MAX_LOG_BYTES = 1 << 30
 _MAX_ENTRY_BYTES = 8_192
 _MAX_LIST_BYTES = 32_768
 """The entries of a list of texts share this size."""
-_MAX_OUTPUTS_BYTES = 2 * MAX_LISTING_BYTES
-_ENTRY_BYTES = 32
-"""Less than an entry takes in a manifest apart from its texts, so an agent's listing fits."""
 
 
-def listing_error(files: Sequence[StoredFile]) -> str:
-    """Return why no agent would list these files as the outputs of one run, or ""."""
-    size, seen = 0, set[tuple[int, str]]()
-    for file in files:
-        texts = file.path + file.symlink + file.hardlink + file.sha256 + file.chunk_list
-        size += _ENTRY_BYTES + len(texts.encode())
-        if size > _MAX_OUTPUTS_BYTES:
-            return f"it has more than {_MAX_OUTPUTS_BYTES} bytes"
-        if not (0 <= file.rank < MAX_GANG and 0 <= file.size <= MAX_BYTES):
-            return f"the rank or size of {file.path[:60]!r} is out of range"
-        # A rank has at most one bundle of saved outputs, and one of others.
-        bundle = f"{BUNDLE_PREFIX}saved" if file.is_saved else BUNDLE_PREFIX
-        key = file.rank, bundle if file.path.startswith(BUNDLE_PREFIX) else file.path
-        if key in seen:
-            return f"{key[1][:60]!r} is listed twice"
-        seen.add(key)
+def listing_error(trees: Sequence[OutputTree], ranks: int = MAX_GANG) -> str:
+    """Return why no agents would report these trees as the outputs of one run, or ""."""
+    if len({(tree.rank, tree.is_saved) for tree in trees}) < len(trees):
+        return "a rank has two trees of one kind"
+    for tree in trees:
+        if not (0 <= tree.rank < ranks and 0 <= tree.size <= MAX_BYTES):
+            return "a rank or size is out of range"
+        if not re.fullmatch("[0-9a-f]{64}", tree.sha256):
+            return "a tree has no digest"
     return ""
 
 

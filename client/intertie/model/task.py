@@ -183,28 +183,37 @@ class CheckpointCopy(Value, frozen=True, kw_only=True):
 
 
 class StoredFile(Value, frozen=True, kw_only=True):
-    """An output file or a log in a blob store. The path of a log is `stdout` or `stderr`.
+    """A contiguous part of the log `stdout` or `stderr` of a rank, in a blob store.
 
     `start` is the offset of the first retained byte, because a log that exceeds its size limit
-    loses its oldest bytes. An output has the fields of `FileRef` and the `rank` that wrote it.
-    A large output has no blob of its own: `chunk_list` is the digest of a manifest of its chunks.
+    loses its oldest bytes.
     """
 
     path: str
     sha256: str
     size: int
     start: int = 0
-    mode: int = 0o644
-    mtime_ns: int = 0
-    directory: bool = False
-    symlink: str = ""
-    hardlink: str = ""
     rank: int = 0
-    chunk_list: str = ""
+
+
+class OutputTree(Value, frozen=True, kw_only=True):
+    """Outputs of one rank: the digest of a manifest, and the bytes of its files.
+
+    Attributes:
+        is_saved: Snapshots cover these files, so a run that resumes starts with them. A rank has
+            at most one tree for each value.
+        is_undeclared: They are new files of the work directory that `outputs` does not name.
+        is_call_results: They are only the results of function calls.
+        is_summary: This entry stands for all trees of a run; see `intertie.model.listings`.
+    """
+
+    sha256: str
+    size: int
+    rank: int = 0
     is_saved: bool = False
-    """Whether snapshots cover this output, so that a run that resumes starts with it."""
     is_undeclared: bool = False
-    """Whether it is a new file of the work directory that `outputs` does not name."""
+    is_call_results: bool = False
+    is_summary: bool = False
 
 
 class Run(Value, frozen=True, kw_only=True):
@@ -241,7 +250,7 @@ class Run(Value, frozen=True, kw_only=True):
     resumed_step: int = 0
     image_digest: str = ""
     checkpoint: CheckpointRef | None = None
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     excluded: tuple[str, ...] = ()
     grant_sha256: str = ""

@@ -13,8 +13,6 @@ from intertie.model.units import DAY_MS
 
 MAX_HOME_ENTRIES = 2_000_000
 """The most files and directories that a snapshot of a home has. It bounds the agent's memory."""
-HOME_COPY_VARIABLE = "_INTERTIE_HOME_COPY"
-"""Marks a task that only copies from a home. Its node restores it as it does for a workspace."""
 
 
 class WorkspaceState(StrEnum):

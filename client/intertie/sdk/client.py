@@ -305,7 +305,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         pipeline_id = UUID(request_id or self._ids.uuid7())
         label = {PIPELINE_LABEL: pipeline_id.hex[-8:]}
         linked = await self.link_pipeline([changed(s, labels={**label, **s.labels}) for s in specs])
-        linked = await self.save_workspace_inputs(linked, base=base, request_id=str(pipeline_id))
+        linked = await self.save_workspace_inputs(linked, base=base)
         for spec in linked:
             await self.validate_task(
                 standalone(spec), base=base, fail_if_unmatched=fail_if_unmatched
@@ -356,7 +356,7 @@ class Client(WorkspaceCalls, ServiceCalls):
                 gateway nor the federation may store the task's payload.
         """
         resolved = await self._resolve(spec)
-        (resolved,) = await self.save_workspace_inputs([resolved], base=base, request_id=request_id)
+        (resolved,) = await self.save_workspace_inputs([resolved], base=base)
         packed = pack(resolved, base or Path(), files)
         log_launcher_warnings(spec, base)
         request = pb.CreateTaskRequest(

@@ -14,7 +14,7 @@ from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.pool import NodeCapability, Summary
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.states import Outcome, Reachability, RegionState, RunState
-from intertie.model.task import CheckpointRef, StoredFile, Task, TaskEvent, Wait
+from intertie.model.task import CheckpointRef, OutputTree, Task, TaskEvent, Wait
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.wire.mapping import mapper
@@ -120,7 +120,7 @@ class PoolRun(Value, frozen=True, kw_only=True):
     exit_code: int | None = None
     message: str = ""
     checkpoint: CheckpointRef | None = None
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
     failures: tuple[Failure, ...] = ()
     attestation: Attestation | None = None
     wait: Wait | None = None

@@ -499,12 +499,10 @@ class SyncMethods:
         return self._loop.run(self._client.create_workspace(spec, base=base))
 
     def save_workspace_inputs(
-        self, specs: Sequence[TaskSpec], *, base: Path | None = None, request_id: str = ""
+        self, specs: Sequence[TaskSpec], *, base: Path | None = None
     ) -> list[TaskSpec]:
         """Save the workspaces that the specs of `link_pipeline` read or resume from."""
-        return self._loop.run(
-            self._client.save_workspace_inputs(specs, base=base, request_id=request_id)
-        )
+        return self._loop.run(self._client.save_workspace_inputs(specs, base=base))
 
     def list_workspaces(self) -> list[Workspace]:
         """Return the project's workspaces, ordered by name."""

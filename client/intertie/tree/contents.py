@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from intertie.base.background import in_order
 from intertie.errors import Reason, error, invalid
-from intertie.model.chunks import CHUNK_BYTES, ZERO_CHUNK, chunk_ranges, digest_of_chunks
+from intertie.model.chunks import CHUNK_BYTES, ZERO_CHUNK, Extent, chunk_ranges, digest_of_chunks
 from intertie.model.manifest import MAX_FILES, BundleRef, Manifest, bundle_offsets, decode_manifest
 from intertie.model.spec import FileRef
 from intertie.tree.writer import TreeWriter, write_sparse
@@ -119,6 +119,17 @@ class TreeContents:
             self._locations.setdefault(content, _Location(blobs, offset))
         return entries
 
+    def extents(self, entry: FileRef) -> tuple[Extent, ...]:
+        """Return where the content of an entry is."""
+        blobs, offset = self._locate(entry)
+        return tuple(Extent(sha256=blob.sha256, size=blob.size, offset=offset) for blob in blobs)
+
+    def add_extents(self, entry: FileRef, extents: Sequence[Extent], read: ReadBlob) -> None:
+        """Add one file, given the `extents` from another instance."""
+        if extents and (entry.sha256, entry.size) not in self._locations:
+            blobs = tuple(_Blob(extent.sha256, extent.size, read) for extent in extents)
+            self._locations[entry.sha256, entry.size] = _Location(blobs, extents[0].offset)
+
     def _locate(self, entry: FileRef) -> _Location:
         return self._locations[entry.sha256, entry.size] if entry.size else _Location()
 
@@ -153,6 +164,11 @@ class TreeContents:
             async for chunk in chunks:
                 yield chunk[start:]
                 start = 0
+
+    async def read_chunk(self, entry: FileRef, number: int) -> bytes:
+        """Return one chunk of a file, counted from 0."""
+        blobs, start = self._locate(entry)
+        return (await blobs[number].fetch())[start : start + entry.size]
 
     async def unpack(
         self, writer: TreeWriter, on_written: Callable[[int], None] = lambda _size: None

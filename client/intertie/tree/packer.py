@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from functools import partial
 from heapq import nlargest
 from itertools import groupby
 from posixpath import dirname
@@ -36,8 +37,9 @@ from intertie.model.manifest import (
     encode_manifest,
 )
 from intertie.model.spec import FileRef
+from intertie.tree.contents import TreeContents
 from intertie.tree.reader import RefusedError, TreeReader
-from intertie.tree.sources import BlobContent, Bytes, FileChunk, LazyBlob
+from intertie.tree.sources import BlobContent, Bytes, FetchedBlob, FileChunk, LazyBlob
 
 SMALL_BYTES = 1 << 20
 """Files up to this size are in bundles."""
@@ -195,6 +197,22 @@ class PackedTree:
             yield LazyBlob(part.bundle.sha256, part.bundle.size, content)
 
 
+class _Checksum:
+    """The SHA-256 of a file whose chunks are read in parallel."""
+
+    def __init__(self) -> None:
+        self.hash = hashlib.sha256()
+        self._size = 0
+        self._turn = asyncio.Condition()
+
+    async def add(self, offset: int, data: bytes) -> None:
+        async with self._turn:
+            await self._turn.wait_for(lambda: self._size == offset)
+            await asyncio.to_thread(self.hash.update, data)
+            self._size += len(data)
+            self._turn.notify_all()
+
+
 class Packer:
     """Packs one tree. `cpu_s` is the CPU time that reading and hashing have taken.
 
@@ -202,11 +220,19 @@ class Packer:
         reader: Where the files are.
         send: Gets each blob that was read, but not the manifest. None only hashes.
         may_change: Paths that are read up to their listed size even if they change, such as logs.
+        with_checksums: Whether to fill `Manifest.checksums`. The plan must have no memo.
     """
 
     def __init__(
-        self, reader: TreeReader, send: SendBlob | None = None, may_change: Container[str] = ()
+        self,
+        reader: TreeReader,
+        send: SendBlob | None = None,
+        may_change: Container[str] = (),
+        *,
+        with_checksums: bool = False,
     ) -> None:
+        self._with_checksums = with_checksums
+        self._checksums: dict[str, str] = {}
         self._reader = reader
         self._sink = send
         self._may_change = may_change
@@ -240,9 +266,14 @@ class Packer:
         inode = entry.hardlink or entry.path
         async with self._inode_locks[inode]:
             if (inode, entry.size) not in self._inode_chunks:
-                jobs = (self._chunk(entry, *each) for each in chunk_ranges(entry.size))
+                needs_checksum = self._with_checksums and entry.size > CHUNK_BYTES
+                checksum = _Checksum() if needs_checksum else None
+                jobs = (self._chunk(entry, *each, checksum) for each in chunk_ranges(entry.size))
                 async with aclosing(in_order(jobs, WINDOW)) as digests:
-                    self._inode_chunks[inode, entry.size] = tuple([each async for each in digests])
+                    chunks = tuple([each async for each in digests])
+                self._inode_chunks[inode, entry.size] = chunks
+                if checksum is not None:
+                    self._checksums[digest_of_chunks(chunks)] = checksum.hash.hexdigest()
         return entry, self._inode_chunks[inode, entry.size]
 
     async def _part(self, memo: PackMemo, key: bytes, compressed: bytes) -> PackedPart | None:
@@ -273,13 +304,12 @@ class Packer:
             entries.append(changed(entry, sha256=sha256, size=len(data)))
         index = Bytes(encode_manifest(Manifest(files=tuple(entries))))
         content = Bytes(b"".join(contents[sha256] for sha256, _ in bundle_offsets(entries)))
-        bundle = BundleRef(
-            index=index.sha256, index_size=index.size, sha256=content.sha256, size=content.size
-        )
-        part = PackedPart(entries=_compress(entries), bundle=bundle)
+        part = PackedPart(entries=_compress(entries), bundle=_bundle_ref(index, content))
         return part, [index, content], len(entries) == len(listed)
 
-    async def _chunk(self, entry: FileRef, offset: int, size: int) -> str:
+    async def _chunk(
+        self, entry: FileRef, offset: int, size: int, checksum: _Checksum | None
+    ) -> str:
         def load() -> Bytes:
             if size == CHUNK_BYTES and self._reader.is_hole(entry, offset, size):
                 chunk = Bytes(bytes(size), ZERO_CHUNK)
@@ -293,6 +323,8 @@ class Packer:
 
         async with self._slots:
             chunk = await self._in_thread(load)
+            if checksum is not None:
+                await checksum.add(offset, chunk.data)
             await self._send(chunk)
         return chunk.sha256
 
@@ -313,6 +345,7 @@ class Packer:
             bundles=tuple(part.bundle for part in parts if part.bundle),
             files=tuple(files),
             chunks={file.sha256: chunks for file, chunks in files.items() if len(chunks) > 1},
+            checksums=self._checksums,
             live=tuple(sorted(live)),
             order=order,
             location=location if parts else "",
@@ -332,3 +365,44 @@ class Packer:
                 self.cpu_s += spent_s
 
         return await asyncio.to_thread(timed)
+
+
+async def repack(entries: Sequence[FileRef], contents: TreeContents) -> list[FetchedBlob | Bytes]:
+    """Return the blobs of a new tree of stored entries, the manifest last. Raises as `contents`.
+
+    The bundles are new, so they have nothing of other entries. Larger files are not read here.
+    """
+
+    async def join(group: Sequence[FileRef]) -> bytes:
+        small = {}
+        for entry in contents.in_stored_order(group):
+            small[entry.sha256] = b"".join([data async for data in contents.read(entry)])
+        return b"".join(small[sha256] for sha256, _ in bundle_offsets(group))
+
+    blobs: list[FetchedBlob | Bytes] = []
+    bundles = []
+    chunks: dict[str, tuple[str, ...]] = {}
+    for listed in _groups(map(Listed, sorted(entries, key=lambda entry: entry.path))):
+        group = tuple(each.entry for each in listed)
+        if group[0].size <= SMALL_BYTES:
+            index, content = Bytes(encode_manifest(Manifest(files=group))), Bytes(await join(group))
+            bundles.append(_bundle_ref(index, content))
+            blobs += [index, FetchedBlob(content.sha256, content.size, partial(join, group))]
+        elif group[0].sha256 not in chunks:
+            extents = contents.extents(group[0])
+            chunks[group[0].sha256] = tuple(extent.sha256 for extent in extents)
+            for number, extent in enumerate(extents):
+                fetch = partial(contents.read_chunk, group[0], number)
+                blobs.append(FetchedBlob(extent.sha256, extent.size, fetch))
+    manifest = Manifest(
+        bundles=tuple(bundles),
+        files=tuple(entry for entry in entries if entry.size > SMALL_BYTES),
+        chunks={sha256: digests for sha256, digests in chunks.items() if len(digests) > 1},
+    )
+    return [*(blob for blob in blobs if blob.size), Bytes(encode_manifest(manifest))]
+
+
+def _bundle_ref(index: Bytes, content: Bytes) -> BundleRef:
+    return BundleRef(
+        index=index.sha256, index_size=index.size, sha256=content.sha256, size=content.size
+    )

@@ -1,7 +1,6 @@
 """List and read a directory tree that a less privileged process may control. All calls block."""
 
 import errno
-import hashlib
 import os
 import posixpath
 import stat
@@ -11,13 +10,11 @@ from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path, PurePosixPath
 
-from intertie.base.values import changed
 from intertie.model.manifest import MAX_FILES
 from intertie.model.spec import FileRef
 from intertie.model.texts import relative_path_error, with_parents
 from intertie.tree.paths import ParentCache, open_parent, portable_name
 
-_CHUNK_BYTES = 1 << 20
 _SPECIAL = {stat.S_IFSOCK: "socket", stat.S_IFIFO: "named pipe"}
 
 Select = Callable[[str, bool], bool]
@@ -111,21 +108,6 @@ class TreeReader:
             if len(entries) + len(skipped) > max_entries:
                 raise RefusedError(f"there are more than {max_entries} files")
         return Listing(tuple(sorted(entries, key=lambda entry: entry.path)), tuple(skipped))
-
-    def with_digests(self, entries: Iterable[FileRef]) -> tuple[FileRef, ...]:
-        """Return the entries of a scan with the SHA-256 of each file. Raises as `read` does."""
-        digests: dict[str, str] = {}
-        result = []
-        with ParentCache(self.root) as parents:
-            for entry in entries:
-                key = entry.hardlink or entry.path
-                if entry.is_file and key not in digests:
-                    digest = hashlib.sha256()
-                    for offset in range(0, entry.size, _CHUNK_BYTES):
-                        digest.update(self._read(parents, entry, offset, _CHUNK_BYTES))
-                    digests[key] = digest.hexdigest()
-                result.append(changed(entry, sha256=digests.get(key, "")))
-        return tuple(result)
 
     def read(self, entry: FileRef, offset: int, limit: int) -> bytes:
         """Return up to `limit` bytes of a file, within the size that it had at the scan.

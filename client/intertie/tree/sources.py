@@ -1,7 +1,7 @@
 """Where the bytes of a blob come from when it is uploaded."""
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -77,3 +77,12 @@ class LazyBlob:
         data = self._data or self.build()
         self._data = data if offset + limit < self.size else b""
         return data[offset : offset + limit]
+
+
+@dataclass(frozen=True, slots=True)
+class FetchedBlob:
+    """A blob that is downloaded only if it has to be uploaded."""
+
+    sha256: str
+    size: int
+    fetch: Callable[[], Awaitable[bytes]]

@@ -12,6 +12,7 @@ from intertie.api.federation.v1 import (
     task_spec_pb2,
 )
 from intertie.errors import CallerError
+from intertie.model.chunks import Extent
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName
 from intertie.model.outputs import TaskOutput
@@ -19,7 +20,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.service_routes import KeyUsage
 from intertie.model.services import Service, ServiceKey
 from intertie.model.spec import FileRef, Replicas, TaskSpec
-from intertie.model.task import Plan, Run, StoredFile, Task, TaskEvent, WorkspaceChanges
+from intertie.model.task import OutputTree, Plan, Run, Task, TaskEvent, WorkspaceChanges
 from intertie.model.validate.counts import check_counts
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.mapping import mapper
@@ -56,7 +57,8 @@ WHAT_IF_RECLAIM = mapper(WhatIfReclaim, task_service_pb2.WhatIfReclaim)
 RETRY_LIMITS = mapper(RetryLimits, task_service_pb2.RetryLimits)
 WORKSPACE_CHANGES = mapper(WorkspaceChanges, task_pb2.WorkspaceChanges)
 FILE_REF = mapper(FileRef, task_spec_pb2.FileRef)
-STORED_FILE = mapper(StoredFile, files_pb2.StoredFile)
+OUTPUT_TREE = mapper(OutputTree, files_pb2.OutputTree)
+EXTENT = mapper(Extent, files_pb2.Extent)
 TASK_OUTPUT = mapper(TaskOutput, task_service_pb2.TaskOutput)
 SERVICE = mapper(Service, serving_service_pb2.Service)
 SERVICE_KEY = mapper(ServiceKey, serving_service_pb2.ServiceKey)
@@ -68,7 +70,6 @@ task_from_pb, task_to_pb = TASK.from_pb, TASK.to_pb
 run_from_pb, run_to_pb = RUN.from_pb, RUN.to_pb
 event_from_pb, event_to_pb = EVENT.from_pb, EVENT.to_pb
 plan_from_pb, plan_to_pb = PLAN.from_pb, PLAN.to_pb
-stored_file_to_pb = STORED_FILE.to_pb
 
 
 async def requested_spec(

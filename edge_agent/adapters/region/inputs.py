@@ -10,10 +10,11 @@ from edge_agent.run_files.progress import report_received
 from edge_agent.run_files.steps import StagingContext
 from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
 from intertie.errors import CallerError, Reason, error
+from intertie.model.chunks import Extent
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
-from intertie.wire.tasks import FILE_REF
+from intertie.wire.tasks import EXTENT, FILE_REF
 
 RETRY_S = 2.0
 MAX_RETRIES = 300
@@ -24,8 +25,8 @@ MAX_UNREACHABLE_S = 15.0
 
 async def list_input_files(
     connection: RegionConnection, run: StagingContext, field: str, uri: str
-) -> tuple[list[FileRef], list[FileRef], list[str]]:
-    """Return the entries of an input, and the bundles and chunk lists for some of their content.
+) -> tuple[list[FileRef], list[Extent]]:
+    """Return the entries of an input, and the extents of each distinct content in their order.
 
     Raises:
         IntertieError: The output does not exist, may not come here, or stays unreachable. If its
@@ -37,13 +38,11 @@ async def list_input_files(
     run.progress(StagingProgress(ProgressStep.FETCHING, field))
     while True:
         files: list[FileRef] = []
-        bundles: list[FileRef] = []
-        chunk_lists: list[str] = []
+        extents: list[Extent] = []
         try:
             async for part in connection.input_stub().ListInputFiles(request):
                 files += map(FILE_REF.from_pb, part.files)
-                bundles += map(FILE_REF.from_pb, part.bundles)
-                chunk_lists += part.chunk_lists
+                extents += map(EXTENT.from_pb, part.extents)
                 if part.ready_bytes > ready_bytes:
                     ready_bytes = part.ready_bytes
                     retries = 0
@@ -52,7 +51,7 @@ async def list_input_files(
                     run.progress(StagingProgress(ProgressStep.FETCHING, field, ready_bytes))
             # The rest of staging is billed, also if no data has arrived since an outage.
             run.progress(StagingProgress(ProgressStep.FETCHING, field, ready_bytes))
-            return files, bundles, chunk_lists
+            return files, extents
         except grpc.aio.AioRpcError as failure:
             exc = connection.to_error(failure)
         retries += 1

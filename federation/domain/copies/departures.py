@@ -230,7 +230,8 @@ class Departures:
         tasks, size = self._tasks_left(region), 0
         for task in tasks:
             runs, holding = self.results_left(task, region), self.checkpoint_left(task, region)
-            total = sum(file.size for run in runs for file in (*run.outputs, *run.logs))
+            total = sum(tree.size for run in runs for tree in run.outputs)
+            total += sum(file.size for run in runs for file in run.logs)
             total += sum(each.size for each in holding.checkpoint.snapshots) if holding else 0
             size += max(0, total - sum(t.copied_bytes for t in self._transfers.of_task(task.id)))
         problem = next((self.problems[task.id] for task in tasks if task.id in self.problems), "")

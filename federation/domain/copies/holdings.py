@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
-from intertie.functions.protocol import RESULTS_FILE
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, CheckpointRef, Run, Task
@@ -44,8 +43,8 @@ def wanted_copies(spec: TaskSpec) -> int:
 
 def wants_output_copies(task: Task) -> bool:
     """Return whether a task has ended with outputs that get a copy even if no task reads them."""
-    paths = (file.path for run in task.runs for file in run.outputs)
-    if not task.is_final or all(path == RESULTS_FILE for path in paths):
+    trees = (tree for run in task.runs for tree in run.outputs)
+    if not task.is_final or all(tree.is_call_results for tree in trees):
         return False
     spec = spec_of(task)
     return spec.service is None and spec.workspace is None and wanted_copies(spec) > 1

@@ -42,7 +42,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "Gang": "nodes topology rdma",
     "Placement": "only never prefer spill_after spread",
     "Link": "task port local_port max_rtt keep_running",
-    "DataItem": "name uri size at data_class mode path files",
+    "DataItem": "name uri size at data_class mode path",
     "CheckpointSpec": "uri interval settle write_time size portable if_unavailable copies restore "
     "shards paths ignore",
     "OutputSpec": "path uri",

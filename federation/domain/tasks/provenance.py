@@ -87,7 +87,8 @@ def output_writers(task: Task) -> tuple[str, ...]:
     """Return the regions that have written a task's outputs, or its code, checkpoints or inputs."""
     if task.members is not None:
         return task.members.writers
-    writers = set(_input_writers(task))
+    # Files from a home arrive as an upload, so only the user's consent names their writers.
+    writers = {*_input_writers(task), *spec_of(task).accept_writers}
     for run in filter(None, (task.run, *runs_with_outputs(task.runs))):
         writers.update((run.region, *run.inherited_writers))
     return tuple(sorted(writers))

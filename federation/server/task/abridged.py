@@ -3,10 +3,9 @@
 import msgspec
 
 from intertie.base.values import changed
-from intertie.model.listings import recorded_digest
+from intertie.model.listings import summarize
 from intertie.model.run_conditions import FINAL_KINDS, RunCondition
-from intertie.model.task import Run, StoredFile, Task
-from intertie.model.validate.limits import MAX_BYTES
+from intertie.model.task import Run, Task
 
 MAX_RUNS_BYTES = 512 << 10
 """gRPC accepts 4 MiB by default. A page has up to 1 MiB of earlier tasks, and a spec 2 MiB."""
@@ -31,14 +30,11 @@ def abridged(task: Task) -> Task:
 
 
 def _without_details(run: Run) -> Run:
-    # As for a task whose regions keep the details, one entry without a path has the total size.
-    size = min(sum(file.size for file in run.outputs), MAX_BYTES)
-    summary = StoredFile(path="", sha256=recorded_digest(run.outputs), size=size)
     kinds = {condition.kind for condition in run.conditions}
     return changed(
         run,
         message=OMITTED,
-        outputs=(summary,) if run.outputs else (),
+        outputs=summarize(run.outputs),
         logs=(),
         excluded=(),
         failures=(),

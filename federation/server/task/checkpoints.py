@@ -181,7 +181,6 @@ def _locate(task: Task) -> tuple[str, ReadBytes]:
         run=origin.run,
         rank=0,
         stream="",
-        path="",
         offset=0,
         limit=0,
         wait_ms=0,

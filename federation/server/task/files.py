@@ -22,13 +22,13 @@ from intertie.identity.spiffe import Role
 from intertie.model.copies import RESULTS_COPY
 from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.gateway import REPORT
-from intertie.model.listings import check_listing, recorded_digest
+from intertie.model.listings import check_listing, listing_digest
 from intertie.model.lost_outputs import lost_outputs_error
 from intertie.model.names import TaskName
-from intertie.model.outputs import BUNDLE_PREFIX, continued_runs, runs_with_outputs
+from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.states import RunState
-from intertie.model.task import Run, StoredFile, Task
+from intertie.model.task import OutputTree, Run, Task
 from intertie.transport.gateways import receive_report
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.rpc.call import caller
@@ -136,7 +136,7 @@ class FileReader:
     async def outputs(self, request: pb.ListTaskOutputsRequest) -> pb.ListTaskOutputsResponse:
         """List one page of output files."""
         name = TaskName.parse(request.parent, "parent")
-        source = await self._source(name, as_stored=request.as_stored)
+        source = await self._source(name)
         return await self._outputs.page(source, request)
 
     async def locations(self, request: pb.ListRunLocationsRequest) -> pb.ListRunLocationsResponse:
@@ -154,13 +154,10 @@ class FileReader:
             raise not_found(task.name)
         return pb.ListRunLocationsResponse(runs=runs, is_waiting=_is_waiting(task))
 
-    async def _source(
-        self, name: TaskName, consumer: str = "", *, as_stored: bool = False
-    ) -> "_RelayedOutputs":
+    async def _source(self, name: TaskName, consumer: str = "") -> "_RelayedOutputs":
         task = await self._tasks.get_for(name, caller(), consumer)
-        if not as_stored or (task.spec and task.spec.payload):  # Otherwise GetTask shows as much.
-            await self._ownership.check(AccessKind.READ, task)
-        return _RelayedOutputs(task, self._tasks, self._relay, self._egress, as_stored)
+        await self._ownership.check(AccessKind.READ, task)
+        return _RelayedOutputs(task, self._tasks, self._relay, self._egress)
 
     async def _find_run(self, name: TaskName, request: pb.ReadTaskLogsRequest) -> Run:
         """Return the requested run. With `follow`, wait until a region has the latest run."""
@@ -177,43 +174,34 @@ class FileReader:
 
 @dataclass(frozen=True, slots=True)
 class _RelayedOutputs:
-    """The `OutputSource` of one call. With `as_stored`, the call does not open bundles."""
+    """The `OutputSource` of one call."""
 
     task: Task
     tasks: TaskReader
     relay: RegionReader
     egress: FederationEgress
-    as_stored: bool
 
     async def runs(self, n: int, *, all_runs: bool) -> Sequence[pb.RunLocation]:
         return _locations(self.tasks, self.task, n, all_runs)
 
-    async def stored(self, run: int) -> Sequence[StoredFile]:
+    async def stored(self, run: int) -> Sequence[OutputTree]:
         found = self.tasks.readable(run_of(self.task, run))
         if found.outputs and self.task.spec and self.task.spec.payload:
             request = changed(self._request(found), stream=REPORT)
             chunks = read_to_end(self.relay, found.stored_at, request)
             report = await receive_report(chunks, found.stored_at)
             if found.stored_at != found.region:
-                check_listing(report, recorded_digest(found.outputs), found.stored_at)
+                check_listing(report, listing_digest(found.outputs), found.stored_at)
             return report.outputs
-        if not self.as_stored and any(f.path.startswith(BUNDLE_PREFIX) for f in found.outputs):
-            _check_residency(self.egress, self.task, found)  # The bundle's list may be cached.
+        if found.outputs:
+            _check_residency(self.egress, self.task, found)  # The listing may be cached.
         return found.outputs
 
-    def read(
-        self, run: int, rank: int, path: str, offset: int, size: int = 0
-    ) -> AsyncGenerator[bytes, None]:
-        return self._read(run, size, path=path, rank=rank, offset=offset)
-
-    def read_blob(
+    async def read_blob(
         self, run: int, sha256: str, offset: int, size: int = 0
     ) -> AsyncGenerator[bytes, None]:
-        return self._read(run, size, result_blob=sha256, offset=offset)
-
-    async def _read(self, run: int, size: int, **fields: object) -> AsyncGenerator[bytes, None]:
         found = self.tasks.readable(run_of(self.task, run))
-        request = changed(self._request(found), **fields)
+        request = changed(self._request(found), result_blob=sha256, offset=offset)
         if 0 < size <= CHUNK:  # A stream would read ahead into the bundle's other files.
             chunk = await self.relay.read(found.stored_at, changed(request, limit=size))
             yield chunk.data
@@ -292,7 +280,6 @@ def _read_request(
         run=run.n,
         rank=rank,
         stream=stream,
-        path="",
         offset=offset,
         limit=CHUNK,
         wait_ms=wait_ms,

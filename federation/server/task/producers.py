@@ -5,7 +5,7 @@ from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import Reason, error
 from intertie.identity.identity import Identity
-from intertie.model.listings import recorded_digest
+from intertie.model.listings import listing_digest
 from intertie.model.names import TaskName
 from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.states import TaskState
@@ -57,7 +57,7 @@ def _producer(tasks: TaskReader, task: Task) -> pb.ProducerRuns:
 
 
 def _location(run: Run, continued: set[int]) -> pb.RunLocation:
-    digest = "" if run.stored_at == run.region else recorded_digest(run.outputs)
+    digest = "" if run.stored_at == run.region else listing_digest(run.outputs)
     return pb.RunLocation(
         n=run.n, region=run.stored_at, listing_sha256=digest, is_continued=run.n in continued
     )

@@ -5,7 +5,7 @@ from intertie.base.values import Value, changed
 from intertie.model.copies import CopyRequest
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import Residency
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from intertie.rules.residency import Constraints, build_constraints
 from intertie.rules.residency.constraints import ClassifiedInput
 from regional.adapters.task_data import RESULTS, SNAPSHOT
@@ -47,7 +47,7 @@ def constraints_of_copy(copy: StoredCopy | CopyRequest) -> Constraints:
     return changed(build_constraints(copy.residency), sources=sources)
 
 
-def copied_files(report: RunUpdate, request: CopyRequest) -> list[StoredFile]:
+def copied_files(report: RunUpdate, request: CopyRequest) -> list[StoredFile | OutputTree]:
     """Return the logs and outputs that a copy of results has."""
-    files = (*report.logs, *report.outputs)
-    return [file for file in files if not (file.is_saved and request.is_continued)]
+    trees = (tree for tree in report.outputs if not (tree.is_saved and request.is_continued))
+    return [*report.logs, *trees]

@@ -13,13 +13,13 @@ from intertie.model.agent_session import AckRun, AgentRunUpdate
 from intertie.model.disconnect import is_resumable
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Failure
-from intertie.model.outputs import output_names
 from intertie.model.pool import WHOLE
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.texts import shortened
+from intertie.model.units import format_size
 from intertie.rules.capability.matching import nominal_memory
 from intertie.rules.failure.recovery import ELSEWHERE, Action, action_for
 from intertie.rules.failure.signature import signature
@@ -329,9 +329,9 @@ class RunCompletion:
 
 
 def _with_dropped_files(run: RegionRun, cause: Cause) -> RegionRun:
-    """Name the files that the rank's next placement neither restores nor keeps."""
-    names = output_names(f for f in run.result.outputs if not (f.is_saved and run.checkpoint))
-    texts = [f"not kept: {names}" if names else "", cause.warning]
+    """Report the files that the rank's next placement neither restores nor keeps."""
+    sizes = [tree.size for tree in run.result.outputs if not (tree.is_saved and run.checkpoint)]
+    texts = [f"not kept: {format_size(sum(sizes))} of outputs" if sizes else "", cause.warning]
     if not any(texts):
         return run
     text = f"before the restart from {run.node}: " + "; ".join(

@@ -11,10 +11,9 @@ from intertie.base.values import changed
 from intertie.model.failure import Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import WITHHELD
-from intertie.model.listings import listing_digest
+from intertie.model.listings import summarize
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
-from intertie.model.task import StoredFile
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun
 
@@ -33,15 +32,11 @@ def redacted_update(ranks: Sequence[RegionRun]) -> RunUpdate:
         return signature and f"{status} {_mac(salt, digest).hex()[: len(digest)]}"
 
     update = build_update([_without_details(rank) for rank in ranks])
-    size = sum(file.size for file in update.outputs)
-    digest = listing_digest(update.outputs, proof_salt(ranks[0]))
-    is_saved = all(file.is_saved for file in update.outputs)
-    summary = StoredFile(path="", sha256=digest, size=size, is_saved=is_saved)
     return changed(
         update,
         is_redacted=update != complete,
         image_digest=mask_image_digest(spec, update.image_digest),
-        outputs=(summary,) if update.outputs else (),
+        outputs=summarize(update.outputs, proof_salt(ranks[0])),
         logs=(),
         failures=tuple(changed(each, signature=keyed(each.signature)) for each in update.failures),
     )

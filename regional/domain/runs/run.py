@@ -29,7 +29,14 @@ from intertie.model.run_conditions import (
 )
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState
-from intertie.model.task import CheckpointOrigin, CheckpointRef, Snapshot, StoredFile, Wait
+from intertie.model.task import (
+    CheckpointOrigin,
+    CheckpointRef,
+    OutputTree,
+    Snapshot,
+    StoredFile,
+    Wait,
+)
 from intertie.model.token import Epoch, Token
 from intertie.model.variants import with_variant
 from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS
@@ -281,7 +288,7 @@ class RunResult(Value, frozen=True, kw_only=True):
     failure_class: FailureClass | None = None
     caused_by_rank: int = -1
     """The rank whose end stopped this one, or -1."""
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
     unmatched_outputs: tuple[int, ...] = ()
     """The indexes of the declared outputs that this rank of a gang did not write."""
     logs: tuple[StoredFile, ...] = ()

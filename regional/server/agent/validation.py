@@ -19,7 +19,6 @@ from intertie.model.agent_session import (
     FromAgent,
     Heartbeat,
     UsageSample,
-    output_list_error,
 )
 from intertie.model.health import MAX_ERROR_TEXT, DeviceReport
 from intertie.model.images import DIGEST
@@ -27,11 +26,11 @@ from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
 from intertie.model.pilots import PILOT_PREFIX, PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
+from intertie.model.report_limits import listing_error
 from intertie.model.requires import requirement_error
 from intertie.model.run_conditions import NODE_KINDS
 from intertie.model.states import RunState
 from intertie.model.tags import SANDBOX_TAGS
-from intertie.model.task import StoredFile
 from intertie.model.telemetry import telemetry_error
 from intertie.model.token import Token
 from intertie.model.validate.limits import MAX_BYTES, MAX_CPU, MAX_OUTPUTS
@@ -212,7 +211,7 @@ def _check_update(update: AgentRunUpdate) -> None:
     if len(kinds) < len(update.conditions) or not kinds <= NODE_KINDS:
         raise _protocol_error("run_update.conditions: a kind is repeated, or is not a node's")
     # Outputs and logs go to the federation in one message, which has a size limit.
-    if problem := output_list_error([f.path + f.symlink + f.hardlink for f in update.outputs]):
+    if problem := listing_error(update.outputs, ranks=1):
         raise _protocol_error(f"run_update.outputs: {problem}")
     if len(update.unmatched_outputs) > MAX_OUTPUTS:
         raise _protocol_error(f"run_update.unmatched_outputs: has over {MAX_OUTPUTS} entries")
@@ -222,8 +221,9 @@ def _check_update(update: AgentRunUpdate) -> None:
             f"run_update.logs: over {MAX_LOG_PIECES} segments, or a stream other than stdout and "
             "stderr"
         )
-    for file in (*update.outputs, *update.logs):
-        _check_file(file)
+    for file in update.logs:
+        if not _SHA256.fullmatch(file.sha256) or file.size < 0 or file.start < 0:
+            raise _protocol_error(f"run_update: {file.path!r} has no digest, or a negative size")
 
 
 def _check_report(report: DeviceReport) -> None:
@@ -231,14 +231,6 @@ def _check_report(report: DeviceReport) -> None:
     is_long = any(len(text) > MAX_ERROR_TEXT for text in texts)
     if is_long or max(len(report.errors), len(report.passed)) > 2 * MAX_DEVICES:
         raise _protocol_error("device_report: too many entries, or a text that is too long")
-
-
-def _check_file(file: StoredFile) -> None:
-    needs_digest = file.sha256 or file.size or not (file.directory or file.symlink)
-    if (needs_digest and not _SHA256.fullmatch(file.sha256)) or file.size < 0 or file.start < 0:
-        raise _protocol_error(f"run_update: {file.path[:60]!r} has no digest, or a negative size")
-    if file.chunk_list and not _SHA256.fullmatch(file.chunk_list):
-        raise _protocol_error(f"run_update: the chunk list of {file.path[:60]!r} is not a digest")
 
 
 def _check_offer(offer: CheckpointOffer) -> None:

@@ -14,7 +14,7 @@ from intertie.identity.spiffe import Role
 from intertie.model.copies import COPY_CONSUMERS, RESULTS_COPY
 from intertie.model.federation_session import ReadBytes, RunUpdate
 from intertie.model.gateway import DIRECT, REPORT
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.call import Context, caller
@@ -115,17 +115,10 @@ class _LocalOutputs:
         self.other_runs = [run for run in runs if run.region != granted.region]
         return [run for run in runs if run.region == granted.region]
 
-    async def stored(self, run: int) -> Sequence[StoredFile]:
+    async def stored(self, run: int) -> Sequence[OutputTree]:
         chunks = self._stream(changed(_read(run, 0, 0), stream=REPORT))
         report = b"".join([data async for _, data in chunks])
         return msgspec.json.decode(report, type=RunUpdate).outputs
-
-    async def read(
-        self, run: int, rank: int, path: str, offset: int, size: int = 0
-    ) -> AsyncGenerator[bytes, None]:
-        async with aclosing(self._stream(changed(_read(run, rank, offset), path=path))) as chunks:
-            async for _, data in chunks:
-                yield data
 
     async def read_blob(
         self, run: int, sha256: str, offset: int, size: int = 0
@@ -157,7 +150,6 @@ def _read(run: int, rank: int, offset: int) -> ReadBytes:
         run=run,
         rank=rank,
         stream="",
-        path="",
         offset=offset,
         limit=CHUNK,
         wait_ms=0,

@@ -13,7 +13,7 @@ from intertie.rules.capability.performance import device_performance
 from intertie.wire.failures import ATTESTATION, RUN_CONDITION, STAGING_PROGRESS, failure_to_pb
 from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
-from intertie.wire.tasks import stored_file_to_pb
+from intertie.wire.tasks import OUTPUT_TREE
 from regional.domain.core import RegionCore
 from regional.domain.nodes.pool import OWNER_USE, PoolNode
 from regional.domain.runs.run import RegionRun
@@ -89,7 +89,7 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
         start_time=_timestamp(run.billing.first_started_ms or run.placement.started_ms),
         end_time=_timestamp(run.result.ended_ms),
         message=run.message,
-        outputs=[stored_file_to_pb(file) for file in run.result.outputs],
+        outputs=map(OUTPUT_TREE.to_pb, run.result.outputs),
         failures=[failure_to_pb(failure) for failure in run.attempts.failures],
         rank=run.rank,
         conditions=[RUN_CONDITION.to_pb(condition) for condition in run.conditions],

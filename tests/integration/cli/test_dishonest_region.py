@@ -6,7 +6,7 @@ from intertie.base.values import changed
 from intertie.model.failure import Attestation
 from intertie.model.federation_session import RunUpdate
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import CheckpointRef, StoredFile
+from intertie.model.task import CheckpointRef
 from tests.support.cli_harness import CliHarness
 from tests.support.dishonest_region import HOSTILE, failed_with
 from tests.support.fakes.region_client import LARGE_POOL
@@ -58,7 +58,7 @@ def test_hostile_reports_are_shown_safely(harness: CliHarness) -> None:
                 step=1, manifest="0" * 64, size=INT64, token=token, committed_ms=at_ms
             ),
         }
-        outputs = (StoredFile(path=HOSTILE, sha256=HOSTILE, size=1, mtime_ns=-INT64, mode=INT32),)
+        outputs = region.serve_outputs(task, {HOSTILE: b"x"})
         queued = RunUpdate(
             task=task, token=token, revision=1 << 40, state=RunState.QUEUED, **fields
         )

@@ -9,6 +9,7 @@ from intertie.errors import Exit
 from intertie.model.arrays import member_id
 from intertie.model.states import FailureClass, Outcome
 from tests.support.cli_harness import CliHarness
+from tests.support.stored_trees import output_tree
 
 OTHER = "projects/other/tasks/00-01890000-0000-7000-8000-000000000000"
 
@@ -127,7 +128,8 @@ def test_repeating_a_step_uses_new_code_and_earlier_results(harness: CliHarness)
     unused = harness.cli("submit", file, "--from", "report", "--set", "grid:array=3")
     assert "grid is not repeated" in unused.stderr
 
-    del harness.attached_region.logs[member_id(grid, 1), "m"]
+    tree, _ = output_tree({"m": b"weights"})
+    del harness.attached_region.logs[member_id(grid, 1), tree.sha256]
     expired = harness.cli("submit", file, "--from", "score")
     assert expired.exit_code == Exit.NOT_FOUND
     assert "have expired" in expired.stderr

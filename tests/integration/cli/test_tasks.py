@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.tree.sources import Bytes
 from tests.support.cli_harness import CliHarness
 
 
@@ -179,7 +180,7 @@ def test_output_with_wrong_digest_leaves_no_file(harness: CliHarness, tmp_path: 
     name = harness.submit("swapped", "--set", "outputs=[{path: b.txt}]")
     harness.end(name, outputs={"b.txt": b"hello"})
     harness.wait_until_final(name)
-    harness.write(name, "b.txt", b"olleh")
+    harness.write(name, Bytes(b"hello").sha256, b"olleh")
     result = harness.cli("task", "outputs", name, "--download", str(tmp_path))
     assert result.exit_code == 1
     assert "digest" in result.stderr

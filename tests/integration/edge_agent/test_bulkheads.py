@@ -19,7 +19,7 @@ from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.tree.paths import portable_name
 from tests.support.edge_agent_harness import Agent, Site
-from tests.support.stored_trees import put_tree
+from tests.support.stored_trees import put_tree, stored_outputs
 from tests.support.waiting import WAIT_TIMEOUT_S
 
 WRITE = "echo a > $INTERTIE_OUTPUT_DIR/a; echo b > $INTERTIE_CHECKPOINT_DIR/b; echo done; "
@@ -98,7 +98,8 @@ async def test_names_that_are_not_utf8_survive_every_transfer(
     site.region.send("n1", first)
     end = await site.region.ended(first)
     assert await site.output(first) == b"data work", end
-    assert {(f.path, f.symlink) for f in end.outputs} == {("link", name), (name, "")}
+    outputs = await stored_outputs(site.region.blobs, end.outputs)
+    assert {(f.path, f.symlink) for f in outputs} == {("link", name), (name, "")}
     saved = site.region.record(first).checkpoint
     assert saved is not None
     ref = CheckpointRef(

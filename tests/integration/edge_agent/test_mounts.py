@@ -28,6 +28,7 @@ from tests.support.old_hosts import LINUX_4_18
 from tests.support.processes import alive
 from tests.support.registry import Registry, busybox_layer, entry, layer, running_registry
 from tests.support.s3_server import SECRET, S3Server
+from tests.support.stored_trees import stored_outputs
 from tests.support.waiting import eventually
 
 pytestmark = [
@@ -147,7 +148,8 @@ async def test_changes_to_an_input_are_private(node: Node, registry: Registry) -
     in_image = {"image": f"{registry.address}/box:1", "user": "app"}
     assert await node.run(edit, in_image, data=data) == ["text", "more", "new"]
     node.resume(writer)
-    outputs = (await node.site.region.ended(writer)).outputs
+    end = await node.site.region.ended(writer)
+    outputs = await stored_outputs(node.site.region.blobs, end.outputs)
     assert [each.path for each in outputs] == ["data/set/a", "data/set/deep/c"]
     fill = "for n in 1 2 3; do head -c 6M /dev/zero > data/set/$n; done; sleep 99"
     assert Evidence.DISK in (await node.end(fill, data=data)).evidence

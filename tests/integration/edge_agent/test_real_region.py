@@ -29,6 +29,7 @@ from serverlib.config import load
 from serverlib.rpc.channels import monitored_channels
 from serverlib.telemetry.registry import Metrics
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.stored_trees import read_tree
 from tests.support.waiting import eventually
 
 SMALL = Resources(cpu=100, memory=64 << 20, disk=32 << 20)
@@ -117,7 +118,6 @@ class Pool:
             run=1,
             rank=0,
             stream="stdout",
-            path="",
             offset=offset,
             limit=65_536,
             wait_ms=0,
@@ -193,7 +193,7 @@ async def test_task_runs_with_complete_usage_records(pool: Pool, node: Agent) ->
     assert await pool.held_ms(task) == end["boot_ms"] >= 300
     (output,) = (await pool.run(task)).outputs
     assert pool.region is not None
-    assert output.path == "answer"
+    assert output.size == len("42\n")
 
 
 async def test_truncated_log_is_readable_during_and_after_run(site: Site, pool: Pool) -> None:
@@ -259,7 +259,7 @@ async def test_agent_with_lost_journal_reports_run_without_restarting_it(
     assert (end["outcome"], end["complete"]) == ("SUCCEEDED", True)
     run = await pool.run(task)
     assert run.token == token, "it was started once"
-    assert [output.path for output in run.outputs] == ["a"]
+    assert len(run.outputs) == 1
     assert await pool.held_ms(task) == end["boot_ms"] > 0
 
 
@@ -325,8 +325,8 @@ async def test_operator_submits_native_task_with_workdir(
     assert end["outcome"] == "SUCCEEDED", await pool.run(created["task"])
     (output,) = (await pool.run(created["task"])).outputs
     blobs = BlobStore(str(pool.site.root / "region" / "blobs")).of("eu")
-    read = blobs.read(output.sha256, 0, 10)
-    assert b"".join([part async for part in read]) == b"42"
+    (content,) = (await read_tree(blobs.get, output.sha256)).values()
+    assert content == b"42"
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from intertie.model.states import Outcome, RunState
 from intertie.rules.failure.signature import digest_of_tail
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import task_pids
+from tests.support.stored_trees import read_tree, stored_outputs
 from tests.support.waiting import eventually
 
 MIB = 1 << 20
@@ -199,8 +200,9 @@ async def test_outputs_are_uploaded_and_missing_one_is_reported(site: Site, agen
     command = site.command(code, shell=True, outputs=("a.txt", "d", "c.txt"))
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert [file.path for file in end.outputs] == ["a.txt", "d/b.txt"]
-    assert await site.region.blobs.get(end.outputs[1].sha256, 100) == b"two\n"
+    (tree,) = end.outputs
+    files = await read_tree(site.region.blobs.get, tree.sha256)
+    assert files == {"a.txt": b"one\n", "d/b.txt": b"two\n"}
     assert "c.txt" in end.evidence[Evidence.OUTPUT]
 
 
@@ -215,7 +217,25 @@ async def test_equal_content_is_uploaded_concurrently(
     for command in commands:
         end = await site.region.ended(command)
         assert dict(end.evidence) == {}
-        assert [file.sha256 for file in end.outputs] == [sha256(bytes(size)).hexdigest()]
+        (file,) = await stored_outputs(site.region.blobs, end.outputs)
+        assert file.sha256 == sha256(bytes(size)).hexdigest()
+
+
+async def test_many_large_outputs_share_their_chunks_with_the_snapshot(
+    site: Site, agent: Agent
+) -> None:
+    code = 'cd "$INTERTIE_OUTPUT_DIR"; seq 1300000 > 0; for n in $(seq 300); do ln 0 $n; done'
+    code += '; cp 0 "$INTERTIE_CHECKPOINT_DIR"'
+    command = site.command(code, shell=True, disk=128 * MIB, checkpoint_interval_ms=10**6)
+    site.region.send("n1", command)
+    (tree,) = (await site.region.ended(command)).outputs
+    files = await stored_outputs(site.region.blobs, [tree])
+    content = "".join(f"{n}\n" for n in range(1, 1_300_001)).encode()
+    assert [file.sha256 for file in files] == [sha256(content).hexdigest()] * 301
+    saved = site.region.record(command).checkpoint
+    assert saved is not None
+    own, shared = [await site.region.blobs.tree(each) for each in (tree.sha256, saved.manifest)]
+    assert own.keys() - shared.keys() == {tree.sha256}
 
 
 async def test_wrong_bytes_of_another_run_do_not_fail_an_upload(site: Site, agent: Agent) -> None:

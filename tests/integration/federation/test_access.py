@@ -27,7 +27,7 @@ from intertie.model.arrays import member_id
 from intertie.model.debug import DialBack
 from intertie.model.gateway import Gateway
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import CheckpointRef, StoredFile
+from intertie.model.task import CheckpointRef
 from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import spec_from_pb
@@ -149,8 +149,7 @@ class Scene:
 
     async def ended(self) -> str:
         name = await self.running()
-        self.eu.logs[name, "f"] = b"x"
-        outputs = (StoredFile(path="f", sha256=await self.blob(), size=1),)
+        outputs = self.eu.serve_outputs(name, {"f": b"x"})
         await self.eu.report(name, state=RunState.ENDED, outcome=Outcome.SUCCEEDED, outputs=outputs)
         await wait_for_state(self._tasks, name, "SUCCEEDED")
         return name

@@ -25,8 +25,6 @@ from intertie.formats.run_status import CONDITION_TEXTS, STEP_TEXTS
 from intertie.formats.scaling import SCALING_TEXTS
 from intertie.identity.spiffe import federation_dns_name
 from intertie.model.spec import OutputSpec, Residency, RunSpec
-from intertie.model.states import Outcome, RunState
-from intertie.model.task import StoredFile
 from intertie.sdk.connection import Endpoint
 from intertie.sdk.membership.admin import AdminClient
 from serverlib.console.rendering import DIRECTORY, LANGUAGES
@@ -148,9 +146,7 @@ async def test_what_a_task_controls_is_never_html(
     assert (part["start"], part["end"]) == (len(log) - LOG_WINDOW_BYTES, len(log) - 2)
 
     data, path = HTML.encode(), "<img src=x>.html"
-    eu.logs[name, path] = data
-    file = StoredFile(path=path, sha256=hashlib.sha256(data).hexdigest(), size=len(data))
-    await eu.report(name, state=RunState.ENDED, outcome=Outcome.SUCCEEDED, outputs=(file,))
+    await eu.end(name, outputs={path: data})
     await wait_for_state(tasks, name, "SUCCEEDED")
     for url in (f"/{name}", f"/{name}/outputs", f"/tasks?name={HTML}", f"/tasks?array={HTML}"):
         page = await web.get(url)
@@ -161,7 +157,7 @@ async def test_what_a_task_controls_is_never_html(
     download = await web.get(f"/{name}/outputs/download?path={path}")
     assert download.content == data
     assert download.headers["content-disposition"].startswith("attachment;")
-    eu.logs[name, path] = data.upper()
+    eu.logs[name, hashlib.sha256(data).hexdigest()] = data.upper()
     assert "differs" in (await web.get(f"/{name}/outputs/download?path={path}")).text
 
 

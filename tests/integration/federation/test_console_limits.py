@@ -8,12 +8,7 @@ import pytest
 
 from federation.app import Application
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.model.manifest import Manifest, encode_manifest
-from intertie.model.outputs import BUNDLE_PREFIX
-from intertie.model.spec import FileRef, RunSpec
-from intertie.model.states import Outcome, RunState
-from intertie.model.task import StoredFile
-from intertie.tree.bundle import bundle_path
+from intertie.model.spec import RunSpec
 from tests.integration.federation.test_console import new_link
 from tests.integration.federation.test_console_tasks import send
 from tests.support.fakes.region_client import FakeRegion
@@ -107,21 +102,14 @@ async def test_a_project_has_one_form_in_memory_at_a_time(
 async def test_a_huge_listing_of_outputs_is_left_to_the_command_line(
     tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
 ) -> None:
-    def bundle(count: int) -> bytes:
-        files = tuple(FileRef(path=f"f{n:05}", sha256=DIGEST, size=1) for n in range(count))
-        return encode_manifest(Manifest(files=files)) + b"\n"
-
     cases = [
-        ("a/" * 5_000 + "a", b"", "too many output files"),
-        (BUNDLE_PREFIX + DIGEST, b" " * (3 << 20), "too many output files"),
-        (bundle_path(DIGEST, bundle(5_000)), bundle(5_000), "too many output files"),
-        (bundle_path(DIGEST, bundle(500)), bundle(500), "200 of 500 files"),
+        ([f"{n}/" + "a/" * 400 + "a" for n in range(10)], "too many output files"),
+        ([f"f{n}" for n in range(5_000)], "too many output files"),
+        ([f"f{n}" for n in range(500)], "200 of 500 files"),
     ]
-    for n, (path, data, expected) in enumerate(cases):
+    for n, (paths, expected) in enumerate(cases):
         name = (await tasks.CreateTask(make_create(n))).name
         await wait_for_state(tasks, name, "RUNNING")
-        eu.logs[name, path] = data
-        file = StoredFile(path=path, sha256=DIGEST, size=len(data))
-        await eu.report(name, state=RunState.ENDED, outcome=Outcome.SUCCEEDED, outputs=(file,))
+        await eu.end(name, outputs=dict.fromkeys(paths, b"x"))
         await wait_for_state(tasks, name, "SUCCEEDED")
         assert expected in (await web.get(f"/{name}/outputs")).text

@@ -48,10 +48,11 @@ from intertie.model.pool import NodeClass, Summary
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
 from intertie.model.spec import Accelerators, DataItem, FileRef, Placement, Resources, Tolerance
 from intertie.model.states import Outcome, RunState, TaskState
-from intertie.model.task import CheckpointOrigin, StoredFile, Task
+from intertie.model.task import CheckpointOrigin, OutputTree, Task
 from intertie.model.token import Epoch, Token
 from intertie.rules.residency import constraints_of
 from intertie.sdk.calls import checkpoints
+from intertie.sdk.calls.outputs import list_outputs
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import Context
 from intertie.transport.channel import ChannelOptions
@@ -97,7 +98,7 @@ class Scene:
         await eventually(check, what=f"{name} in {state}")
         return await self.client.get_task(name)
 
-    async def succeeded(self, *outputs: StoredFile) -> str:
+    async def succeeded(self, *outputs: OutputTree) -> str:
         name = await self.submit()
         await self.liar.finish(name, outputs=outputs)
         await self.reached(name, TaskState.SUCCEEDED)
@@ -158,12 +159,13 @@ def files_in(directory: Path) -> list[Path]:
 async def test_forged_outputs_are_not_written(scene: Scene, tmp_path: Path) -> None:
     liar, target = scene.liar, tmp_path / "download" / "inner"
     half = FileRef(path="a", sha256=digest(bytes(MIB // 2)), size=MIB // 2)
-    copies = [changed(half, path=f"copy{n}", hardlink="missing") for n in range(3)]
-    liar.endless.add("endless")
+    copies = [changed(half, path=f"copy{n}", hardlink=f"missing{n}") for n in range(3)]
+    liar.endless.add(digest(b"e"))
     lies = [
         (Reason.DIGEST_MISMATCH, [liar.output("wrong", b"ab", sha256=digest(b"cd"))]),
-        (Reason.DIGEST_MISMATCH, [liar.output("short", b"ab", size=3)]),
-        (Reason.DIGEST_MISMATCH, [liar.output("endless", b"x", size=MIB)]),
+        (Reason.DIGEST_MISMATCH, [liar.bundle([half], b"x" * half.size)]),
+        (Reason.INVALID_FIELD, [liar.output("short", b"ab", size=3)]),
+        (Reason.DIGEST_MISMATCH, [liar.output("endless", b"e", size=MIB)]),
         (Reason.TOO_LARGE, [liar.output("large", bytes(MIB + 1))]),
         (Reason.TOO_LARGE, [liar.bundle([changed(half, path=p) for p in "abc"], bytes(half.size))]),
         (Reason.TOO_LARGE, [liar.bundle(copies, bytes(half.size))]),
@@ -193,9 +195,6 @@ async def test_forged_checkpoints_are_not_written(
     monkeypatch.setattr(checkpoints, "MAX_SNAPSHOT_FILES", 10)
     monkeypatch.setattr(checkpoints, "MAX_BYTES", MIB)
     liar.served |= {digest(b"ab"): b"cd", digest(bytes(MIB + 1)): bytes(MIB + 1)}
-    bundles = [
-        liar.bundle([FileRef(path=f"{n}{m}", directory=True) for m in "abc"]) for n in "wxyz"
-    ]
 
     async def download(*entries: FileRef, endless: bool = False) -> None:
         name = await scene.submit()
@@ -207,7 +206,7 @@ async def test_forged_checkpoints_are_not_written(
 
     small = FileRef(path="a", sha256=digest(b"ab"), size=2)
     large = FileRef(path="a", sha256=digest(bytes(MIB + 1)), size=MIB + 1)
-    many = [FileRef(path=b.path, sha256=b.sha256, size=b.size) for b in bundles]
+    many = [FileRef(path=str(n), directory=True) for n in range(11)]
     assert await reason_for(download(small)) is Reason.DIGEST_MISMATCH
     assert await reason_for(download(changed(small, path="../a"))) is Reason.INVALID_FIELD
     assert await reason_for(download(large)) is Reason.TOO_LARGE
@@ -216,31 +215,25 @@ async def test_forged_checkpoints_are_not_written(
     assert not files_in(target.parent)
 
 
-async def test_a_bundle_with_a_changed_file_and_header_is_refused(
-    scene: Scene, tmp_path: Path
-) -> None:
-    liar = scene.liar
-    honest = liar.bundle([FileRef(path="a", sha256=digest(b"good"), size=4)], b"good")
-    forged = liar.bundle([FileRef(path="a", sha256=digest(b"evil"), size=4)], b"evil")
-    name = await scene.submit()
-    entry = FileRef(path=honest.path, sha256=honest.sha256, size=honest.size)
-    await liar.finish(name, checkpoint=await liar.snapshot(name, [entry]), outputs=(honest,))
-    await scene.reached(name, TaskState.SUCCEEDED)
-    assert [file.path for file in (await scene.client.get_checkpoint(name)).files] == ["a"]
+async def test_a_changed_or_endless_listing_is_refused(scene: Scene) -> None:
+    liar, client = scene.liar, scene.client
+    tree = liar.bundle([FileRef(path="good", directory=True)])
+    task = await client.get_task(await scene.succeeded(tree))
+    listing = partial(list_outputs, client.connection, task, max_bytes=MIB)
+    assert [file.path for file in await listing()] == ["good"]
 
-    liar.served[honest.path] = liar.served[honest.sha256] = liar.served[forged.path]
-    assert await reason_for(scene.client.get_checkpoint(name)) is Reason.DIGEST_MISMATCH
-    download = scene.client.download_outputs(name, tmp_path / "download")
-    assert await reason_for(download) is Reason.DIGEST_MISMATCH
+    liar.served = {name: data.replace(b"good", b"evil") for name, data in liar.served.items()}
+    assert await reason_for(listing()) is Reason.DIGEST_MISMATCH
+    liar.endless.add(tree.sha256)
+    assert await reason_for(listing()) is Reason.TOO_LARGE
 
 
 async def test_a_list_of_outputs_that_no_agent_would_send_fails_the_run(scene: Scene) -> None:
-    liar, file = scene.liar, StoredFile(path="a", sha256="0" * 64, size=1)
+    liar, file = scene.liar, OutputTree(sha256="0" * 64, size=1)
     lies = [
-        [changed(file, path=str(n)) for n in range(5_000)],
-        [changed(file, symlink="x" * MIB)],
+        [changed(file, rank=n) for n in range(5_000)],
+        [changed(file, sha256="x" * MIB)],
         [file, changed(file, sha256="1" * 64)],
-        [liar.bundle([], b"1"), liar.bundle([], b"2")],
         [changed(file, size=-1)],
         [changed(file, size=2**63 - 1)],
         [changed(file, rank=2**31 - 1)],
@@ -265,9 +258,7 @@ async def test_no_report_makes_a_task_too_large_to_show_or_list(scene: Scene) ->
             *failed_with("\U0001f4a5" * 1_000, 31)["failures"],
             *fields["failures"],
         )
-        outputs = [
-            StoredFile(path=f"{n}-{i}", sha256="", size=0, symlink="x" * 4_000) for i in range(32)
-        ]
+        outputs = [changed(liar.output(f"{n}-{i}", b"x"), rank=i) for i in range(32)]
         outcome = Outcome.SUCCEEDED if n == runs else Outcome.EVICTED
         await liar.claim(name, n, state=RunState.RUNNING)
         await liar.finish(name, outcome, n, outputs=tuple(outputs), **fields)
@@ -412,10 +403,10 @@ async def test_long_lists_are_refused_before_they_are_converted(scene: Scene) ->
         return envelope
 
     for envelope in (
-        filled(lambda m: m.run_update.outputs, 20_000),
+        filled(lambda m: m.run_update.outputs, 40_000),
         filled(lambda m: m.run_update.failures, 20_000),
         filled(lambda m: m.summary.classes.add().locations, 70_000),
-        filled(lambda m: m.resync_page.runs.add().update.logs, 20_000),
+        filled(lambda m: m.resync_page.runs.add().update.logs, 40_000),
         filled(lambda m: m.run_inventory.entries, 40_000),
     ):
         await scene.liar.send_raw(envelope)
@@ -560,7 +551,7 @@ class Downstream:
         self.run = cast(RegionRun, run)
         return task
 
-    async def list_inputs(self, *outputs: StoredFile) -> Any:
+    async def list_inputs(self, *outputs: OutputTree) -> Any:
         """Let the dishonest region end a task, and start the call of the next task's node."""
         uri = f"task:{(await self.scene.succeeded(*outputs)).rpartition('/')[2]}"
         task = await self.assign(data=(DataItem(name="x", uri=uri),))
@@ -576,17 +567,16 @@ async def test_a_digest_does_not_give_a_downstream_task_the_file_of_another_proj
     stolen = await us.blobs.put(PAYROLL)
     large = bytes(MIB + 1)
     lies = [
-        (Reason.DIGEST_MISMATCH, liar.output("guess", bytes(len(PAYROLL)), sha256=stolen)),
-        (Reason.DIGEST_MISMATCH, liar.output("empty", b"", sha256=stolen)),
-        (Reason.OFFSET_MISMATCH, liar.output("silent", b"", sha256=stolen, size=len(PAYROLL))),
-        (Reason.TOO_LARGE, liar.output("large", large)),
+        (Reason.DIGEST_MISMATCH, bytes(len(PAYROLL)), stolen, len(PAYROLL)),
+        (Reason.OFFSET_MISMATCH, b"", stolen, len(PAYROLL)),
+        (Reason.TOO_LARGE, large, digest(large), len(large)),
     ]
-    for expected, output in lies:
-        liar.served[output.sha256] = liar.served[output.path]
-        assert (await refusal_of(await us.list_inputs(output))).reason is expected, output.path
+    for expected, data, sha256, size in lies:
+        output = liar.output("a", data, sha256=sha256, size=size)
+        assert (await refusal_of(await us.list_inputs(output))).reason is expected
     assert not (await us.blobs.stat([digest(large)]))[0].exists
 
-    outputs = (liar.output("copy", PAYROLL), liar.output("nothing", b""))
+    outputs = (liar.output("copy", PAYROLL), changed(liar.output("nothing", b""), rank=1))
     listed = [file.sha256 async for page in await us.list_inputs(*outputs) for file in page.files]
     assert listed == [stolen, digest(b"")]
 

@@ -18,6 +18,7 @@ from intertie.transport.rpc_errors import error_from_rpc
 from regional.adapters.run_reader import RunReader
 from tests.support.fakes.agent import FakeAgent
 from tests.support.regional_harness import RegionHarness
+from tests.support.stored_trees import output_tree
 from tests.support.waiting import eventually
 
 
@@ -28,7 +29,6 @@ def _read_request(task: str, **changes: Any) -> ReadBytes:
         "run": 1,
         "rank": 0,
         "stream": "stdout",
-        "path": "",
         "offset": 0,
         "limit": 65_536,
         "wait_ms": 0,
@@ -64,6 +64,9 @@ async def test_finished_logs_and_outputs_are_read_from_the_region(
         await harness.blobs(task).put(b"tail of the log"),
         await harness.blobs(task).put(b"result"),
     )
+    tree, blobs = output_tree({"out/model.bin": b"result"})
+    for data in blobs.values():
+        await harness.blobs(task).put(data)
     head = await harness.blobs(task).put(b"begin")
     agent.end(
         task,
@@ -71,7 +74,7 @@ async def test_finished_logs_and_outputs_are_read_from_the_region(
             StoredFile(path="stdout", sha256=log, size=15, start=100),
             StoredFile(path="stdout", sha256=head, size=5),
         ),
-        outputs=(StoredFile(path="out/model.bin", sha256=output, size=6),),
+        outputs=(tree,),
     )
     await eventually(
         lambda: harness.federation.updates[task].outcome is Outcome.SUCCEEDED, what="end"
@@ -88,7 +91,7 @@ async def test_finished_logs_and_outputs_are_read_from_the_region(
     assert (chunk.data, chunk.final) == (b"", True)
     chunk = await harness.federation.read("eu", _read_request(task, stream="stderr"))
     assert (chunk.data, chunk.final) == (b"", True)
-    chunk = await harness.federation.read("eu", _read_request(task, path="out/model.bin"))
+    chunk = await harness.federation.read("eu", _read_request(task, result_blob=output))
     assert (chunk.data, chunk.final) == (b"result", True)
 
 
@@ -96,7 +99,7 @@ async def test_failed_read_returns_its_reason(harness: RegionHarness, spec: Task
     agent, task = await _running(harness, spec)
     read = harness.federation.read
     assert (await read("eu", _read_request(task, run=9))).error == Reason.NOT_FOUND
-    assert (await read("eu", _read_request(task, path="x"))).error == Reason.WRONG_STATE
+    assert (await read("eu", _read_request(task, result_blob="0" * 64))).error == Reason.NOT_FOUND
     assert (await read("eu", _read_request(task, stream="x"))).error == Reason.INVALID_FIELD
     assert (await read("eu", _read_request(task, limit=0))).error == Reason.INVALID_FIELD
     assert (await read("eu", _read_request("nonsense"))).error == Reason.INVALID_FIELD

@@ -66,7 +66,6 @@ class Job:
             run=1,
             rank=0,
             stream="",
-            path="",
             offset=0,
             limit=limit,
             wait_ms=0,

@@ -50,7 +50,7 @@ from intertie.model.agent_session import (
 from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import MessageSent
 from tests.simulator.engine.host import Host
@@ -322,7 +322,7 @@ class AgentService:
         process = self.supervisor.kernel.processes.get(collect.key)
         diagnosis = process.behaviour.diagnosis if process and not process.signal else None
         paths = process.command.outputs if process else ()
-        outputs = tuple(StoredFile(path=path, sha256="a" * 64, size=1) for path in paths)
+        outputs = (OutputTree(sha256="a" * 64, size=len(paths)),) if paths else ()
         self.host.push(
             Collected(key=collect.key, outputs=outputs, saved=saved, diagnosis=diagnosis)
         )

@@ -36,7 +36,7 @@ from intertie.model.agent_session import (
 from intertie.model.evidence import Evidence
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from intertie.model.token import Token
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
@@ -160,7 +160,7 @@ class FakeAgent(Peer[FromRegionToAgent]):
         signal: int = 0,
         evidence: dict[Evidence, str] | None = None,
         ran_ms: int = 1_000,
-        outputs: tuple[StoredFile, ...] = (),
+        outputs: tuple[OutputTree, ...] = (),
         logs: tuple[StoredFile, ...] = (),
     ) -> None:
         """Report a run's final sample and its end."""

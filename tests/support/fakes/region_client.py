@@ -48,7 +48,7 @@ from intertie.model.names import TaskName
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.task import CheckpointRef, StoredFile
+from intertie.model.task import CheckpointRef, OutputTree
 from intertie.model.token import Token
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import preserve_status
@@ -56,6 +56,7 @@ from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from intertie.wire.canonical import decode_spec
 from serverlib.wire.federation_session import federation_message_from_pb, region_message_to_pb
 from tests.support.fakes.peer import Peer, byte_range, cancel
+from tests.support.stored_trees import output_tree
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 HEARTBEAT_S = 0.1
@@ -84,7 +85,7 @@ class FakeRun:
     state: RunState = RunState.QUEUED
     outcome: Outcome | None = None
     checkpoint: CheckpointRef | None = None
-    outputs: tuple[StoredFile, ...] = ()
+    outputs: tuple[OutputTree, ...] = ()
 
 
 @dataclass(slots=True)
@@ -225,13 +226,16 @@ class FakeRegion(Peer[FromFederation]):
         failure: FailureClass | None = None,
     ) -> None:
         """End a run. The federation closes it later."""
-        files = []
-        for path, data in (outputs or {}).items():
-            self.logs[task, path] = data
-            files.append(StoredFile(path=path, sha256="0" * 64, size=len(data)))
-        run = replace(self.runs[task], state=RunState.ENDED, outcome=outcome, outputs=tuple(files))
+        trees = self.serve_outputs(task, outputs or {})
+        run = replace(self.runs[task], state=RunState.ENDED, outcome=outcome, outputs=trees)
         self.runs[task] = run
         await self._send_update(run, failure)
+
+    def serve_outputs(self, task: str, files: Mapping[str, bytes]) -> tuple[OutputTree, ...]:
+        """Answer reads for the blobs of these files, and return the `outputs` to report."""
+        tree, blobs = output_tree(files)
+        self.logs.update({(task, sha256): data for sha256, data in blobs.items()})
+        return (tree,) if files else ()
 
     # --- Internals -------------------------------------------------------------------------------
 
@@ -402,7 +406,7 @@ class FakeRegion(Peer[FromFederation]):
         )
 
     def _chunk(self, request: ReadBytes) -> ByteChunk:
-        data = self.logs.get((request.task, request.path or request.stream))
+        data = self.logs.get((request.task, request.result_blob or request.stream))
         if data is None:
             return _no_bytes(request)
         start, chunk = byte_range(data, request.offset, request.limit)
@@ -425,5 +429,5 @@ def _no_bytes(request: ReadBytes) -> ByteChunk:
         next_offset=0,
         final=True,
         error="NOT_FOUND",
-        error_message=f"{request.task} has no {request.path or request.stream}",
+        error_message=f"{request.task} has no {request.result_blob or request.stream}",
     )

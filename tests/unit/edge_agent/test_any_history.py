@@ -32,12 +32,12 @@ from intertie.model.agent_session import AckRun, AckUsage, AgentRunUpdate, Start
 from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree
 from tests.support.edge_agent import CoreHarness
 from tests.support.properties import examples
 
 T = TypeVar("T")
-FILE = StoredFile(path="a", sha256="ab" * 32, size=3)
+FILE = OutputTree(sha256="ab" * 32, size=3)
 KINDS = (
     *("start", "start", "start", "stop", "staged", "launched", "exit", "collected", "restart"),
     *("supervisor_dies", "supervisor_back", "away", "back", "time", "ack", "ack"),

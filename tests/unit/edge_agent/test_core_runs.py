@@ -35,11 +35,11 @@ from intertie.model.agent_session import (
 from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
 from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import CoreHarness, key_of
 
-FILE = StoredFile(path="a", sha256="ab" * 32, size=3)
+FILE = OutputTree(sha256="ab" * 32, size=3)
 
 
 def test_phase_transitions_map_to_valid_run_state_transitions() -> None:

@@ -18,7 +18,7 @@ from tests.support.edge_agent import TASK
 MIB = 1 << 20
 DATA = random.Random(1).randbytes(16 * MIB + 5)
 READ = ReadBytes(
-    id=0, task=TASK, run=1, rank=0, stream="", path="model", offset=0, limit=CHUNK, wait_ms=0
+    id=0, task=TASK, run=1, rank=0, stream="", result_blob="a", offset=0, limit=CHUNK, wait_ms=0
 )
 
 

@@ -397,9 +397,7 @@ async def _create_pipeline(
 async def _create_many(
     client: Client, submission: Submission, on_progress: OnProgress | None
 ) -> None:
-    (spec,) = await client.save_workspace_inputs(
-        submission.specs, base=submission.base, request_id=str(submission.request_id)
-    )
+    (spec,) = await client.save_workspace_inputs(submission.specs, base=submission.base)
     packed = pack(await client.measure_latency(spec), submission.base)
     await client.upload(packed, on_progress)
     # The first task is created alone, because a batch does not support fail_if_unmatched.

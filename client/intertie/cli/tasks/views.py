@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
+from intertie.base.values import changed
 from intertie.cli.printing import Column, View
 from intertie.formats.run_status import format_condition, format_status
 from intertie.formats.text import (
@@ -289,7 +290,7 @@ OUTPUTS: View[TaskOutput] = View(
         Column("SHA256", lambda output: output.sha256, wide=True),
     ),
     lambda output: output.path,
-    json_of,
+    lambda output: json_of(changed(output, extents=())),
 )
 
 

@@ -1,60 +1,50 @@
 """Give tasks the current files of a workspace (docs/tasks/workspaces.md).
 
-For `task:WORKSPACE/PATH`, a small task resumes from the home and copies the path to its outputs.
-The input then names that task. So the server applies its rules for homes and for outputs, the
-reader's region never gets the rest of the home, and no file passes through the client.
+The client reads `task:WORKSPACE/PATH` from the home with its user's rights, and uploads it like a
+local path. So the input is a new tree, and its readers get no access to the home or its bundles.
 """
 
 import logging
-from collections.abc import Iterable, Sequence
-from pathlib import PurePosixPath
+import posixpath
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from itertools import accumulate
 
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.errors import Reason, error, invalid
 from intertie.formats.run_status import format_condition
 from intertie.model.dependencies import split_task_uri
-from intertie.model.inputs import items_of
-from intertie.model.requires import SANDBOX
-from intertie.model.spec import CheckpointSpec, FileRef, Resources, RunSpec, TaskSpec
+from intertie.model.inputs import BLOB, TREE_FILE, items_of
+from intertie.model.manifest import MAX_FILES, tree_size
+from intertie.model.spec import DataItem, FileRef, TaskSpec
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
-from intertie.model.variables import escape_variables
-from intertie.model.workspaces import HOME_COPY_VARIABLE, Workspace, WorkspaceState
-from intertie.sdk.calls.checkpoints import read_checkpoint
+from intertie.model.units import format_size
+from intertie.model.workspaces import Workspace, WorkspaceState
+from intertie.sdk.calls.checkpoints import open_trees
+from intertie.sdk.calls.packing import Packed
 from intertie.sdk.connection import Connection
+from intertie.tree.packer import repack
 from intertie.tree.reader import broken_links
 
 _CREDENTIALS = (".env", ".env.local", ".netrc", ".ssh", ".aws", ".git-credentials", ".git/config")
 """Colleagues can read the copy, so it has these only if the input names one of them."""
-_IS_CREDENTIAL = " -o ".join(f"-path '*/{name}'" for name in _CREDENTIALS)
-# The task has its own copy of the home. It deletes first, because a failed run has outputs too.
-_COPY = f"""\
-for path; do
-  find -H "$INTERTIE_CHECKPOINT_DIR/$path" -mindepth 1 '(' {_IS_CREDENTIAL} ')' -prune \\
-    -exec echo not copied: {{}} ';' -exec rm -rf {{}} +
-  mkdir -p "$(dirname "$INTERTIE_OUTPUT_DIR/$path")"
-  cp -RHp "$INTERTIE_CHECKPOINT_DIR/$path" "$INTERTIE_OUTPUT_DIR/$path"
-done
-"""
-_MAX_SPARE_BYTES = 2 << 30
-"""Small files need more disk space than their size."""
+_HOME = "/intertie/checkpoint"
+"""The path of the home inside a workspace, which absolute links use."""
+_MAX_LINKS = 40
+
 _log = logging.getLogger("intertie.files")
 
 
-def paths_in(workspace: Workspace, specs: Iterable[TaskSpec]) -> dict[str, str]:
-    """Return the paths that linked specs read from a home, each with the field that names it."""
-    fields = {}
+def check_paths(workspace: Workspace, specs: Iterable[TaskSpec]) -> None:
+    """Raise INVALID_FIELD unless each input of linked specs from a home names one fixed path."""
     for field, item in (pair for spec in specs for pair in items_of(spec)):
         upstream, path = split_task_uri(item.uri)
-        if upstream != workspace.task.id:
-            continue
-        if "${" in path:  # The members of an array choose from the directory above.
-            path = path.partition("${")[0].rpartition("/")[0]
-        if not path:
+        if upstream == workspace.task.id and not path:
             problem = "must name a directory or file, because the rest of the home is private"
             raise invalid(f"{field}.uri", problem, remedy=f"Write task:{workspace.name}/PATH.")
-        fields[path] = f"{field}.uri"
-    return fields
+        if upstream == workspace.task.id and "${" in path:
+            remedy = "Name the directory above, and use the variable in the command."
+            raise invalid(f"{field}.uri", "a path in a home cannot have a variable", remedy=remedy)
 
 
 def check_saved(workspace: Workspace) -> None:
@@ -74,66 +64,80 @@ def check_saved(workspace: Workspace) -> None:
         )
 
 
-async def check_paths(connection: Connection, home: Task, fields: dict[str, str]) -> None:
-    """Raise NOT_FOUND for a path of `paths_in` that the home lacks, and log what is not copied."""
-    try:
-        files = (await read_checkpoint(connection, home, rank=0, previous=False)).files
-    except IntertieError as exc:
-        if exc.reason is Reason.RESIDENCY_VIOLATION:
-            return  # This client may not see the names. The copy reports a missing one.
-        raise
-    for path, field in fields.items():
-        is_behind_link = any(file.symlink and path.startswith(f"{file.path}/") for file in files)
-        if not is_behind_link and not any(f"{file.path}/".startswith(f"{path}/") for file in files):
-            message = f"{field}: the home of {home.display_name} has no {path!r}."
-            raise error(Reason.NOT_FOUND, message, remedy="Give a path relative to the home.")
-        _log_omissions(field, [file for file in files if file.path.startswith(f"{path}/")], path)
+async def share_inputs(
+    connection: Connection,
+    home: Task,
+    specs: Sequence[TaskSpec],
+    upload: Callable[[Packed], Awaitable[object]],
+) -> list[TaskSpec]:
+    """Replace the inputs of linked specs from a saved home with uploads.
+
+    Raises:
+        IntertieError: NOT_FOUND for a path that the home lacks; RESIDENCY_VIOLATION if this client
+            may not read the home; an error of `upload`.
+    """
+    assert home.checkpoint is not None, "the home has been saved"
+    contents, (entries,) = await open_trees(connection, home, [home.checkpoint.manifest])
+
+    async def share(spec: TaskSpec, field: str, item: DataItem) -> DataItem:
+        upstream, path = split_task_uri(item.uri)
+        if upstream != home.id:
+            return item
+        name, selected = select_shared(entries, path, f"{field}.uri")
+        size = tree_size(selected)
+        notice = "copying %s (%s) from the home of %s; your project can read the copy"
+        _log.warning(notice, path, format_size(size), home.display_name)
+        blobs = await repack(selected, contents)
+        sources = {FileRef(path=path, sha256=blob.sha256, size=blob.size): blob for blob in blobs}
+        await upload(Packed(spec, sources))  # The reader's residency selects the store.
+        return changed(item, uri=f"{BLOB}{blobs[-1].sha256}/{name}", size=max(size, 1))
+
+    shared = []
+    for spec in specs:
+        items = tuple([await share(spec, field, item) for field, item in items_of(spec)])
+        count = len(spec.data)
+        shared.append(changed(spec, data=items[:count], model_weights=items[count:]))
+    return shared
 
 
-def _log_omissions(field: str, files: Sequence[FileRef], directory: str) -> None:
-    credentials = [
-        repr(file.path)
-        for file in files
-        if any(f"/{name}/" in f"{file.path.removeprefix(directory)}/" for name in _CREDENTIALS)
-    ]
+def select_shared(home: Sequence[FileRef], path: str, field: str) -> tuple[str, list[FileRef]]:
+    """Return `TREE_FILE` and a file of a home, or "" and a directory without its credentials.
+
+    Links in `path` are followed, but those below it are not. Raises NOT_FOUND or TOO_LARGE.
+    """
+    root = _resolve({entry.path: entry.symlink for entry in home if entry.symlink}, path)
+    found = [entry for entry in home if f"{entry.path}/".startswith(f"{root}/")]
+    if not found:
+        message = f"{field}: the home has no {path!r}."
+        raise error(Reason.NOT_FOUND, message, remedy="Give a path that leads into the home.")
+    if len(found) > MAX_FILES:
+        message = f"{field}: {path!r} has more than {MAX_FILES} files and directories."
+        raise error(Reason.TOO_LARGE, message, remedy="Name a smaller directory, or an archive.")
+    if found[0].path == root and found[0].is_file:
+        return TREE_FILE, [changed(found[0], path=TREE_FILE, hardlink="")]
+    selected, credentials = [], []
+    inodes: dict[str, str] = {}  # The old name in a hard link can be a private path.
+    for entry in (entry for entry in found if entry.path != root):
+        below = entry.path.removeprefix(f"{root}/")
+        if any(f"/{name}/" in f"/{below}/" for name in _CREDENTIALS):
+            credentials.append(repr(entry.path))
+        else:
+            first = inodes.setdefault(entry.hardlink or entry.path, below)
+            selected.append(changed(entry, path=below, hardlink="" if first == below else first))
     if credentials:
         notice = "%s: not copied, because they may contain credentials (use run.secrets): %s"
         _log.warning(notice, field, abbreviated(credentials))
-    if links := [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(files)]:
+    if links := [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(selected)]:
         _log.warning("%s: links copied without their targets: %s", field, abbreviated(links))
+    return "", selected
 
 
-def copy_spec(workspace: Workspace, paths: Sequence[str], reader: TaskSpec) -> TaskSpec:
-    """Return the task whose outputs are these paths of a saved home."""
-    home = workspace.task.checkpoint
-    origin = workspace.task.checkpoint_origin
-    assert home is not None, "the home has been saved"
-    spec = workspace.spec
-    outermost = [p for p in paths if set(paths).isdisjoint(map(str, PurePosixPath(p).parents))]
-    spare_bytes = min(spec.resources.filled().disk, _MAX_SPARE_BYTES)
-    placement = spec.placement
-    if origin and not placement.only and origin.region not in placement.never:
-        placement = changed(placement, prefer=(origin.region,))
-    # The home may hold copies of the workspace's inputs, so their data classes count too.
-    # A task without inputs has only one class. The server refuses the copy if there are more.
-    classes = {item.data_class for _, item in items_of(spec)} | {spec.residency.data_class}
-    return TaskSpec(
-        name=copy_name(workspace),
-        run=RunSpec(
-            command=("sh", "-ec", _COPY, "sh", *map(escape_variables, outermost)),
-            env={HOME_COPY_VARIABLE: "1"},
-        ),
-        resources=Resources(cpu=250, memory=128 << 20, disk=2 * home.size + spare_bytes),
-        requires=(SANDBOX,),
-        resume_from=str(workspace.task.name),
-        checkpoint=CheckpointSpec(ignore=("*",), copies=1),
-        residency=changed(spec.residency, data_class=max(classes)),
-        placement=placement,
-        accept_writers=reader.accept_writers,
-        priority=reader.priority,
-    )
-
-
-def copy_name(workspace: Workspace) -> str:
-    """Return the name of the tasks that copy from a home. No workspace can have this name."""
-    return f"{workspace.name}.files"
+def _resolve(links: Mapping[str, str], path: str) -> str:
+    """Return a path without links, or "" for a loop."""
+    for _ in range(_MAX_LINKS):
+        prefixes = accumulate(path.split("/"), "{}/{}".format)
+        if (link := next((each for each in prefixes if each in links), None)) is None:
+            return path
+        target = posixpath.join(_HOME, posixpath.dirname(link), links[link])
+        path = posixpath.relpath(target + path.removeprefix(link), _HOME)
+    return ""

@@ -1,10 +1,11 @@
 """List and download the outputs of a task. Everything that a region reports is untrusted."""
 
+import asyncio
 import hashlib
 import logging
-import math
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager
+from functools import partial
 from pathlib import Path
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -13,23 +14,31 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.lost_outputs import lost_outputs_error
 from intertie.model.outputs import (
-    BUNDLE_PREFIX,
     OutputPatterns,
     TaskOutput,
     continued_runs,
     merge_outputs,
+    runs_with_outputs,
 )
-from intertie.model.spec import FileRef
-from intertie.model.task import Task
+from intertie.model.task import OutputTree, Run, Task
 from intertie.model.texts import abbreviated
-from intertie.sdk.calls.download import download_files, max_run_bytes
+from intertie.sdk.calls.download import download_entries, max_run_bytes
 from intertie.sdk.calls.payloads import read_report, read_result, read_spec
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.connection import Connection
+from intertie.tree.contents import TreeContents, read_verified
 from intertie.tree.download import check_download_size
-from intertie.tree.outputs import ListingBudget, expand_bundle, stored_output
+from intertie.tree.outputs import (
+    ListingBudget,
+    list_tree,
+    stream_output,
+)
 from intertie.tree.paths import local_name
-from intertie.wire.tasks import TASK_OUTPUT
+from intertie.wire.tasks import run_from_pb
+
+MAX_LISTING_BYTES = 2 << 30
+"""About three million files."""
+_CONTINUED_TIMEOUT_S = 3.0
 
 _log = logging.getLogger("intertie.files")
 
@@ -40,7 +49,7 @@ async def list_outputs(
     *,
     run: int = 0,
     only_declared: bool = True,
-    max_bytes: float = math.inf,
+    max_bytes: int = MAX_LISTING_BYTES,
 ) -> list[TaskOutput]:
     """Return the outputs of all runs and ranks as one tree, sorted by path.
 
@@ -52,22 +61,12 @@ async def list_outputs(
         IntertieError: TOO_LARGE if the listing needs more than about `max_bytes` of memory.
     """
     outputs, budget = list[TaskOutput](), ListingBudget(max_bytes)
-    stored = await _stored_outputs(connection, task, budget)
-    shrunk = []
-    for output in stored:
-        is_bundle = output.path.startswith(BUNDLE_PREFIX)
-        if run and output.run != run:
-            continue
-        if not run and is_bundle and output.is_continued:
-            # Its region may be gone, so only its size can show that a later run lacks files.
-            if output.size > sum(later.size for later in stored if later.run > output.run):
-                shrunk.append(changed(output, path="*"))
-            continue
-        if is_bundle:
-            stream = _stream(connection, task, output.run, output.path, output.rank, 0)
-            outputs += await expand_bundle(output, stream, budget)
-        else:
-            outputs.append(output)
+    continued = set[int]() if run else continued_runs(task.runs)
+    for each in [r for r in task.runs if r.n == run] if run else runs_with_outputs(task.runs):
+        for tree in await _trees(connection, task, each):
+            if not (tree.is_saved and each.n in continued):
+                open_blob = partial(_stream, connection, task, each.n)
+                outputs += await list_tree(tree, each.n, open_blob, budget, is_continued=False)
     undeclared = set[str]()
     if only_declared:
         patterns = OutputPatterns(await _patterns(connection, task))
@@ -76,10 +75,32 @@ async def list_outputs(
         names = abbreviated([repr(path) for path in sorted(undeclared)])
         _log.warning("ignored files that the region reports but `outputs` does not name: %s", names)
     outputs = [output for output in outputs if output.path not in undeclared]
-    tree = merge_outputs([output for output in outputs if run or not output.is_continued])
+    merged = merge_outputs(outputs)
     if only_declared and not run and len(task.runs) > 1:
-        await _warn_about_hidden(connection, task, outputs + shrunk, list(tree.values()))
-    return [changed(tree[path], path=path) for path in sorted(tree)]
+        outputs += await _continued_outputs(connection, task, budget)
+        await _warn_about_hidden(connection, task, outputs, list(merged.values()))
+    return [changed(merged[path], path=path) for path in sorted(merged)]
+
+
+async def _continued_outputs(
+    connection: Connection, task: Task, budget: ListingBudget
+) -> list[TaskOutput]:
+    """List what later runs have restored, as far as that is quick. Its regions may be gone."""
+    outputs = []
+    continued = continued_runs(task.runs)
+    deadline = asyncio.get_running_loop().time() + _CONTINUED_TIMEOUT_S
+    for run in (run for run in reversed(task.runs) if run.n in continued):
+        open_blob = partial(_stream, connection, task, run.n)
+        try:
+            async with asyncio.timeout_at(deadline):
+                for tree in (t for t in await _trees(connection, task, run) if t.is_saved):
+                    outputs += await list_tree(tree, run.n, open_blob, budget, is_continued=True)
+        except (IntertieError, TimeoutError):
+            # Only the sizes can then show that later runs lack files.
+            later_bytes = sum(t.size for each in task.runs if each.n > run.n for t in each.outputs)
+            if sum(tree.size for tree in run.outputs) > later_bytes:
+                outputs.append(TaskOutput(path="*", run=run.n, is_continued=True))
+    return outputs
 
 
 async def _warn_about_hidden(
@@ -115,20 +136,21 @@ async def download_outputs(
     force: bool,
 ) -> list[Path]:
     """Write listed outputs below `directory` and return their paths; see `download_tree`."""
-    files = {
-        FileRef(**{name: getattr(output, name) for name in FileRef.__struct_fields__}): (
-            (output.run, output.stored_path, output.rank),
-            output.stored_offset,
-        )
-        for output in outputs
-    }
-    warnings = await download_files(
+
+    async def read(run: int, sha256: str, size: int) -> bytes:
+        return await read_verified(_stream(connection, task, run, sha256), sha256, size)
+
+    readers = {output.run: partial(read, output.run) for output in outputs}
+    contents = TreeContents()
+    for output in outputs:
+        contents.add_extents(output, output.extents, readers[output.run])
+    warnings = await download_entries(
         directory,
-        files,
-        lambda blob, offset: _stream(connection, task, *blob, offset),
+        contents,
+        outputs,
         on_progress,
         force=force,
-        max_bytes=max_run_bytes(task) * len({output.run for output in outputs}),
+        max_bytes=max_run_bytes(task) * len(readers),
         declared=await _patterns(connection, task),
     )
     for warning in warnings:
@@ -144,9 +166,9 @@ async def read_output(
     digest = hashlib.sha256()
     left = output.size
     chunk = b""
-    location = (output.run, output.stored_path, output.rank, output.stored_offset)
-    async with aclosing(_stream(connection, task, *location)) as stream:
-        while left and (chunk := (await anext(stream, b""))[:left]):
+    open_blob = partial(_stream, connection, task, output.run)
+    async with aclosing(stream_output(output, 0, open_blob)) as stream:
+        async for chunk in stream:
             digest.update(chunk)
             if left := left - len(chunk):
                 yield chunk
@@ -155,57 +177,36 @@ async def read_output(
     yield chunk
 
 
-async def probe_output(connection: Connection, task: Task, output: TaskOutput) -> None:
-    """Read the last byte of a listed file. Raises NOT_FOUND if its region has deleted it."""
-    location = (output.run, output.stored_path, output.rank, output.stored_offset + output.size - 1)
-    async with aclosing(_stream(connection, task, *location)) as stream:
-        await anext(stream, b"")
-
-
 async def _patterns(connection: Connection, task: Task) -> list[str]:
     return [output.path for output in (await read_spec(connection, task)).outputs]
 
 
-async def _stored_outputs(
-    connection: Connection, task: Task, budget: ListingBudget
-) -> list[TaskOutput]:
-    """List outputs at the federation, or at the regions if they keep the task's details.
-
-    Only the stored form can be checked against the digest that the federation has recorded.
-    """
-    if task.spec is None or task.spec.payload is None:
-        request = pb.ListTaskOutputsRequest(parent=str(task.name), as_stored=True)
-        outputs = []
-        async for page in connection.pages(TaskServiceStub, "ListTaskOutputs", request):
-            for listed in page.outputs:
-                budget.spend_on(listed.path)
-                outputs.append(TASK_OUTPUT.from_pb(listed))
-        return outputs
-    outputs = []
-    continued = continued_runs(task.runs)
-    for run in (run for run in task.runs if run.outputs):
+async def _trees(connection: Connection, task: Task, run: Run) -> Sequence[OutputTree]:
+    """Return the trees of a run, also if its region withholds them or the task is abridged."""
+    if not any(tree.is_summary for tree in run.outputs):
+        return run.outputs
+    if task.spec is not None and task.spec.payload is not None:
         with _explain_missing_copy(task, run.n):
-            report = await read_report(connection, task, run)
-        for file in report.outputs:
-            budget.spend_on(file.path)
-            outputs.append(stored_output(file, run.n, is_continued=run.n in continued))
-    return outputs
+            return (await read_report(connection, task, run)).outputs
+    request = pb.GetRunRequest(name=f"{task.name}/runs/{run.n}")
+    return run_from_pb(await connection.unary(TaskServiceStub, "GetRun", request)).outputs
 
 
 async def _stream(
-    connection: Connection, task: Task, run: int, path: str, rank: int, offset: int
+    connection: Connection, task: Task, run: int, sha256: str, offset: int = 0, _size: int = 0
 ) -> AsyncGenerator[bytes, None]:
-    """Stream a stored output from an offset to its end, resuming after a disconnect."""
+    """Stream a blob of a run from an offset to its end, resuming after a disconnect."""
+    is_brief = connection.is_in_server  # A page of the console must not wait for minutes.
     region = next((each.stored_at for each in task.runs if each.n == run), task.region)
 
     def reopen() -> AsyncGenerator[pb.ReadTaskOutputResponse, None]:
         request = pb.ReadTaskOutputRequest(
-            name=str(task.name), run=run, path=path, rank=rank, offset=offset
+            name=str(task.name), run=run, sha256=sha256, offset=offset
         )
         return read_result(connection, task, region, "ReadTaskOutput", request)
 
     with _explain_missing_copy(task, run):
-        async with aclosing(connection.resumable_stream(reopen)) as responses:
+        async with aclosing(connection.resumable_stream(reopen, is_brief=is_brief)) as responses:
             async for response in responses:
                 offset += len(response.data)
                 yield response.data

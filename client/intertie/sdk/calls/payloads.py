@@ -19,7 +19,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import PAYLOAD_COPIES, Scope
-from intertie.model.listings import check_listing, recorded_digest
+from intertie.model.listings import check_listing, listing_digest
 from intertie.model.report_limits import bounded_conditions, bounded_progress
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.task import Run, Task
@@ -224,7 +224,7 @@ async def read_report(connection: Connection, task: Task, run: Run) -> RunUpdate
     target = Target(run.stored_at, Scope.TASK, str(task.name))
     report = await connection.gateways.report(target, run.n)
     if run.stored_at != run.region:
-        check_listing(report, recorded_digest(run.outputs), run.stored_at)
+        check_listing(report, listing_digest(run.outputs), run.stored_at)
     return report
 
 

@@ -329,16 +329,6 @@ def _check_paths(spec: TaskSpec, upstream: Mapping[str, TaskSpec]) -> None:
 
 
 def _renamed(spec: TaskSpec, ids: Mapping[str, str]) -> TaskSpec:
-    return changed(
-        with_inputs_from(spec, ids),
-        depends_on=tuple(ids.get(name, name) for name in spec.depends_on),
-        connect=tuple(changed(each, task=ids.get(each.task, each.task)) for each in spec.connect),
-    )
-
-
-def with_inputs_from(spec: TaskSpec, ids: Mapping[str, str]) -> TaskSpec:
-    """Replace the tasks of `task:` inputs. `ids` has the new ID for each old name or ID."""
-
     def renamed(item: DataItem) -> DataItem:
         name, path = split_task_uri(item.uri)
         return changed(item, uri=task_uri(ids[name], path)) if name in ids else item
@@ -347,4 +337,6 @@ def with_inputs_from(spec: TaskSpec, ids: Mapping[str, str]) -> TaskSpec:
         spec,
         data=tuple(map(renamed, spec.data)),
         model_weights=tuple(map(renamed, spec.model_weights)),
+        depends_on=tuple(ids.get(name, name) for name in spec.depends_on),
+        connect=tuple(changed(each, task=ids.get(each.task, each.task)) for each in spec.connect),
     )

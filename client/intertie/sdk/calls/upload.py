@@ -21,7 +21,7 @@ from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.connection import Connection, is_retryable
 from intertie.tree.reader import RefusedError
-from intertie.tree.sources import BlobContent
+from intertie.tree.sources import BlobContent, FetchedBlob
 
 CHUNK = 1 << 20
 MAX_CONCURRENT_UPLOADS = 4
@@ -40,7 +40,7 @@ class Progress:
     total: int
 
 
-Source = Path | BlobContent | bytes
+Source = Path | BlobContent | FetchedBlob | bytes
 """The content of a blob, or where to read it."""
 OnProgress = Callable[[Progress], None]
 
@@ -72,7 +72,8 @@ class Uploader:
         self, semaphore: asyncio.Semaphore, ref: FileRef, path: Source, stat: pb.BlobStat
     ) -> None:
         async with semaphore:
-            await self._upload_file(ref, path, stat)
+            source = await path.fetch() if isinstance(path, FetchedBlob) else path
+            await self._upload_file(ref, source, stat)
 
     async def _stats(self, digests: list[str]) -> dict[str, pb.BlobStat]:
         stats_by_digest: dict[str, pb.BlobStat] = {}
@@ -170,6 +171,7 @@ async def _chunks(
 
 
 def _read(ref: FileRef, source: Source, offset: int) -> bytes:
+    assert not isinstance(source, FetchedBlob), "the uploader fetches it first"
     size = min(CHUNK, ref.size - offset)
     if isinstance(source, bytes):
         return source[offset : offset + size]

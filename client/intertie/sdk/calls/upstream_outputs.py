@@ -8,11 +8,11 @@ from contextlib import suppress
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, upstreams_of
 from intertie.model.inputs import items_of
-from intertie.model.spec import FileRef, TaskSpec
+from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.names import TaskSource, find_task, split_member
-from intertie.sdk.calls.outputs import list_outputs, probe_output
+from intertie.sdk.calls.outputs import list_outputs
 
 _MAX_MEMBERS = 16
 """The first members of an array stand for the rest. They usually expire first."""
@@ -71,8 +71,6 @@ async def _check(client: TaskSource, task: Task, paths: dict[str, str]) -> None:
     try:
         task = await client.get_task(str(task.name))
         outputs = await list_outputs(client.connection, task, only_declared=False)
-        if files := [output for output in outputs if output.size]:
-            await probe_output(client.connection, task, files[0])
     except IntertieError as exc:
         if exc.reason is not Reason.NOT_FOUND:
             return
@@ -82,7 +80,7 @@ async def _check(client: TaskSource, task: Task, paths: dict[str, str]) -> None:
             f"{min(paths)}: the outputs of {name} have expired or were deleted.",
             remedy=f"Submit {step} again. For a pipeline, use --from {step}.",
         ) from None
-    tree = {each.path: FileRef(path=each.path, symlink=each.symlink) for each in outputs}
+    tree = {each.path: each for each in outputs}
     for field, path in paths.items():
         if "${" not in path:
             select_output(tree, path, INPUT_ROOT, f"{field}: {name}")

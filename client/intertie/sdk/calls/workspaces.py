@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Protocol, cast
-from uuid import UUID, uuid5
 
 import msgspec
 
@@ -25,10 +24,9 @@ from intertie.sdk.calls import homes
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.debug import ExecOutput, read_stats
 from intertie.sdk.calls.names import TaskSource, find_task, other_user_error
-from intertie.sdk.calls.packing import Packed, pack
+from intertie.sdk.calls.packing import Packed
 from intertie.sdk.calls.payloads import PayloadSender, read_spec
-from intertie.sdk.calls.pipelines import standalone, with_inputs_from
-from intertie.sdk.calls.submit import submit
+from intertie.sdk.calls.pipelines import standalone
 from intertie.wire.tasks import WORKSPACE_CHANGES, task_from_pb
 
 _log = logging.getLogger("intertie.files")
@@ -76,7 +74,7 @@ class _TaskCalls(TaskSource, Protocol):
 
     async def save_checkpoint(self, name: str, *, on_status: Callable[[str], None]) -> Task: ...
 
-    async def wait(self, name: str) -> Task: ...
+    async def upload(self, packed: Packed) -> int: ...
 
     async def with_details(self, task: Task, *, payload: bool) -> Task: ...
 
@@ -116,14 +114,14 @@ class WorkspaceCalls(ServiceClient):
         return Workspace(await self._tasks.create_task(spec, base=base))
 
     async def save_workspace_inputs(
-        self, specs: Sequence[TaskSpec], *, base: Path | None = None, request_id: str = ""
+        self, specs: Sequence[TaskSpec], *, base: Path | None = None
     ) -> list[TaskSpec]:
         """Save the workspaces that the specs of `link_pipeline` read or resume from.
 
         `create_task` and `create_pipeline` call this, and describe the arguments.
 
         Returns:
-            The specs. Each `task:WORKSPACE/PATH` now names a new task that copies the path.
+            The specs. Each `task:WORKSPACE/PATH` now names an uploaded copy of the path.
 
         Raises:
             IntertieError: WRONG_STATE if the newest files cannot be saved; NOT_FOUND for a path
@@ -135,18 +133,18 @@ class WorkspaceCalls(ServiceClient):
             task = await find_task(self._tasks, id_)
             if not task.is_workspace:
                 continue
-            readers = [spec for spec in specs if id_ in input_tasks(spec)]
-            if not readers:
+            if not any(id_ in input_tasks(spec) for spec in specs):
                 await self._save(Workspace(task))
                 continue
-            for spec in specs:  # The copy is billed, so find mistakes first.
+            if self.connection.is_in_server:
+                problem = "the console cannot copy the files of a workspace"
+                raise invalid("data", problem, remedy="Use `intertie submit`.")
+            homes.check_paths(Workspace(task), specs)
+            for spec in specs:  # This asks for consent if a less trusted region wrote the home.
                 alone = changed(standalone(spec, keep=id_), resume_from="")
                 await self._tasks.validate_task(alone, base=base)
-            copy_id = str(uuid5(UUID(request_id or self._ids.uuid7()), id_))
-            copy = await self._copy_from(Workspace(task), readers, copy_id)
-            if any(spec.kind is Kind.WORKSPACE for spec in readers):
-                await self._tasks.wait(str(copy.name))
-            specs = [with_inputs_from(spec, {id_: copy.id}) for spec in specs]
+            home = (await self._save(Workspace(task))).task
+            specs = await homes.share_inputs(self.connection, home, specs, self._tasks.upload)
         return list(specs)
 
     async def _save(self, workspace: Workspace) -> Workspace:
@@ -160,34 +158,6 @@ class WorkspaceCalls(ServiceClient):
             workspace = Workspace(await self._tasks.get_task(str(workspace.task.name)))
         homes.check_saved(workspace)
         return workspace
-
-    async def _copy_from(
-        self, workspace: Workspace, readers: Sequence[TaskSpec], request_id: str
-    ) -> Task:
-        """Submit the task that copies inputs, unless an interrupted submission already has."""
-        fields = homes.paths_in(workspace, readers)
-        query = f'display_name = "{homes.copy_name(workspace)}" AND labels.request = {request_id}'
-        query += ' AND submitted_from = ""'  # A run could forge the name and the label.
-        earlier = [t async for t in self._tasks.list_tasks(query) if t.user == self.connection.user]
-        if earlier:
-            notice = "this request has already copied the files of %s; later edits are not included"
-            _log.warning(notice, workspace.name)
-            return earlier[0]
-        workspace = await self._save(workspace)
-        if not self.connection.is_in_server:
-            await homes.check_paths(self.connection, workspace.task, fields)
-        spec = homes.copy_spec(workspace, list(fields), readers[0])
-        labels = {**readers[0].labels, "request": request_id}
-        request = pb.CreateTaskRequest(
-            parent=f"projects/{workspace.task.project}",
-            request_id=request_id,
-            fail_if_unmatched=True,
-        )
-        (spec,) = await self._tasks.link_pipeline([changed(spec, labels=labels)])
-        copy = await submit(self.connection, request, pack(spec, Path()), None, None)
-        notice = "the task %s copies %s to its outputs, which your project can read"
-        _log.warning(notice, copy.display_name, ", ".join(fields))
-        return copy
 
     async def list_workspaces(self) -> list[Workspace]:
         """Return the project's workspaces, ordered by name."""
@@ -301,8 +271,6 @@ class WorkspaceCalls(ServiceClient):
         reader = changed(old, data=(*data, *others), resume_from="", connect=())
         (reader,) = await self._tasks.link_pipeline([reader])
         check_new_inputs(old, reader)
-        # Under its own name, the validation of the workspace would report that it exists.
-        (reader,) = await self.save_workspace_inputs([changed(reader, name=f"w{task.id}")])
         spec = changed(old, data=reader.data)
         if old.payload is not None:
             sender = PayloadSender(self.connection, f"projects/{task.project}")

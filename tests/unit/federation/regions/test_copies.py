@@ -10,13 +10,13 @@ from intertie.model.federation_session import DeleteData
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import CheckpointSpec, IfUnavailable, Placement, Residency
 from intertie.model.states import FailureClass, Outcome, RegionState, RunState, TaskState
-from intertie.model.task import CheckpointRef, Plan, StoredFile, Task
+from intertie.model.task import CheckpointRef, OutputTree, Plan, Task
 from intertie.model.token import Token
 from serverlib.runtime.effects import Tick
 from tests.support.federation import CoreHarness, make_spec, messages, present
 
 MINUTE_MS = 60_000
-OUTPUT = StoredFile(path="model", sha256="a" * 64, size=7)
+OUTPUT = OutputTree(sha256="a" * 64, size=7)
 
 
 class Scene:

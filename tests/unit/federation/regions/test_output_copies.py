@@ -7,12 +7,11 @@ import pytest
 from federation.domain.copies import controller
 from federation.domain.events import DeleteTasks
 from intertie.base.values import changed
-from intertie.functions.protocol import RESULTS_FILE
 from intertie.model.copies import CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import Outcome
-from intertie.model.task import StoredFile, Task
+from intertie.model.task import OutputTree, Task
 from tests.support.federation import make_spec, messages, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 from tests.unit.federation.regions.test_input_copies import add_reader
@@ -40,11 +39,11 @@ def test_outputs_get_a_spare_copy_that_a_later_reader_confirms() -> None:
         ({"residency": Residency(within=("DE",))}, (OUTPUT,)),
         ({"placement": Placement(never=("us",))}, (OUTPUT,)),
         ({"checkpoint": CheckpointSpec(copies=1)}, (OUTPUT,)),
-        ({}, (changed(OUTPUT, path=RESULTS_FILE),)),
+        ({}, (changed(OUTPUT, is_call_results=True),)),
         ({}, ()),
     ],
 )
-def test_no_copy_and_no_warning(spec: dict[str, Any], outputs: tuple[StoredFile, ...]) -> None:
+def test_no_copy_and_no_warning(spec: dict[str, Any], outputs: tuple[OutputTree, ...]) -> None:
     scene = Scene(**spec)
     scene.harness.connect("us", jurisdiction="US/US-VA/a")
     scene.end(Outcome.SUCCEEDED, outputs=outputs)

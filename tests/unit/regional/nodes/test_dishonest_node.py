@@ -29,7 +29,7 @@ from intertie.model.pool import NodeCapability, Performance, Summary
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.model.validate.limits import MAX_CPU
 from regional.domain.effects import ToFederation, ToNode
@@ -144,7 +144,7 @@ def reports(start: StartRun, now_ms: int, exit_code: int) -> list[Any]:
         Heartbeat(seq=1, telemetry=telemetry),
         UsageSample(**run, **span, interval=1, cpu_used_ms=1, memory_peak=1),
         CheckpointOffer(**run, step=1, manifest="a" * 64, size=1, written_boot_ms=1),
-        changed(ended, outputs=files, logs=files),
+        changed(ended, outputs=(OutputTree(sha256="a" * 64, size=1),), logs=files),
     ]
 
 

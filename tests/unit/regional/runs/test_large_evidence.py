@@ -8,7 +8,7 @@ from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import within_limits
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from intertie.model.token import Epoch, Token
 from intertie.model.validate.limits import MAX_GANG
 from regional.domain.runs.classify import classify
@@ -37,7 +37,7 @@ def test_invalid_log_lists_are_rejected(path: str, pieces: int) -> None:
 def test_the_report_of_the_largest_gang_fits_into_one_message() -> None:
     """The region would otherwise resend it for ever."""
     fields = failed_with("x" * 4_000, failures=MAX_GANG * 8)
-    outputs = tuple(StoredFile(path=str(n), sha256="a" * 64, size=1) for n in range(20_000))
+    outputs = tuple(OutputTree(rank=n, sha256="a" * 64, size=1) for n in range(20_000))
     update = RunUpdate(task=TASK, token=END.token, revision=1, state=RunState.ENDED, **fields)
     fitted = within_limits(changed(update, outcome=Outcome.SUCCEEDED, outputs=outputs))
     check_value_count(message := region_message_to_pb(fitted))

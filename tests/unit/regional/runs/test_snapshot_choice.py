@@ -8,7 +8,7 @@ from intertie.model.agent_session import CheckpointOffer, StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.manifest import EMPTY_MANIFEST
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
-from intertie.model.task import SaveState, StoredFile
+from intertie.model.task import OutputTree, SaveState
 from regional.domain.runs.run import RegionRun
 from tests.support.regional import Region, present, sent
 
@@ -109,8 +109,8 @@ def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     job.offer()
     job.offer(state=SaveState.INCOMPLETE, final=True)
     files = (
-        StoredFile(path="mlflow.db", sha256=FULL, size=1),
-        StoredFile(path="restored", sha256=FULL, size=1, is_saved=True),
+        OutputTree(sha256=FULL, size=1),
+        OutputTree(sha256=FULL, size=1, is_saved=True),
     )
     lost = {Evidence.LOST: "the supervisor has restarted"}
     job.start(
@@ -118,4 +118,4 @@ def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     )
     assert present(job.offer().passed_over).step == 2
     region.report_ended(*job.starts.popitem())
-    assert region.run(job.task).message.endswith("not kept: 'mlflow.db'")
+    assert region.run(job.task).message.endswith("not kept: 1B of outputs")

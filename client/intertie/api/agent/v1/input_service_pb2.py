@@ -22,20 +22,21 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from intertie.api.federation.v1 import files_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_files__pb2
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n)intertie/api/agent/v1/input_service.proto\x12\x15intertie.api.agent.v1\x1a*intertie/api/federation/v1/task_spec.proto\"?\n\x15ListInputFilesRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0b\n\x03uri\x18\x03 \x01(\t\"\xac\x01\n\x16ListInputFilesResponse\x12\x32\n\x05\x66iles\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.FileRef\x12\x34\n\x07\x62undles\x18\x02 \x03(\x0b\x32#.intertie.api.federation.v1.FileRef\x12\x13\n\x0bready_bytes\x18\x03 \x01(\x03\x12\x13\n\x0b\x63hunk_lists\x18\x04 \x03(\t2\x7f\n\x0cInputService\x12o\n\x0eListInputFiles\x12,.intertie.api.agent.v1.ListInputFilesRequest\x1a-.intertie.api.agent.v1.ListInputFilesResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n)intertie/api/agent/v1/input_service.proto\x12\x15intertie.api.agent.v1\x1a&intertie/api/federation/v1/files.proto\x1a*intertie/api/federation/v1/task_spec.proto\"?\n\x15ListInputFilesRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0b\n\x03uri\x18\x03 \x01(\t\"\xa2\x01\n\x16ListInputFilesResponse\x12\x32\n\x05\x66iles\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.FileRef\x12\x13\n\x0bready_bytes\x18\x03 \x01(\x03\x12\x33\n\x07\x65xtents\x18\x05 \x03(\x0b\x32\".intertie.api.federation.v1.ExtentJ\x04\x08\x02\x10\x03J\x04\x08\x04\x10\x05\x32\x7f\n\x0cInputService\x12o\n\x0eListInputFiles\x12,.intertie.api.agent.v1.ListInputFilesRequest\x1a-.intertie.api.agent.v1.ListInputFilesResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.agent.v1.input_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_LISTINPUTFILESREQUEST']._serialized_start=112
-  _globals['_LISTINPUTFILESREQUEST']._serialized_end=175
-  _globals['_LISTINPUTFILESRESPONSE']._serialized_start=178
-  _globals['_LISTINPUTFILESRESPONSE']._serialized_end=350
-  _globals['_INPUTSERVICE']._serialized_start=352
-  _globals['_INPUTSERVICE']._serialized_end=479
+  _globals['_LISTINPUTFILESREQUEST']._serialized_start=152
+  _globals['_LISTINPUTFILESREQUEST']._serialized_end=215
+  _globals['_LISTINPUTFILESRESPONSE']._serialized_start=218
+  _globals['_LISTINPUTFILESRESPONSE']._serialized_end=380
+  _globals['_INPUTSERVICE']._serialized_start=382
+  _globals['_INPUTSERVICE']._serialized_end=509
 # @@protoc_insertion_point(module_scope)

@@ -1,3 +1,4 @@
+from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
@@ -18,13 +19,11 @@ class ListInputFilesRequest(_message.Message):
     def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., uri: _Optional[str] = ...) -> None: ...
 
 class ListInputFilesResponse(_message.Message):
-    __slots__ = ("files", "bundles", "ready_bytes", "chunk_lists")
+    __slots__ = ("files", "ready_bytes", "extents")
     FILES_FIELD_NUMBER: _ClassVar[int]
-    BUNDLES_FIELD_NUMBER: _ClassVar[int]
     READY_BYTES_FIELD_NUMBER: _ClassVar[int]
-    CHUNK_LISTS_FIELD_NUMBER: _ClassVar[int]
+    EXTENTS_FIELD_NUMBER: _ClassVar[int]
     files: _containers.RepeatedCompositeFieldContainer[_task_spec_pb2.FileRef]
-    bundles: _containers.RepeatedCompositeFieldContainer[_task_spec_pb2.FileRef]
     ready_bytes: int
-    chunk_lists: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, files: _Optional[_Iterable[_Union[_task_spec_pb2.FileRef, _Mapping]]] = ..., bundles: _Optional[_Iterable[_Union[_task_spec_pb2.FileRef, _Mapping]]] = ..., ready_bytes: _Optional[int] = ..., chunk_lists: _Optional[_Iterable[str]] = ...) -> None: ...
+    extents: _containers.RepeatedCompositeFieldContainer[_files_pb2.Extent]
+    def __init__(self, files: _Optional[_Iterable[_Union[_task_spec_pb2.FileRef, _Mapping]]] = ..., ready_bytes: _Optional[int] = ..., extents: _Optional[_Iterable[_Union[_files_pb2.Extent, _Mapping]]] = ...) -> None: ...

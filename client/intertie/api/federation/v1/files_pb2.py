@@ -25,23 +25,27 @@ _sym_db = _symbol_database.Default()
 from intertie.api.federation.v1 import token_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_token__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&intertie/api/federation/v1/files.proto\x12\x1aintertie.api.federation.v1\x1a&intertie/api/federation/v1/token.proto\"\xee\x01\n\nStoredFile\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\r\n\x05start\x18\x04 \x01(\x03\x12\x0c\n\x04mode\x18\x05 \x01(\x05\x12\x10\n\x08mtime_ns\x18\x06 \x01(\x03\x12\x11\n\tdirectory\x18\x07 \x01(\x08\x12\x0f\n\x07symlink\x18\x08 \x01(\t\x12\x10\n\x08hardlink\x18\t \x01(\t\x12\x0c\n\x04rank\x18\n \x01(\x05\x12\x12\n\nchunk_list\x18\x0b \x01(\t\x12\x10\n\x08is_saved\x18\x0c \x01(\x08\x12\x15\n\ris_undeclared\x18\r \x01(\x08\"\xed\x01\n\rCheckpointRef\x12\x0c\n\x04step\x18\x01 \x01(\x03\x12\x10\n\x08manifest\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x30\n\x05token\x18\x04 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x14\n\x0c\x63ommitted_ms\x18\x05 \x01(\x03\x12\x13\n\x0bother_ranks\x18\x06 \x03(\t\x12\x36\n\x08previous\x18\x07 \x01(\x0b\x32$.intertie.api.federation.v1.Snapshot\x12\x13\n\x0bis_doubtful\x18\x08 \x01(\x08\"T\n\x08Snapshot\x12\x0c\n\x04step\x18\x01 \x01(\x03\x12\x11\n\tmanifests\x18\x02 \x03(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x13\n\x0bis_doubtful\x18\x04 \x01(\x08\"]\n\x10\x43heckpointOrigin\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x0f\n\x07variant\x18\x04 \x01(\x05\x12\r\n\x05in_s3\x18\t \x01(\x08\"\xca\x01\n\x0e\x43heckpointCopy\x12<\n\x06origin\x18\x01 \x01(\x0b\x32,.intertie.api.federation.v1.CheckpointOrigin\x12=\n\ncheckpoint\x18\x02 \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x12\n\nis_primary\x18\x03 \x01(\x08\x12\x14\n\x0cis_abandoned\x18\x04 \x01(\x08\x12\x11\n\tis_proven\x18\x05 \x01(\x08*t\n\tSaveState\x12\x1a\n\x16SAVE_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13SAVE_STATE_COMPLETE\x10\x01\x12\x17\n\x13SAVE_STATE_DOUBTFUL\x10\x02\x12\x19\n\x15SAVE_STATE_INCOMPLETE\x10\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&intertie/api/federation/v1/files.proto\x12\x1aintertie.api.federation.v1\x1a&intertie/api/federation/v1/token.proto\"g\n\nStoredFile\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\r\n\x05start\x18\x04 \x01(\x03\x12\x0c\n\x04rank\x18\n \x01(\x05J\x04\x08\x05\x10\nJ\x04\x08\x0b\x10\x0e\"\x94\x01\n\nOutputTree\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0c\n\x04rank\x18\x03 \x01(\x05\x12\x10\n\x08is_saved\x18\x04 \x01(\x08\x12\x15\n\ris_undeclared\x18\x05 \x01(\x08\x12\x17\n\x0fis_call_results\x18\x06 \x01(\x08\x12\x12\n\nis_summary\x18\x07 \x01(\x08\"<\n\x06\x45xtent\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0e\n\x06offset\x18\x03 \x01(\x03\"\xed\x01\n\rCheckpointRef\x12\x0c\n\x04step\x18\x01 \x01(\x03\x12\x10\n\x08manifest\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x30\n\x05token\x18\x04 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x14\n\x0c\x63ommitted_ms\x18\x05 \x01(\x03\x12\x13\n\x0bother_ranks\x18\x06 \x03(\t\x12\x36\n\x08previous\x18\x07 \x01(\x0b\x32$.intertie.api.federation.v1.Snapshot\x12\x13\n\x0bis_doubtful\x18\x08 \x01(\x08\"T\n\x08Snapshot\x12\x0c\n\x04step\x18\x01 \x01(\x03\x12\x11\n\tmanifests\x18\x02 \x03(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x13\n\x0bis_doubtful\x18\x04 \x01(\x08\"]\n\x10\x43heckpointOrigin\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x0f\n\x07variant\x18\x04 \x01(\x05\x12\r\n\x05in_s3\x18\t \x01(\x08\"\xca\x01\n\x0e\x43heckpointCopy\x12<\n\x06origin\x18\x01 \x01(\x0b\x32,.intertie.api.federation.v1.CheckpointOrigin\x12=\n\ncheckpoint\x18\x02 \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x12\n\nis_primary\x18\x03 \x01(\x08\x12\x14\n\x0cis_abandoned\x18\x04 \x01(\x08\x12\x11\n\tis_proven\x18\x05 \x01(\x08*t\n\tSaveState\x12\x1a\n\x16SAVE_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13SAVE_STATE_COMPLETE\x10\x01\x12\x17\n\x13SAVE_STATE_DOUBTFUL\x10\x02\x12\x19\n\x15SAVE_STATE_INCOMPLETE\x10\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.files_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SAVESTATE']._serialized_start=977
-  _globals['_SAVESTATE']._serialized_end=1093
-  _globals['_STOREDFILE']._serialized_start=111
-  _globals['_STOREDFILE']._serialized_end=349
-  _globals['_CHECKPOINTREF']._serialized_start=352
-  _globals['_CHECKPOINTREF']._serialized_end=589
-  _globals['_SNAPSHOT']._serialized_start=591
-  _globals['_SNAPSHOT']._serialized_end=675
-  _globals['_CHECKPOINTORIGIN']._serialized_start=677
-  _globals['_CHECKPOINTORIGIN']._serialized_end=770
-  _globals['_CHECKPOINTCOPY']._serialized_start=773
-  _globals['_CHECKPOINTCOPY']._serialized_end=975
+  _globals['_SAVESTATE']._serialized_start=1054
+  _globals['_SAVESTATE']._serialized_end=1170
+  _globals['_STOREDFILE']._serialized_start=110
+  _globals['_STOREDFILE']._serialized_end=213
+  _globals['_OUTPUTTREE']._serialized_start=216
+  _globals['_OUTPUTTREE']._serialized_end=364
+  _globals['_EXTENT']._serialized_start=366
+  _globals['_EXTENT']._serialized_end=426
+  _globals['_CHECKPOINTREF']._serialized_start=429
+  _globals['_CHECKPOINTREF']._serialized_end=666
+  _globals['_SNAPSHOT']._serialized_start=668
+  _globals['_SNAPSHOT']._serialized_end=752
+  _globals['_CHECKPOINTORIGIN']._serialized_start=754
+  _globals['_CHECKPOINTORIGIN']._serialized_end=847
+  _globals['_CHECKPOINTCOPY']._serialized_start=850
+  _globals['_CHECKPOINTCOPY']._serialized_end=1052
 # @@protoc_insertion_point(module_scope)

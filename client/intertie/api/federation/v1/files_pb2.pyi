@@ -20,34 +20,46 @@ SAVE_STATE_DOUBTFUL: SaveState
 SAVE_STATE_INCOMPLETE: SaveState
 
 class StoredFile(_message.Message):
-    __slots__ = ("path", "sha256", "size_bytes", "start", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "chunk_list", "is_saved", "is_undeclared")
+    __slots__ = ("path", "sha256", "size_bytes", "start", "rank")
     PATH_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
-    MODE_FIELD_NUMBER: _ClassVar[int]
-    MTIME_NS_FIELD_NUMBER: _ClassVar[int]
-    DIRECTORY_FIELD_NUMBER: _ClassVar[int]
-    SYMLINK_FIELD_NUMBER: _ClassVar[int]
-    HARDLINK_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
-    CHUNK_LIST_FIELD_NUMBER: _ClassVar[int]
-    IS_SAVED_FIELD_NUMBER: _ClassVar[int]
-    IS_UNDECLARED_FIELD_NUMBER: _ClassVar[int]
     path: str
     sha256: str
     size_bytes: int
     start: int
-    mode: int
-    mtime_ns: int
-    directory: bool
-    symlink: str
-    hardlink: str
     rank: int
-    chunk_list: str
+    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., start: _Optional[int] = ..., rank: _Optional[int] = ...) -> None: ...
+
+class OutputTree(_message.Message):
+    __slots__ = ("sha256", "size_bytes", "rank", "is_saved", "is_undeclared", "is_call_results", "is_summary")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    IS_SAVED_FIELD_NUMBER: _ClassVar[int]
+    IS_UNDECLARED_FIELD_NUMBER: _ClassVar[int]
+    IS_CALL_RESULTS_FIELD_NUMBER: _ClassVar[int]
+    IS_SUMMARY_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    size_bytes: int
+    rank: int
     is_saved: bool
     is_undeclared: bool
-    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., start: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., chunk_list: _Optional[str] = ..., is_saved: bool = ..., is_undeclared: bool = ...) -> None: ...
+    is_call_results: bool
+    is_summary: bool
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., rank: _Optional[int] = ..., is_saved: bool = ..., is_undeclared: bool = ..., is_call_results: bool = ..., is_summary: bool = ...) -> None: ...
+
+class Extent(_message.Message):
+    __slots__ = ("sha256", "size_bytes", "offset")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    size_bytes: int
+    offset: int
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class CheckpointRef(_message.Message):
     __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_doubtful")

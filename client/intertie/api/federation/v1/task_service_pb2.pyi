@@ -1,4 +1,5 @@
 from google.rpc import status_pb2 as _status_pb2
+from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
 from intertie.api.federation.v1 import task_pb2 as _task_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
@@ -499,23 +500,21 @@ class ReadTaskLogsResponse(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class ListTaskOutputsRequest(_message.Message):
-    __slots__ = ("parent", "page_size", "page_token", "all_runs", "run", "as_stored")
+    __slots__ = ("parent", "page_size", "page_token", "all_runs", "run")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     ALL_RUNS_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
-    AS_STORED_FIELD_NUMBER: _ClassVar[int]
     parent: str
     page_size: int
     page_token: str
     all_runs: bool
     run: int
-    as_stored: bool
-    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., all_runs: bool = ..., run: _Optional[int] = ..., as_stored: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., all_runs: bool = ..., run: _Optional[int] = ...) -> None: ...
 
 class TaskOutput(_message.Message):
-    __slots__ = ("path", "sha256", "size_bytes", "run", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "stored_path", "stored_offset", "is_continued", "is_undeclared")
+    __slots__ = ("path", "sha256", "size_bytes", "run", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "is_continued", "is_undeclared", "extents")
     PATH_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -526,10 +525,9 @@ class TaskOutput(_message.Message):
     SYMLINK_FIELD_NUMBER: _ClassVar[int]
     HARDLINK_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
-    STORED_PATH_FIELD_NUMBER: _ClassVar[int]
-    STORED_OFFSET_FIELD_NUMBER: _ClassVar[int]
     IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     IS_UNDECLARED_FIELD_NUMBER: _ClassVar[int]
+    EXTENTS_FIELD_NUMBER: _ClassVar[int]
     path: str
     sha256: str
     size_bytes: int
@@ -540,11 +538,10 @@ class TaskOutput(_message.Message):
     symlink: str
     hardlink: str
     rank: int
-    stored_path: str
-    stored_offset: int
     is_continued: bool
     is_undeclared: bool
-    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., run: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., stored_path: _Optional[str] = ..., stored_offset: _Optional[int] = ..., is_continued: bool = ..., is_undeclared: bool = ...) -> None: ...
+    extents: _containers.RepeatedCompositeFieldContainer[_files_pb2.Extent]
+    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., run: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., is_continued: bool = ..., is_undeclared: bool = ..., extents: _Optional[_Iterable[_Union[_files_pb2.Extent, _Mapping]]] = ...) -> None: ...
 
 class ListTaskOutputsResponse(_message.Message):
     __slots__ = ("outputs", "next_page_token", "other_runs")
