@@ -629,6 +629,7 @@ class Application(BaseApplication):
             regions=lambda: tasks.core.router.places,
             ranked=lambda project, spec: rank_regions(tasks.core, project, spec, self._clock.now()),
             is_gateway_down=is_gateway_down,
+            is_gone=lambda region: tasks.core.copies.holders.is_gone(region),
             policy=lambda: policies.policy,
             clock=self._clock,
         )

@@ -693,7 +693,6 @@ class Config(ServiceSettings):
             software=software,
             is_shared=self.store_url.startswith("postgres"),
             max_queue=self.max_queue,
-            max_project_bytes=self.project_space(),
             queue=self.queue.as_policy(),
             health=self.health.as_policy(),
             declared=self.declared_tags,

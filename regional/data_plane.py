@@ -18,6 +18,7 @@ from regional.adapters.assignments import PayloadLoader
 from regional.adapters.blob_source import BlobSource
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.copies.holder import CopyHolder
+from regional.adapters.copies.payloads import PayloadHandover
 from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
@@ -26,6 +27,7 @@ from regional.adapters.peers import Peers
 from regional.adapters.pull import Puller
 from regional.adapters.retention import RunRetention
 from regional.adapters.run_reader import RunReader
+from regional.adapters.secrets import CiphertextFiles
 from regional.adapters.stubs import FederationStubs
 from regional.adapters.task_data import TaskData
 from regional.config import Config
@@ -96,7 +98,20 @@ class DataPlane:
         self.reader = RunReader(store, self.tasks, nodes.read, self._egress)
         self.checkpoints = CheckpointImport(commit_loop, self.tasks, self._puller, self.peers)
         proofs = CopyProofs(blobs, self.reader.report)
-        self.copies = CopyHolder(self.tasks, self._puller, self.peers, self._egress, proofs)
+        self.ciphertexts = CiphertextFiles(config.state_dir / "secrets")
+        handover = PayloadHandover(
+            self.payloads,
+            self.ciphertexts,
+            self.uploads,
+            self.source,
+            self._puller,
+            self.peers,
+            proofs,
+            keep_ms,
+        )
+        self.copies = CopyHolder(
+            self.tasks, self._puller, self.peers, self._egress, proofs, handover
+        )
         interval_s = config.blob.gc_interval / 1000
         expire = partial(self.references.expire, self._review_due)
         self.sweepers = (

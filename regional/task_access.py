@@ -10,7 +10,7 @@ from intertie.errors import Reason
 from intertie.model.lending import Lending
 from regional.adapters.deletions import Deleter
 from regional.adapters.egress import RegionEgress
-from regional.adapters.secrets import CiphertextFiles, SecretSource
+from regional.adapters.secrets import SecretSource
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.data_plane import DataPlane
@@ -45,7 +45,7 @@ class TaskAccess:
         clock: Clock,
     ) -> None:
         self._commit_loop = commit_loop
-        ciphertexts = CiphertextFiles(config.state_dir / "secrets")
+        ciphertexts = data.ciphertexts
         source = SecretSource(config.region, ciphertexts, stubs.secrets, data.peers.gateways)
         self._secrets = SecretServicer(self.staged_ranks, source.values, ciphertexts)
         egress = RegionEgress(commit_loop, config.jurisdiction, clock)

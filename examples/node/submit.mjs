@@ -17,7 +17,7 @@ const parent = `projects/${variable("PROJECT")}`;
 const digest = (data) => createHash("sha256").update(data).digest("hex");
 
 // A gateway gets the ciphertext of a restricted secret, and the federation only its key.
-async function storeSecret(secret, scope, region) {
+async function storeSecret(secret, scope, region, residency) {
   const value = Buffer.from(variable(secret));
   if (!region) return federation.SetSecret({ parent, secret, scope, value });
   const key = randomBytes(32);
@@ -26,7 +26,7 @@ async function storeSecret(secret, scope, region) {
   const cipher = createCipheriv("aes-256-gcm", key, nonce).setAAD(Buffer.from(version));
   const ciphertext = Buffer.concat([nonce, cipher.update(value), cipher.final(), cipher.getAuthTag()]);
   await (await gateway(region, "secrets", parent)).PutCiphertext({ parent, version, ciphertext });
-  return federation.SetSecret({ parent, secret, scope, value: key, version, regions: [region] });
+  return federation.SetSecret({ parent, secret, scope, value: key, version, regions: [region], residency });
 }
 
 // Upload a file or directory below `root`, and return its entries for `run.files`.
@@ -68,7 +68,7 @@ async function submit({ dir, within, secret: secrets = [] }, command) {
   // Send no payload before this answer. It also applies the project's trust and default residency.
   const { gateways: [region], residency } = await federation.CheckResidency({ parent, spec: { residency: { within } } });
   const secretScope = secrets.length > 0 ? randomBytes(16).toString("hex") : "";
-  for (const secret of secrets) await storeSecret(secret, secretScope, region);
+  for (const secret of secrets) await storeSecret(secret, secretScope, region, residency);
   const server = region ? await gateway(region, "upload", parent) : federation;
   let spec = { name: "from-node", residency, run: { command, secrets, secretScope, files: await upload(server, dir) } };
   if (region) spec = await storePayload(server, region, spec);

@@ -105,6 +105,7 @@ class EndedTaskScanner:
     async def _candidates(self, scan: ScanEndedTasks) -> AsyncIterator[Task]:
         commit_loop = self._commit_loop()
         names = [region.encode() for region in scan.regions]
+        names.append(b"members")  # An array's spec, which locates its payload, is in another row.
         for shard in sorted(commit_loop.heads):
             async for row in commit_loop.store.scan(shard, DONE):
                 if not any(name in row.body for name in names):  # much faster than decoding

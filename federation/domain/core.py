@@ -100,6 +100,7 @@ from intertie.model.inputs import FEDERATION
 from intertie.model.members import ProjectMember
 from intertie.model.pool import Summary
 from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
+from intertie.model.secrets import StoredSecret
 from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.services import Service
 from intertie.model.spec import Priority, TaskSpec
@@ -527,6 +528,8 @@ class FederationCore:
                     self.router.places[record.id] = record.jurisdiction
                     self.fleet.assume_lease_at_start(record.id, record.lease_ms)
                     self.copies.on_region_change(None, record)
+                case StoredSecret() as secret:
+                    self.copies.departures.secrets.on_change(secret)
                 case RegionDrain() as drain:
                     self.drains.load(drain)
                 case HistoryRecord() as history:
@@ -636,6 +639,7 @@ class FederationCore:
             case events.PurgeDecisions():
                 purge_decisions(event, self.effects)
             case events.ChangeSecrets():
+                self.copies.departures.secrets.on_change(event.put, event.remove)
                 change_secrets(event, self.members, self.effects)
             case events.Subscribe() | events.DeliveryEnded() | events.ReviewWork():
                 self._notifications.handle(event)
@@ -755,6 +759,7 @@ class FederationCore:
         else:
             event = changed(event, tasks=self.copies.newest(event.tasks))
             self.copies.on_tasks_deleted(task.id for task in event.tasks)
+            self.copies.departures.secrets.on_change(None, event.secrets)
             delete_tasks(event, self.tasks, self.ledger, self.registry, self.effects)
 
     def _change_limits(

@@ -78,7 +78,7 @@ def _holders(task: Task, regions: Sequence[str]) -> Sequence[str]:
     holders.update(region for run in task.runs for region in run.prepared_in)
     holders.update(copy.region for copy in task.copies)
     if task.spec is not None and task.spec.payload is not None and not task.group:
-        holders.update(task.spec.payload.regions)
+        holders.update(task.spec.payload.regions, task.asked_for_payload)
     return [region for region in regions if region in holders]
 
 
@@ -87,9 +87,14 @@ def change_secrets(event: ChangeSecrets, members: ProjectMembers, effects: Effec
     erase_secrets(event.remove, effects)
     if (stored := event.put) is not None:
         members.add_if_new(stored.project, stored.user)
-        listed = TASK_SECRETS if stored.scope else stored.project
-        effects.emit(Write(GLOBAL_SHARD, SECRET, stored.key, stored, listed, stored.key))
+        write_secret(stored, effects)
     effects.reply(event.correlation_id, None)
+
+
+def write_secret(stored: StoredSecret, effects: EffectBuffer) -> None:
+    """Store a new or changed secret."""
+    listed = TASK_SECRETS if stored.scope else stored.project
+    effects.emit(Write(GLOBAL_SHARD, SECRET, stored.key, stored, listed, stored.key))
 
 
 def erase_secrets(secrets: Iterable[StoredSecret], effects: EffectBuffer) -> None:
@@ -101,7 +106,7 @@ def erase_secrets(secrets: Iterable[StoredSecret], effects: EffectBuffer) -> Non
             project=stored.project,
             secret_versions=(stored.version,),
         )
-        for region in stored.secret.regions:
+        for region in stored.copied_to or stored.secret.regions:
             request_deletion(region, request, effects)
 
 

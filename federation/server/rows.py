@@ -38,6 +38,7 @@ from intertie.base.codec import decoder
 from intertie.model.account import BillingAccount, Spending
 from intertie.model.members import ProjectMember
 from intertie.model.project import Project
+from intertie.model.secrets import StoredSecret
 from intertie.model.services import Service
 
 UNCACHED_KINDS = frozenset(
@@ -50,6 +51,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     SPEC: decode_spec,
     REGION: decoder(RegionRecord),
     DELETION: decoder(Deletion),
+    SECRET: decoder(StoredSecret),
     DRAIN: decoder(RegionDrain),
     PROJECT: decoder(Project),
     ACCOUNT: decoder(BillingAccount),

@@ -21,11 +21,12 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.sealing import KEY_BYTES, seal, unseal
 from intertie.model import secrets as rules
+from intertie.model.jurisdiction import covering
 from intertie.model.names import TaskName
 from intertie.model.preparations import is_staging_secret
 from intertie.model.secrets import Secret, StoredSecret, secret_key, secret_names
 from intertie.model.spec import Placement, Residency, RunSpec, TaskSpec
-from intertie.model.states import RegionState, RunState
+from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.validate import limits, validate
 from intertie.model.validate.run import secret_name_error
@@ -93,6 +94,8 @@ class Secrets(pb_grpc.SecretServiceServicer):
             version=request.version,
             sealed=seal(self._key, request.value, key),
         )
+        if request.regions:
+            stored = self._with_bounds(stored, request)
         async with self._changing:
             before = await self._get(key)
             if before is not None:
@@ -105,6 +108,16 @@ class Secrets(pb_grpc.SecretServiceServicer):
             is_replaced = before is not None and before.version != stored.version
             await self._change(stored, [before] if before and is_replaced else [])
         return SECRET_INFO.to_pb(secret)
+
+    def _with_bounds(self, stored: StoredSecret, request: pb.SetSecretRequest) -> StoredSecret:
+        """Add the limits on where a leaving region may hand the ciphertext over to."""
+        residency = RESIDENCY.from_pb(request.residency)
+        residency = changed(residency, within=stored.secret.within or residency.within)
+        spec = self._bounds(stored.project, residency, PLACEMENT.from_pb(request.placement))
+        if not build_constraints(spec.residency).is_restricted:
+            countries = {self._ingress.regions()[id_].partition("/")[0] for id_ in request.regions}
+            spec = changed(spec, residency=Residency(within=tuple(sorted(countries))))
+        return changed(stored, residency=spec.residency, placement=spec.placement)
 
     async def ListSecrets(
         self, request: pb.ListSecretsRequest, context: Context
@@ -196,9 +209,11 @@ class Secrets(pb_grpc.SecretServiceServicer):
                 left.
         """
         for stored in await self._of_task(project, member_name(caller()) or "", spec):
-            if not stored.secret.within:
+            within, areas = stored.secret.within, spec.residency.within
+            # A needless list would also exclude the regions that join later.
+            if not within or (areas and all(covering(within, area) for area in areas)):
                 continue
-            placement, bounds = spec.placement, Residency(within=stored.secret.within)
+            placement, bounds = spec.placement, Residency(within=within)
             only = [
                 id_
                 for id_ in self._eligible(project, spec.residency, placement)
@@ -276,14 +291,15 @@ class Secrets(pb_grpc.SecretServiceServicer):
             ) from exc
 
     def _gateways(self, project: str, residency: Residency, placement: Placement) -> list[str]:
-        records = self._tasks.core.registry.records
-        return [
-            id_ for id_ in self._eligible(project, residency, placement) if records[id_].gateway
-        ]
+        records, holders = self._tasks.core.registry.records, self._tasks.core.copies.holders
+        eligible = self._eligible(project, residency, placement)
+        return [id_ for id_ in eligible if records[id_].gateway and holders.stays(id_)]
 
-    def _bounds(self, project: str, residency: Residency) -> TaskSpec:
+    def _bounds(
+        self, project: str, residency: Residency, placement: Placement = ANYWHERE
+    ) -> TaskSpec:
         """Validate the bounds of a secret, and return them as a spec, within the project's."""
-        spec = TaskSpec(run=RunSpec(command=("-",)), residency=residency)
+        spec = TaskSpec(run=RunSpec(command=("-",)), residency=residency, placement=placement)
         validate(spec)
         check_against(self._ingress.policy(), spec)
         trust = self._tasks.core.projects.trust(project)
@@ -296,7 +312,7 @@ class Secrets(pb_grpc.SecretServiceServicer):
         return sorted(
             record.id
             for record in core.registry.records.values()
-            if record.state is not RegionState.REMOVED
+            if not core.copies.holders.is_gone(record.id)
             and not core.router.refusal(project, record.id, placement)
             and self._is_within(residency, record.id)
         )

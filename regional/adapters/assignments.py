@@ -150,7 +150,8 @@ class PayloadLoader:
 
     async def _fetch(self, task: str, ref: PayloadRef) -> bytes:
         errors = []
-        for region in (region for region in ref.regions if region != self._region):
+        regions = await self._peers.payload_regions(task)
+        for region in (region for region in regions if region != self._region):
             try:
                 data = await self._peers.payload(region, task)
             except IntertieError as exc:
@@ -162,7 +163,7 @@ class PayloadLoader:
             raise error(errors[0].reason, f"cannot fetch the payload: {errors[0].message}")
         raise error(
             Reason.PAYLOAD_INVALID,
-            f"its payload is no longer stored at {' or '.join(ref.regions)}; submit it again",
+            f"its payload is no longer stored at {' or '.join(regions)}; submit it again",
         )
 
 

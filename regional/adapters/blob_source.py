@@ -88,7 +88,8 @@ class BlobSource:
         if run.spec.payload is None:
             attempts = [partial(self._from_federation, stub) for stub in self._stubs()]
         else:
-            attempts = [partial(self._from_region, region) for region in run.spec.payload.regions]
+            regions = await self._peers.payload_regions(run.task)
+            attempts = [partial(self._from_region, region) for region in regions]
         errors = []
         for attempt in attempts:
             try:

@@ -126,7 +126,7 @@ class Deleter:
             )
         # A copy of a payload is only a cache. The federation decides about the originals.
         refs = filter(None, (run.spec.payload for run in runs))
-        copies = {ref.sha256 for ref in refs if self._region not in ref.regions}
+        copies = {ref.sha256 for ref in refs if not self._payloads.is_original(project, ref)}
         copies -= {spec.payload.sha256 for spec in live if spec.payload}
         for payload in {*request.payloads, *copies}:
             await self._payloads.delete(project, payload)

@@ -33,4 +33,5 @@ def region_hello(
         high_water=high_water(commit_loop),
         coordinates=config.coordinates,
         copy_bytes=config.max_copy_bytes(),
+        max_project_bytes=config.project_space(),
     )

@@ -4,7 +4,8 @@ A payload is a file in `unclaimed/` or `claimed/`, named `PROJECT.DIGEST`. Its m
 its last use. Its files are in the region's blob store (`serverlib.blobs.client_uploads`).
 
 A payload is claimed when it is assigned here, or when the federation reports that a task uses it.
-An unclaimed one expires after a day.
+An unclaimed one expires after a day. One that was handed over to this region also has an empty
+file in `taken/`.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ from intertie.base.interfaces import Clock, StoreUnavailableError
 from intertie.errors import invalid
 from intertie.identity.files import make_private_directory, write_private
 from intertie.model.inputs import uploaded_digests
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.wire.payloads import decode_payload
 from regional.config import Config
 from serverlib.blobs.client_uploads import ClientUploads
@@ -68,6 +69,7 @@ class PayloadStore:
     async def load(self) -> None:
         """Read the stored payloads."""
         make_private_directory(self._directory)
+        make_private_directory(self._directory / "taken")
         for state in ("unclaimed", "claimed"):
             make_private_directory(self._directory / state)
             for path in (self._directory / state).glob("[!.]*"):
@@ -130,6 +132,17 @@ class PayloadStore:
         if found := await self.get(project, sha256):
             await self._uploads.keep(project, [found[0]], self._config.blob.retention)
 
+    async def take_over(self, project: str, sha256: str, data: bytes) -> None:
+        """Like `claim`, for a payload of which this region may become the last holder."""
+        await self.claim(project, sha256, data)
+        await _in_thread(write_private, self._path(project, sha256, "taken"), b"")
+
+    def is_original(self, project: str, ref: PayloadRef) -> bool:
+        """Return whether the federation relies on this region for a payload."""
+        return (
+            self._config.region in ref.regions or self._path(project, ref.sha256, "taken").exists()
+        )
+
     async def delete(self, project: str, sha256: str) -> None:
         """Delete a payload, and its files that no other payload uses."""
         found = await self.get(project, sha256)
@@ -167,6 +180,7 @@ class PayloadStore:
         async with self._lock:
             if (project, sha256) in self._stored:
                 await _in_thread(self._path(project, sha256).unlink)
+                self._path(project, sha256, "taken").unlink(missing_ok=True)
                 del self._stored[project, sha256]
                 self._cache.pop((project, sha256), None)
 

@@ -59,9 +59,15 @@ class Peers:
         response = await self._call("CheckCheckpoints", pb.CheckCheckpointsRequest(runs=runs))
         return tuple(response.statuses)
 
-    async def payload(self, region: str, task: str) -> bytes:
-        """Return the payload of a task that is assigned here. The caller verifies it."""
-        target = Target(region, Scope.TASK, task)
+    async def payload_regions(self, task: str) -> Sequence[str]:
+        """Ask the federation where a payload is now. Its regions may have handed it over."""
+        return tuple(
+            (await self._call("LocatePayload", pb.LocatePayloadRequest(name=task))).regions
+        )
+
+    async def payload(self, region: str, task: str, consumer: str = "") -> bytes:
+        """Return the payload of a task. The caller verifies it."""
+        target = Target(region, Scope.TASK, task, consumer)
         stub, metadata = await self.gateways.open(target, PayloadServiceStub)
         try:
             response = await stub.GetPayload(GetPayloadRequest(name=task), metadata=metadata)
@@ -69,9 +75,11 @@ class Peers:
             raise self.gateways.convert_error(target, failure) from failure
         return bytes(response.serialized_spec)
 
-    async def payload_files(self, region: str, task: str) -> tuple[BlobServiceStub, Metadata]:
+    async def payload_files(
+        self, region: str, task: str, consumer: str = ""
+    ) -> tuple[BlobServiceStub, Metadata]:
         """Return a stub and call metadata for reading the files of a task's payload."""
-        return await self.gateways.open(Target(region, Scope.TASK, task), BlobServiceStub)
+        return await self.gateways.open(Target(region, Scope.TASK, task, consumer), BlobServiceStub)
 
     async def producers(self, run: RegionRun, name: str, token: str) -> pb.ListProducersResponse:
         """Return one page of the runs that hold the outputs of the upstream task `name`."""

@@ -94,7 +94,7 @@ class SecretSource:
     async def _decrypt(self, run: RegionRun, secret: pb.RunSecret) -> bytes:
         unreachable = list(secret.regions)
         for region in sorted(secret.regions, key=lambda id_: id_ != self._region):
-            with suppress(IntertieError, grpc.aio.AioRpcError):
+            with suppress(IntertieError):
                 ciphertext = await self._ciphertext(run, region, secret.version)
                 unreachable.remove(region)
                 if (value := unseal(secret.value, ciphertext, secret.version)) is not None:
@@ -109,12 +109,18 @@ class SecretSource:
     async def _ciphertext(self, run: RegionRun, region: str, version: str) -> bytes:
         if region == self._region:
             return await asyncio.to_thread(self._ciphertexts.get, run.project, version)
-        target = Target(region, Scope.SECRETS, f"projects/{run.project}", run.task)
-        stub, metadata = await self._gateways.open(target, SecretServiceStub)
-        request = pb.GetCiphertextRequest(parent=target.name, version=version)
-        try:
-            response = await stub.GetCiphertext(request, timeout=TIMEOUT_S, metadata=metadata)
-        except grpc.aio.AioRpcError:
-            self._gateways.invalidate(target)
-            raise
-        return bytes(response.ciphertext)
+        return await fetch_ciphertext(self._gateways, region, run.project, version, run.task)
+
+
+async def fetch_ciphertext(
+    gateways: Gateways, region: str, project: str, version: str, consumer: str
+) -> bytes:
+    """Return a ciphertext from another region, or empty bytes. Raises IntertieError."""
+    target = Target(region, Scope.SECRETS, f"projects/{project}", consumer)
+    stub, metadata = await gateways.open(target, SecretServiceStub)
+    request = pb.GetCiphertextRequest(parent=target.name, version=version)
+    try:
+        response = await stub.GetCiphertext(request, timeout=TIMEOUT_S, metadata=metadata)
+    except grpc.aio.AioRpcError as failure:
+        raise gateways.convert_error(target, failure) from failure
+    return bytes(response.ciphertext)

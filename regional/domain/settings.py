@@ -67,7 +67,6 @@ class Site(Value, frozen=True, kw_only=True):
     software: str = ""
     is_shared: bool = False
     max_queue: int = 10_000
-    max_project_bytes: int = 1 << 40
     declared: Mapping[str, str] = field(default_factory=dict)
     placement: PlacementPolicy = PlacementPolicy()
     queue: QueuePolicy = QueuePolicy()

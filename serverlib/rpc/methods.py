@@ -51,6 +51,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "TaskService/ReadTaskOutput": _PEOPLE | _SCHEDULER,
     _FEDERATION + "TaskService/ReadTaskCheckpoint": _PEOPLE | _SCHEDULER,
     _FEDERATION + "TaskService/IssueCapability": _PEOPLE | _SCHEDULER,
+    _FEDERATION + "TaskService/LocatePayload": _PEOPLE | _SCHEDULER,
     _FEDERATION + "SecretService/SetSecret": _PROJECT,
     _FEDERATION + "SecretService/ListSecrets": _PEOPLE,
     _FEDERATION + "SecretService/DeleteSecret": _PEOPLE,
@@ -206,7 +207,7 @@ RUN_METHODS = frozenset(
                 *("CreateTask", "SubmitTask", "BatchCreateTasks", "CheckResidency", "PlanTask"),
                 *("GetTask", "ListTasks", "WatchTasks", "ExplainTask", "ListTaskEvents"),
                 *("GetRun", "ListRuns", "ReadTaskLogs", "ListTaskOutputs", "ReadTaskOutput"),
-                *("ReadTaskCheckpoint", "IssueCapability", "CancelTask"),
+                *("ReadTaskCheckpoint", "IssueCapability", "LocatePayload", "CancelTask"),
             )
         ),
         _FEDERATION + "BlobService/UploadBlob",

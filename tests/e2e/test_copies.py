@@ -49,6 +49,7 @@ agents = 1
 WEST = REGION.format("west", "DE/DE-HE")
 EAST = REGION.format("east", "DE/DE-BE")
 ABROAD = REGION.format("abroad", "US/US-VA")
+LATER = "later = true\n"
 NO_GATEWAY = "gateway = false\n"
 
 IN_WEST = Placement(prefer=("west",), spill_after=600_000)
@@ -79,7 +80,8 @@ async def federation(
 
             async def is_ready() -> bool:
                 plan = await client.plan_task(user.spec("true"))
-                return sum(verdict.units_now > 0 for verdict in plan.verdicts) == len(regions)
+                members = sum(LATER not in region for region in regions)
+                return sum(verdict.units_now > 0 for verdict in plan.verdicts) == members
 
             await eventually(is_ready, what="every region can run a task")
             yield cluster, user

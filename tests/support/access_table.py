@@ -69,7 +69,7 @@ RPCS = [
     *_submissions(CONTROL, **SERVICE, name="$service"),
     *_rows("TaskService", "CheckResidency PlanTask", MEMBERS, parent=DEMO, spec=SPEC),
     *_rows("TaskService", "ListTasks WatchTasks", MEMBERS, parent=DEMO),
-    *_rows("TaskService", "GetTask ExplainTask ReadTaskLogs", MEMBERS, name="$ended"),
+    *_rows("TaskService", "GetTask ExplainTask LocatePayload ReadTaskLogs", MEMBERS, name="$ended"),
     *_rows("TaskService", "ListTaskEvents ListRuns ListTaskOutputs", MEMBERS, parent="$ended"),
     *_rows("TaskService", "GetRun", MEMBERS, name="$ended/runs/1"),
     *_rows("TaskService", "ReadTaskOutput", MEMBERS, name="$ended", path="f"),

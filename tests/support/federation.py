@@ -117,6 +117,7 @@ class CoreHarness:
     serves: bool = False
     public_regions: tuple[str, ...] = ()
     copy_bytes: int | None = None
+    max_project_bytes: int = 0
     is_clock_confirmed: bool = True
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
     core: FederationCore = field(init=False)
@@ -171,8 +172,7 @@ class CoreHarness:
             found = tuple(task for task in final if read.upstream in (task.id, task.group))
             self.handle(ProducersRead(id=read.id, upstream=read.upstream, tasks=found))
         for scan in all_of(effects, ScanEndedTasks):
-            rows = (task for (kind, _), task in self.rows.items() if kind == DONE)
-            ended = tuple(task for task in rows if isinstance(task, Task) and task.spec)
+            ended = tuple(self.read(key) for kind, key in self.rows if kind == DONE)
             effects += self.handle(EndedTasksRead(scan=scan.id, tasks=ended, is_last=True))
         return effects
 
@@ -294,6 +294,7 @@ class CoreHarness:
             software="0.1.0",
             protocol_min=PROTOCOL_MAX,
             protocol_max=PROTOCOL_MAX,
+            max_project_bytes=self.max_project_bytes,
             copy_bytes=self.copy_bytes,
             gateway=Gateway(
                 address=f"{region}:1",

@@ -9,14 +9,15 @@ from intertie.model.task import CheckpointOrigin, Snapshot
 
 CHECKPOINT_COPY = "checkpoint-copy"
 RESULTS_COPY = "results-copy"
-COPY_CONSUMERS = (CHECKPOINT_COPY, RESULTS_COPY)
+PAYLOAD_COPY = "payload-copy"
+COPY_CONSUMERS = (CHECKPOINT_COPY, RESULTS_COPY, PAYLOAD_COPY)
 """The `consumer` with which a region reads data that the federation has asked it to copy."""
 COPY_MISSING = "COPY_MISSING"
 """The `CopyStatus.error` of a region that no longer has the data that it was to keep."""
 
 
 class CopyRequest(Value, frozen=True, kw_only=True):
-    """Asks a region to fetch and keep the results of `run`, or if that is 0, `snapshots`."""
+    """Asks a region to fetch and keep `snapshots`, a `payload`, a `secret`, or a `run`'s files."""
 
     id: int = 0
     task: str
@@ -32,6 +33,15 @@ class CopyRequest(Value, frozen=True, kw_only=True):
     proof_only: bool = False
     check_only: bool = False
     is_continued: bool = False
+    payload: str = ""
+    secret: str = ""
+
+    @property
+    def consumer(self) -> str:
+        """The one of `COPY_CONSUMERS` with which the holder reads the data."""
+        if self.payload or self.secret:
+            return PAYLOAD_COPY
+        return RESULTS_COPY if self.run else CHECKPOINT_COPY
 
 
 class ReleaseCopy(Value, frozen=True, kw_only=True):

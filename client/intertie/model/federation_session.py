@@ -68,6 +68,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
     coordinates: str = ""
     gateway: Gateway | None = None
     copy_bytes: int | None = None
+    max_project_bytes: int = 0
 
 
 class LeaseRenew(Value, frozen=True, kw_only=True):
@@ -96,7 +97,6 @@ class Offer(Value, frozen=True, kw_only=True):
     saturated: str = ""
     staging_allowance_ms: int | None = None
     notice_ms: int = 0
-    max_project_bytes: int = 0
     pilot_grace_ms: int = 0
     is_storage_full: bool = False
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 
 from intertie.base.values import Value
-from intertie.model.spec import RunSpec
+from intertie.model.spec import Placement, Residency, RunSpec
 
 MAX_SECRETS_PER_TASK = 32
 MAX_SECRETS_PER_PROJECT = 1_000
@@ -44,7 +44,8 @@ class StoredSecret(Value, frozen=True, kw_only=True):
     """A secret as the federation stores it. `user` owns it; `scope` ties it to a submission.
 
     `sealed` is the encrypted value. If regions store the value, it is the encrypted key of their
-    ciphertext, and `version` identifies that ciphertext.
+    ciphertext, and `version` identifies that ciphertext. `residency` and `placement` then limit
+    the regions that may take it over.
     """
 
     project: str
@@ -53,6 +54,10 @@ class StoredSecret(Value, frozen=True, kw_only=True):
     sealed: bytes
     version: str = ""
     user: str = ""
+    residency: Residency = Residency()
+    placement: Placement = Placement()
+    copied_to: tuple[str, ...] = ()
+    """After a handover has begun, all regions that may have the ciphertext."""
 
     @property
     def key(self) -> str:

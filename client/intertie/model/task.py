@@ -466,6 +466,9 @@ class Task(Value, frozen=True, kw_only=True):
     pinned_region: str = ""
     price_epoch: int = 0
     copies: tuple[CheckpointCopy, ...] = ()
+    moved_payload: PayloadRef | None = None
+    """Where the payload is after a handover. The spec cannot change, because grants cite it."""
+    asked_for_payload: tuple[str, ...] = ()
     version: int = 0
 
     @property
@@ -478,6 +481,13 @@ class Task(Value, frozen=True, kw_only=True):
         """The name from the spec, with the index appended for a member of an array."""
         name = self.spec.name if self.spec else ""
         return f"{name}[{self.index}]" if self.group else name
+
+    @property
+    def payload(self) -> PayloadRef | None:
+        """The payload and the regions that have it now. For a member, that of its array counts."""
+        ref = self.spec.payload if self.spec else None
+        moved = self.moved_payload
+        return moved if ref and moved and moved.sha256 == ref.sha256 else ref
 
     @property
     def submit_limit(self) -> Money | None:
@@ -650,6 +660,7 @@ class CheckReason(StrEnum):
     LINK_UNMEASURED = "LINK_UNMEASURED"
     UNTRUSTED = "UNTRUSTED"
     UNUSUAL_PRICE = "UNUSUAL_PRICE"
+    STORAGE = "STORAGE"
 
 
 class Check(Value, frozen=True):

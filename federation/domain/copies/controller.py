@@ -12,13 +12,12 @@ from dataclasses import dataclass, field
 
 from federation.domain.copies.departures import MAX_ENDED, Departures
 from federation.domain.copies.fallback import CopyFallback
-from federation.domain.copies.holders import GRACE_NS, NO_HOLDER, CopyHolders, data_classes_of
+from federation.domain.copies.holders import GRACE_NS, NO_HOLDER, CopyHolders
 from federation.domain.copies.holdings import (
     DEFAULT_COPIES,
     Holding,
     copy_at,
     holdings_of,
-    reliable_holdings,
     successors,
     wanted_copies,
     wants_output_copies,
@@ -27,7 +26,12 @@ from federation.domain.copies.holdings import (
     with_results_copy,
 )
 from federation.domain.copies.inputs import TaskInputs
-from federation.domain.copies.transfers import BAD_DATA, MAX_STALL_NS, CopyTransfer, CopyTransfers
+from federation.domain.copies.transfers import (
+    BACKOFF_NS,
+    BAD_DATA,
+    CopyTransfer,
+    CopyTransfers,
+)
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRecord, RegionRegistry
@@ -36,7 +40,7 @@ from federation.domain.rows import COPYING
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
-from intertie.base.interfaces import NS_PER_MS, NS_PER_S
+from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
@@ -44,11 +48,8 @@ from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.pool import Summary
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, Run, Task
-from intertie.model.units import format_millis
 from serverlib.runtime.timers import earliest
 
-BACKOFF_NS = 120 * NS_PER_S
-"""How long a holder is not asked again for a task after a failure."""
 LAST_COPY_NS = 600 * NS_PER_S
 """How long after the end of a task a holder is sought for its last snapshot and its outputs."""
 _MAX_RECENT = 256
@@ -213,15 +214,22 @@ class CopyController:
         transfer = self.transfers.on_status(region, status)
         if transfer is None or not status.done:
             return
-        self._mark(transfer.task)
-        task = self._find(transfer.task)
-        if task is None or transfer in self.transfers.of_task(task.id):
-            return
-        status = transfer.result(status)
+        if transfer in self.transfers.of_task(transfer.task):
+            self.transfers.advance(transfer)
+        elif isinstance(transfer.request, CopyRequest) and transfer.request.secret:
+            self.departures.secrets.on_result(transfer, transfer.result(status))
+        elif (task := self._find(transfer.task)) is not None:
+            self._on_result(task, transfer, transfer.result(status))
+        if transfer.task in self._states:
+            self._mark(transfer.task)
+
+    def _on_result(self, task: Task, transfer: CopyTransfer, status: CopyStatus) -> None:
         if status.error:
             self._on_failure(task, transfer, status.error, status.message)
         elif isinstance(transfer.request, ReleaseCopy):
-            self._save(task, with_copy(task, region, None))
+            self._save(task, with_copy(task, transfer.holder, None))
+        elif transfer.payload:
+            self._on_payload_copied(task, transfer)
         elif transfer.request.run:
             self._on_results_copied(task, transfer)
         else:
@@ -262,6 +270,7 @@ class CopyController:
             self._check_transfers,
             self._fall_back,
             self._copy_checkpoint,
+            self._hand_over_payload,
             self._hand_over_results,
             self._copy_outputs,
             self._check_copies,
@@ -274,7 +283,6 @@ class CopyController:
             self._wake_at(task_id, transfer.deadline)
 
     def _check_transfers(self, task: Task) -> None:
-        now_ns = self._effects.now.boot_ns
         for transfer in self.transfers.of_task(task.id):
             request = transfer.request
             source = request.source.region if isinstance(request, CopyRequest) else transfer.holder
@@ -283,12 +291,9 @@ class CopyController:
             is_refused = is_copy and not self.holders.may_hold(task, transfer.holder)
             if is_refused or not has_source or not self._is_safe(task, transfer.holder):
                 self._cancel(transfer)
-            elif now_ns >= transfer.progress_ns + MAX_STALL_NS:
+            elif stall := self.transfers.advance(transfer):
                 self._cancel(transfer)
-                stall = f"no progress for {format_millis(MAX_STALL_NS // NS_PER_MS)}"
-                self._on_failure(task, transfer, "STALLED", transfer.last_error or stall)
-            else:
-                self.transfers.send_if_due(transfer)
+                self._on_failure(task, transfer, "STALLED", stall)
 
     def _fall_back(self, task: Task) -> None:
         state = self._states[task.id]
@@ -299,16 +304,17 @@ class CopyController:
 
     def _copy_checkpoint(self, task: Task) -> None:
         """Ask one more region for the newest snapshot that can be fetched, if too few have it."""
-        holdings = holdings_of(task) if task.id in self._ended else reliable_holdings(task)
+        holdings = holdings_of(task)
         source = next((each for each in holdings if self.holders.is_connected(each.region)), None)
         if source is None:
             return
         wanted = self._wanted_copies(task)
-        is_handover = source.region in self.holders.leaving
-        if is_handover and (left := self.departures.checkpoint_left(task, source.region)):
+        lefts = (self.departures.checkpoint_left(task, region) for region in self._leaving())
+        if left := next(filter(None, lefts), None):
             source = left
             wanted = 1
             holdings = successors(task, left)
+        is_handover = source.region in self.holders.leaving
         have = {h.region for h in holdings if h.position >= source.position}
         have = {region for region in have if self._counts_as_holder(task, region)}
         busy = {t.holder for t in self.transfers.of_task(task.id) if t.source is not None}
@@ -321,7 +327,7 @@ class CopyController:
         held = old.checkpoint if old is not None and not old.is_abandoned else None
         snapshots = source.checkpoint.snapshots
         request = changed(
-            self._request(task, source.origin, self._effects.now.utc_ms),
+            self.holders.request(str(task.name), spec_of(task), source.origin),
             snapshots=snapshots if is_handover else snapshots[:1],
             keep=held.snapshots[0] if held else None,
             proof_for=holder if is_handover else "",
@@ -382,16 +388,29 @@ class CopyController:
             if copy.origin != task.checkpoint_origin and not copy.is_proven:
                 self._effects.send(copy.region, ReleaseCopy(task=str(task.name), when_full=True))
 
+    def _leaving(self) -> list[str]:
+        return sorted(filter(self.holders.is_connected, self.holders.leaving))
+
+    def _hand_over_payload(self, task: Task) -> None:
+        """Ask even a region that already has the payload, because only a proof shows that."""
+        for region in self._leaving():
+            ref = self.departures.payload_left(task, region)
+            if ref is None or any(each.payload for each in self.transfers.of_task(task.id)):
+                continue
+            if holder := self._choose(task, region, 0, set(), having=ref.regions):
+                if holder not in (asked := task.asked_for_payload):
+                    self._save(task, changed(task, asked_for_payload=(*asked, holder)))
+                request = changed(self._request(task, region), payload=ref.sha256, proof_for=holder)
+                self.transfers.start(task.id, holder, request)
+
     def _hand_over_results(self, task: Task) -> None:
         if any(transfer.request.run for transfer in self.transfers.of_task(task.id)):
             return
-        for region in sorted(filter(self.holders.is_connected, self.holders.leaving)):
+        for region in self._leaving():
             for run in self.departures.results_left(task, region)[-1:]:
                 size = sum(file.size for file in run.outputs)
                 if holder := self._choose(task, region, size, set(), run.n):
-                    source = CheckpointOrigin(task=str(task.name), run=run.n, region=region)
-                    request = self._request(task, source, task.ended_ms or self._effects.now.utc_ms)
-                    request = changed(request, run=run.n, proof_for=holder)
+                    request = changed(self._request(task, region, run.n), proof_for=holder)
                     self._start_results_copy(task, run, holder, request)
                 return
 
@@ -429,17 +448,13 @@ class CopyController:
 
     def _copy_outputs(self, task: Task) -> None:
         """Keep new outputs, and those that live tasks read, in two regions. Runs take turns."""
-        is_read = task.id in self.inputs.producers
+        is_read = task.id in self.inputs.producers and wanted_copies(spec_of(task)) != 1
         for run in reversed(runs_with_outputs(task.runs) if is_read else self._runs_to_copy(task)):
             if any(transfer.request.run for transfer in self.transfers.of_task(task.id)):
                 return
             self._copy_outputs_of(task, run)
 
     def _copy_outputs_of(self, task: Task, run: Run) -> None:
-        def request(source: str) -> CopyRequest:
-            origin = CheckpointOrigin(task=str(task.name), run=run.n, region=source)
-            return changed(self._request(task, origin, task.ended_ms), run=run.n)
-
         have = {r for r in (run.stored_at, *run.copied_to) if self._counts_as_holder(task, r)}
         confirmed = self._states[task.id].confirmed_results
         for region in filter(self.holders.is_connected, run.copied_to):
@@ -447,7 +462,8 @@ class CopyController:
             is_due = region in have and confirmed.get((region, run.n)) != incarnation
             if is_due and not self._is_backing_off(task, region):
                 if self._has_capacity(task, region):
-                    self.transfers.start(task.id, region, changed(request(region), check_only=True))
+                    request = changed(self._request(task, region, run.n), check_only=True)
+                    self.transfers.start(task.id, region, request)
                 return
         if len(have) >= min(DEFAULT_COPIES, len(self._terms)):
             return
@@ -457,7 +473,7 @@ class CopyController:
             size = sum(file.size for file in run.outputs)
             is_spare = task.id not in self.inputs.producers
             if holder := self._choose(task, source, size, have - {source}, run.n, is_spare):
-                self._start_results_copy(task, run, holder, request(source))
+                self._start_results_copy(task, run, holder, self._request(task, source, run.n))
 
     def _check_copies(self, task: Task) -> None:
         """Release a copy that is no longer needed, or have a restarted holder confirm its own."""
@@ -480,7 +496,7 @@ class CopyController:
             elif not self.holders.may_hold(task, region):
                 continue  # It is released when a permitted region has the snapshot.
             elif state.confirmed.get(region) != self._fleet.members[region].hello.incarnation:
-                request = self._request(task, copy.origin, self._effects.now.utc_ms)
+                request = self.holders.request(str(task.name), spec_of(task), copy.origin)
                 self.transfers.start(task.id, region, changed(request, keep=held.snapshots[0]))
 
     def _is_surplus(self, task: Task, copy: CheckpointCopy) -> bool:
@@ -513,9 +529,10 @@ class CopyController:
         skip: set[str],
         run: int = 0,
         is_spare: bool = False,
+        having: tuple[str, ...] = (),
     ) -> str:
         """Return the region to ask now, or "". An earlier holder needs only the changed files."""
-        permitted = self.holders.permitted(task.project, spec_of(task), source, size)
+        permitted = self.holders.permitted(task.project, spec_of(task), source, size, having)
         releasing = {t.holder for t in self.transfers.of_task(task.id) if t.request.run == run}
         regions = [region for region in permitted if region not in skip]
         spec = spec_of(task).checkpoint
@@ -525,7 +542,7 @@ class CopyController:
         if not regions and is_required:
             self.departures.problems[task.id] = NO_HOLDER
             self._states[task.id].lacks_holder = True
-        for region in sorted(regions, key=lambda region: region not in earlier):
+        for region in sorted(regions, key=lambda region: region not in (having or earlier)):
             if self._is_backing_off(task, region):
                 continue
             if region in releasing or not self._has_capacity(task, region, is_spare):
@@ -541,15 +558,10 @@ class CopyController:
             self._queued.setdefault((holder, task.project, is_spare), {})[task.id] = None
         return has_capacity
 
-    def _request(self, task: Task, source: CheckpointOrigin, since_ms: int) -> CopyRequest:
-        return CopyRequest(
-            task=str(task.name),
-            source=source,
-            source_jurisdiction=self.holders.jurisdiction_of(source.region),
-            residency=spec_of(task).residency,
-            data_classes=data_classes_of(spec_of(task)),
-            since_ms=since_ms,
-        )
+    def _request(self, task: Task, source: str, run: int = 0) -> CopyRequest:
+        origin = CheckpointOrigin(task=str(task.name), run=run, region=source)
+        request = self.holders.request(origin.task, spec_of(task), origin)
+        return changed(request, run=run, since_ms=task.ended_ms or request.since_ms)
 
     # --- results of transfers --------------------------------------------------------------------
 
@@ -584,6 +596,13 @@ class CopyController:
         message = f"{holder} has a copy of snapshot {held.step}"
         self._save(task, after, "CHECKPOINT_COPIED" if is_first else "", message)
 
+    def _on_payload_copied(self, task: Task, transfer: CopyTransfer) -> None:
+        # The start of a workspace may have replaced the payload.
+        if (ref := task.payload) is not None and ref.sha256 == transfer.payload:
+            moved = changed(ref, regions=transfer.replace_source(ref.regions))
+            message = f"{transfer.holder} now keeps the task's command and files"
+            self._save(task, changed(task, moved_payload=moved), "PAYLOAD_HANDED_OVER", message)
+
     def _on_results_copied(self, task: Task, transfer: CopyTransfer) -> None:
         holder = transfer.holder
         n = transfer.request.run
@@ -612,7 +631,7 @@ class CopyController:
             message = f"{holder} no longer has its copy of the outputs of run {request.run}"
             self._save(task, after, "COPY_LOST", message)
             return
-        old = None if request.run else copy_at(task, holder)
+        old = None if request.run or transfer.payload else copy_at(task, holder)
         if code == COPY_MISSING and old is not None and old.checkpoint is not None:
             message = f"{holder} no longer has its copy of snapshot {old.checkpoint.step}"
             after = with_copy(task, holder, CheckpointCopy(origin=old.origin))
@@ -622,8 +641,8 @@ class CopyController:
         is_skipped = False
         # Damaged results hold up the handover instead, because their other files are intact.
         if transfer.claim is not None and code in (BAD_DATA if source else (Reason.NOT_FOUND,)):
-            part = source.checkpoint.manifest if source else request.run
-            is_skipped = self.departures.mark_missing(task.id, part)
+            part = source.checkpoint.manifest if source else request.run or transfer.payload
+            is_skipped = self.departures.mark_missing(transfer.recipient, task.id, part)
         if code in BAD_DATA and source is not None:
             is_listed = any(each.position == source.position for each in holdings_of(task))
             if code == Reason.NOT_FOUND and not is_listed and not transfer.is_handover:
@@ -633,8 +652,9 @@ class CopyController:
             state.backoff_ns[holder] = self._effects.now.boot_ns + BACKOFF_NS
         if request.run and transfer.claim is not None and not is_recorded:
             self._effects.send(holder, ReleaseCopy(task=request.task, run=request.run))
-        if source is not None or request.run:
+        if source is not None or request.run or transfer.payload:
             what = f"snapshot {source.checkpoint.step}" if source else f"run {request.run}"
+            what = "the task's command and files" if transfer.payload else what
             self.departures.problems[task.id] = f"{holder}: {text}"
             self._report(task, holder, code, f"{holder} could not copy {what}: {text}")
         if task.is_final:

@@ -8,7 +8,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from federation.domain.copies.holders import GONE, CopyHolders
-from federation.domain.copies.holdings import Holding, reliable_holdings, results_at, successors
+from federation.domain.copies.holdings import (
+    Holding,
+    holdings_of,
+    payload_at,
+    reliable_holdings,
+    results_at,
+    successors,
+)
+from federation.domain.copies.secrets import SecretHandover
 from federation.domain.copies.transfers import CopyTransfers
 from federation.domain.effects import EffectBuffer, ScanEndedTasks
 from federation.domain.events import EndedTasksRead
@@ -16,6 +24,7 @@ from federation.domain.regions.registry import RegionRecord, RegionRegistry
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
+from intertie.model.spec import PayloadRef
 from intertie.model.task import Run, Task
 
 MAX_ENDED = 10_000
@@ -25,9 +34,10 @@ RESCAN_NS = 5_000 * NS_PER_MS
 
 @dataclass(frozen=True, slots=True)
 class HandoverProgress:
-    """The number of tasks and bytes that are left, and what holds up one of them."""
+    """The number of tasks, secrets and bytes that are left, and what holds up one of them."""
 
     tasks: int = 0
+    secrets: int = 0
     size: int = 0
     problem: str = ""
 
@@ -40,6 +50,7 @@ class Departures:
     Attributes:
         ended: The final ones by ID. Callers only read it.
         problems: Why a task's data cannot be copied now, by task ID.
+        secrets: The handover of secrets, which need not belong to a task.
     """
 
     def __init__(
@@ -59,8 +70,9 @@ class Departures:
         self._on_found = on_found
         self.ended: dict[str, Task] = {}
         self.problems: dict[str, str] = {}
+        self.secrets = SecretHandover(effects, holders, transfers)
         self._live: dict[str, None] = {}
-        self._missing: set[tuple[str, int | str]] = set()
+        self._missing: set[tuple[str, str, int | str]] = set()
         self._scan = 0
         """The ID of the running scan, or 0."""
         self._last_scan = effects.now.utc_ms  # A scan for an earlier core must not match.
@@ -85,6 +97,7 @@ class Departures:
             self.ended.clear()
             self._live.clear()
             self._missing.clear()
+            self.secrets.stop()
 
     def on_region_change(self, _before: RegionRecord | None, record: RegionRecord) -> None:
         """Look for the affected tasks if a region has gone."""
@@ -99,7 +112,7 @@ class Departures:
         """Track a task that has data in a leaving region."""
         if not self._holders.leaving:
             return
-        if after.is_final or (before is None and after.runs):
+        if after.is_final or before is None:
             self.forget(after.id)
         self._track(after)
 
@@ -116,6 +129,7 @@ class Departures:
         if not task.is_final:
             places = {run.stored_at for run in task.runs}
             places.update(holding.region for holding in reliable_holdings(task))
+            places.update(region for region in leaving if payload_at(task, region))
             if not leaving.isdisjoint(places):
                 self._live[task.id] = None
                 self._on_found(task.id)
@@ -174,9 +188,8 @@ class Departures:
             parts = [f"the logs and outputs of run {r.n}" for r in runs if r.stored_at == region]
             if (holding := self.only_holding(task, region)) is not None:
                 parts.insert(0, f"snapshot {holding.checkpoint.step}")
-            payload = task.spec.payload if task.spec and not task.is_final else None
-            stores = payload.regions if payload else ()
-            if region in stores and all(map(self._holders.is_gone, stores)):
+            payload = payload_at(task, region)
+            if payload and all(map(self._holders.is_gone, payload.regions)):
                 parts.append("the task's command and files")
             if parts:
                 message = f"{region} is gone and did not hand over {', '.join(parts)}"
@@ -184,7 +197,7 @@ class Departures:
 
     def only_holding(self, task: Task, region: str) -> Holding | None:
         """Return a region's snapshot, unless a region that stays has it or a newer one."""
-        own = next((each for each in reliable_holdings(task) if each.region == region), None)
+        own = next((each for each in holdings_of(task) if each.region == region), None)
         return None if own is None or self._is_replaced(task, own) else own
 
     def _is_replaced(self, task: Task, own: Holding) -> bool:
@@ -194,27 +207,37 @@ class Departures:
             others = successors(task, own)
         return any(self._holders.is_safe(each.region) for each in others)
 
-    def mark_missing(self, task_id: str, part: int | str) -> bool:
-        """Stop waiting for a run or manifest that the leaving region lacks. Return if it is new."""
-        is_new = bool(self._holders.leaving) and (task_id, part) not in self._missing
+    def mark_missing(self, region: str, task_id: str, part: int | str) -> bool:
+        """Stop waiting for a run or digest that a leaving region lacks. Return if that is new."""
+        is_new = region in self._holders.leaving and (region, task_id, part) not in self._missing
         if is_new:
-            self._missing.add((task_id, part))
+            self._missing.add((region, task_id, part))
         return is_new
 
     def results_left(self, task: Task, region: str) -> list[Run]:
-        """Return the runs whose results a region must still hand over."""
-        return [run for run in results_at(task, region) if (task.id, run.n) not in self._missing]
+        """Return the runs whose results a region must still hand over.
+
+        A second copy counts if it may be the last one.
+        """
+        runs = [r for r in results_at(task, region) if not self._holders.is_safe(r.stored_at)]
+        return [run for run in runs if (region, task.id, run.n) not in self._missing]
+
+    def payload_left(self, task: Task, region: str) -> PayloadRef | None:
+        """Return the payload that a region must still hand over."""
+        payload = payload_at(task, region)
+        return None if payload and (region, task.id, payload.sha256) in self._missing else payload
 
     def checkpoint_left(self, task: Task, region: str) -> Holding | None:
         """Return the snapshot that a region must still hand over: the newest that is intact."""
         holding = self.only_holding(task, region)
-        while holding is not None and (task.id, holding.checkpoint.manifest) in self._missing:
+        while holding and (region, task.id, holding.checkpoint.manifest) in self._missing:
             previous = holding.checkpoint.rolled_back()
             holding = None if previous is None else Holding(holding.origin, previous)
         return None if holding is None or self._is_replaced(task, holding) else holding
 
     def _has_work(self, task: Task, region: str) -> bool:
-        return bool(self.results_left(task, region) or self.checkpoint_left(task, region))
+        kinds = (self.results_left, self.checkpoint_left, self.payload_left)
+        return any(left(task, region) for left in kinds)
 
     def _tasks_left(self, region: str) -> list[Task]:
         live = (self._tasks.live[task_id] for task_id in self._live)
@@ -223,7 +246,7 @@ class Departures:
     def is_done(self, region: str) -> bool:
         """Return whether a leaving region has handed over everything."""
         is_searching = self._scan or not self._is_complete
-        return not is_searching and not self._tasks_left(region)
+        return not (is_searching or self._tasks_left(region) or self.secrets.left(region))
 
     def progress(self, region: str) -> HandoverProgress:
         """Return what a leaving region must still hand over."""
@@ -234,10 +257,13 @@ class Departures:
             total += sum(file.size for run in runs for file in run.logs)
             total += sum(each.size for each in holding.checkpoint.snapshots) if holding else 0
             size += max(0, total - sum(t.copied_bytes for t in self._transfers.of_task(task.id)))
-        problem = next((self.problems[task.id] for task in tasks if task.id in self.problems), "")
-        if tasks and not self._holders.is_connected(region):
+        secrets = self.secrets.left(region)
+        problems = [self.problems.get(task.id) for task in tasks]
+        problems += [self.secrets.problems.get(stored.key) for stored in secrets]
+        problem = next(filter(None, problems), "")
+        if (tasks or secrets) and not self._holders.is_connected(region):
             problem = f"{region} is unreachable"
-        return HandoverProgress(len(tasks), min(size, 1 << 62), problem)
+        return HandoverProgress(len(tasks), len(secrets), min(size, 1 << 62), problem)
 
 
 def _is_unreported(record: RegionRecord) -> bool:

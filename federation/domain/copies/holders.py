@@ -10,9 +10,10 @@ from federation.domain.routing.router import Router
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
+from intertie.model.copies import CopyRequest
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RegionState
-from intertie.model.task import Plan, Run, Task
+from intertie.model.task import CheckpointOrigin, Plan, Run, Task
 from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.rules.residency import Hop, check_egress, constraints_of, day_of
@@ -51,9 +52,13 @@ class CopyHolders:
         record = self._registry.records.get(region)
         return record is not None and record.state in GONE
 
+    def stays(self, region: str) -> bool:
+        """Return whether a region is neither gone nor leaving, so that it may get new data."""
+        return region not in self.leaving and not self.is_gone(region)
+
     def is_safe(self, region: str) -> bool:
         """Return whether a region stays in the federation and was reachable a moment ago."""
-        if region in self.leaving or self.is_gone(region):
+        if not self.stays(region):
             return False
         since_ns = self._fleet.unreachable_since(region)
         return since_ns is None or self._effects.now.boot_ns < since_ns + GRACE_NS
@@ -87,9 +92,12 @@ class CopyHolders:
 
         return [r for r in sorted(self._registry.records) if r != source and is_eligible(r)]
 
-    def permitted(self, project: str, spec: TaskSpec, source: str, size: int = 0) -> list[str]:
+    def permitted(
+        self, project: str, spec: TaskSpec, source: str, size: int = 0, having: tuple[str, ...] = ()
+    ) -> list[str]:
         """Return the regions that may copy data of a task from `source`, best first.
 
+        Those in `having` should have the data, so they come first and need not offer space.
         Those that offer too little for `size` bytes come last. Their refusal explains why.
         A region that could also run the task is best, because a resumed run needs no transfer.
         Among equals, a hash spreads the load. The offered space does not count, because a region
@@ -97,15 +105,16 @@ class CopyHolders:
         """
         now = self._effects.now
         eligible = self.eligible(project, spec, source)
-        regions = [region for region in eligible if self._accepts(region, project, spec)]
+        eligible = [region for region in eligible if self._can_serve(region, spec)]
+        regions = [r for r in eligible if r in having or self._accepts(r, project, spec)]
         if len(regions) < 2:
             return regions
         scheduling_class = self._router.classes.of(spec, (), project)
 
-        def rank(region: str) -> tuple[bool, bool, bytes]:
+        def rank(region: str) -> tuple[bool, bool, bool, bytes]:
             is_feasible = self._router.is_feasible(scheduling_class, region, now)
             spread = sha256(f"{project} {source} {region}".encode()).digest()
-            return not self._offers(region, size), not is_feasible, spread
+            return region not in having, not self._offers(region, size), not is_feasible, spread
 
         return sorted(regions, key=rank)
 
@@ -115,13 +124,15 @@ class CopyHolders:
     def _space(self, region: str) -> int:
         return self._fleet.members[region].hello.copy_bytes or 0
 
+    def _can_serve(self, region: str, spec: TaskSpec) -> bool:
+        """The data of a task whose payload regions store must bypass the federation."""
+        if not (self.is_connected(region) and self.is_safe(region)):
+            return False
+        return spec.payload is None or self._fleet.members[region].hello.gateway is not None
+
     def _accepts(self, region: str, project: str, spec: TaskSpec) -> bool:
-        member = self._fleet.members.get(region)
-        if member is None or not member.session or member.summary is None:
-            return False
-        if member.state is not RegionState.ACTIVE:
-            return False
-        if not self.is_safe(region) or not member.hello.copy_bytes:
+        member = self._fleet.members[region]
+        if member.state is not RegionState.ACTIVE or not (member.summary and self._space(region)):
             return False
         terms = member.summary.lending
         if terms is None:
@@ -129,6 +140,17 @@ class CopyHolders:
         if terms.projects and project not in terms.projects:
             return False
         return not terms.data_classes or set(data_classes_of(spec)) <= set(terms.data_classes)
+
+    def request(self, name: str, spec: TaskSpec, source: CheckpointOrigin) -> CopyRequest:
+        """Return a request for data of the named task or project. The caller adds which data."""
+        return CopyRequest(
+            task=name,
+            source=source,
+            source_jurisdiction=self.jurisdiction_of(source.region),
+            residency=spec.residency,
+            data_classes=data_classes_of(spec),
+            since_ms=self._effects.now.utc_ms,
+        )
 
     def describe(self, project: str, spec: TaskSpec, plan: Plan) -> str:
         """Say where the snapshots of a planned task would be copied to, and what that costs."""

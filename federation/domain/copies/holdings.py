@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, CheckpointRef, Run, Task
 from intertie.model.token import Token
@@ -53,7 +53,8 @@ def wants_output_copies(task: Task) -> bool:
 def holdings_of(task: Task) -> list[Holding]:
     """Return the primary holding, if it is known, and then the copies, newest first."""
     ref, origin = task.checkpoint, task.checkpoint_origin
-    if ref is None or not wanted_copies(spec_of(task)):
+    # A task that saves to S3 can still resume from a snapshot that a region stores.
+    if ref is None or (origin.in_s3 if origin else not wanted_copies(spec_of(task))):
         return []
     copies = []
     for copy in task.copies:
@@ -164,14 +165,20 @@ def _with_work_lost_after(run: Run, kept: CheckpointRef) -> Run:
 
 
 def results_at(task: Task, region: str) -> list[Run]:
-    """Return the ended runs whose logs and outputs a region serves."""
+    """Return the ended runs whose report, logs and outputs a region serves or has copied."""
     return [
         run
         for run in task.runs
-        if run.stored_at == region
+        if region in (run.stored_at, *run.copied_to)
         and run.state is RunState.ENDED
-        and (run.started_ms or run.logs or run.outputs)
+        and (run.started_ms or run.logs or run.outputs or run.is_redacted)
     ]
+
+
+def payload_at(task: Task, region: str) -> PayloadRef | None:
+    """Return a task's payload if a region stores it. An array owns the payload of its members."""
+    payload = task.payload
+    return payload if payload and region in payload.regions and not task.group else None
 
 
 def with_results_copy(task: Task, n: int, region: str, *, exists: bool) -> Task:

@@ -18,10 +18,13 @@ from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.names import project_of
+from intertie.model.units import format_millis
 
 MAX_PER_HOLDER = 16
 """How many copies a holder makes at once. One project can have half of them."""
 BAD_DATA = (Reason.NOT_FOUND, Reason.DIGEST_MISMATCH)
+BACKOFF_NS = 120_000 * NS_PER_MS
+"""How long a holder is not asked again after a failure."""
 RESEND_NS = 5_000 * NS_PER_MS
 MAX_STALL_NS = 300_000 * NS_PER_MS
 """A transfer fails after this long without progress."""
@@ -29,7 +32,7 @@ MAX_STALL_NS = 300_000 * NS_PER_MS
 
 @dataclass(slots=True, eq=False)
 class CopyTransfer:
-    """A request to `holder` for the task with the ID `task`. Times are boot_ns.
+    """A request to `holder` for `task`, a task's ID or a secret's key. Times are boot_ns.
 
     `source` is set if it copies a checkpoint. `session` is the one that the request was sent on,
     or 0 while it waits until `resend_ns`. `claim` is the holder's result, while the source
@@ -52,6 +55,15 @@ class CopyTransfer:
     def is_handover(self) -> bool:
         """Whether the source is leaving, and checks the result."""
         return isinstance(self.request, CopyRequest) and bool(self.request.proof_for)
+
+    @property
+    def payload(self) -> str:
+        """The digest of the payload that it hands over, or ""."""
+        return self.request.payload if isinstance(self.request, CopyRequest) else ""
+
+    def replace_source(self, regions: tuple[str, ...]) -> tuple[str, ...]:
+        """Return `regions` with the holder of a finished handover instead of its source."""
+        return tuple(dict.fromkeys(self.holder if r == self.recipient else r for r in regions))
 
     @property
     def recipient(self) -> str:
@@ -109,11 +121,11 @@ class CopyTransfers:
         own = sum(project_of(transfer.request.task) == project for transfer in transfers)
         return own < MAX_PER_HOLDER // 2
 
-    def source_for(self, holder: str, name: str, *, results: bool) -> str:
-        """Return the region from which a holder is copying data of the named task, or ""."""
+    def source_for(self, holder: str, name: str, consumer: str) -> str:
+        """Return the region from which a holder is copying data of a task or project, or ""."""
         for transfer in self._by_holder.get(holder, {}).values():
             request = transfer.request
-            if not isinstance(request, CopyRequest) or bool(request.run) != results:
+            if not isinstance(request, CopyRequest) or request.consumer != consumer:
                 continue
             if request.source.task == name:
                 return request.source.region
@@ -132,17 +144,21 @@ class CopyTransfers:
         self._by_holder.setdefault(holder, {})[request.id] = transfer
         self._by_id[request.id] = transfer
         self._by_task.setdefault(task_id, []).append(transfer)
-        self.send_if_due(transfer)
+        self.advance(transfer)
 
-    def send_if_due(self, transfer: CopyTransfer) -> None:
-        """Send a request that the recipient's current session has not received."""
-        if self._effects.now.boot_ns < transfer.resend_ns:
-            return
-        transfer.resend_ns = 0
-        session = self._fleet.session_of(transfer.recipient)
-        if session and session != transfer.session:
-            transfer.session = session
-            self._effects.send(transfer.recipient, transfer.request)
+    def advance(self, transfer: CopyTransfer) -> str:
+        """Send a request that the recipient's session lacks. Return why it has stalled, or ""."""
+        now_ns = self._effects.now.boot_ns
+        if now_ns >= transfer.progress_ns + MAX_STALL_NS:
+            stall = f"no progress for {format_millis(MAX_STALL_NS // NS_PER_MS)}"
+            return transfer.last_error or stall
+        if now_ns >= transfer.resend_ns:
+            transfer.resend_ns = 0
+            session = self._fleet.session_of(transfer.recipient)
+            if session and session != transfer.session:
+                transfer.session = session
+                self._effects.send(transfer.recipient, transfer.request)
+        return ""
 
     def on_status(self, region: str, status: CopyStatus) -> CopyTransfer | None:
         """Apply a status, and return its transfer, if that is known. It may have ended."""

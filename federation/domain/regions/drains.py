@@ -230,6 +230,8 @@ class RegionDrains:
             if drain.leave:
                 self._set_state(drain.region, RegionState.LEFT, drain.reason, drain.creator)
             return
+        if drain.leave:
+            self._departures.secrets.reconcile(drain.region)
         now_ns, live = self._effects.now.boot_ns, self._tasks.live
         now_ms = self._effects.now.utc_ms
         for task_id in remaining:

@@ -1,6 +1,7 @@
 """Name the limits that a task's checkpoints will meet, before it runs (docs/tasks/checkpoints.md).
 
-These are warnings, because `checkpoint.size` is the user's estimate.
+These are warnings, because `checkpoint.size` is the user's estimate. Only a lack of space for the
+snapshots excludes a region (`filters.py`).
 """
 
 import math
@@ -9,17 +10,14 @@ from collections.abc import Iterator, Mapping
 from intertie.model.federation_session import Offer
 from intertie.model.spec import CheckpointSpec, RestoreScope, TaskSpec
 from intertie.model.texts import abbreviated
-from intertie.model.units import HOUR_MS, format_millis, format_size
-from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS, MAX_NOTICE_MS
+from intertie.model.units import format_millis, format_size
+from intertie.model.validate.defaults import MAX_NOTICE_MS
 from intertie.model.validate.requests import max_written_bytes
 from intertie.model.variants import max_nodes, variant_specs, with_variant
 
 _LARGE_DISK_BYTES = 512 << 30
 _ASSUMED_BYTES_PER_S = 1 << 30
 """How fast one node writes or uploads. It is optimistic, so that a warning is rarely wrong."""
-_SUPERSEDED_MS = 3 * HOUR_MS
-"""About how long a region keeps a snapshot that is no longer one of the last two."""
-_KEPT_SNAPSHOTS = 2
 
 
 def checkpoint_warnings(spec: TaskSpec) -> tuple[str, ...]:
@@ -73,17 +71,6 @@ def region_warnings(spec: TaskSpec, offers: Mapping[str, Offer]) -> tuple[str, .
 def _exceeded(checkpoint: CheckpointSpec, nodes: int, offer: Offer) -> Iterator[str]:
     transfer_ms = 1000 * math.ceil(checkpoint.size / nodes / _ASSUMED_BYTES_PER_S)
     takes = f"at least {format_millis(transfer_ms)}"
-    # A snapshot is not replaced before it is uploaded.
-    period_ms = (checkpoint.interval or CHECKPOINT_INTERVAL_MS) + transfer_ms
-    peak_bytes = checkpoint.size * (_KEPT_SNAPSHOTS + _SUPERSEDED_MS // period_ms)
-    if not checkpoint.uri and 0 < offer.max_project_bytes < peak_bytes:
-        yield (
-            f"the snapshots take up to {format_size(peak_bytes)} while the task runs, and each "
-            f"ended run keeps {format_size(_KEPT_SNAPSHOTS * checkpoint.size)} and any "
-            "unfinished save, but a project gets "
-            f"no new runs once it keeps {format_size(offer.max_project_bytes)} "
-            "(retention.max_project_bytes); raise checkpoint.interval, or set checkpoint.uri"
-        )
     if not checkpoint.write_time and 0 < offer.notice_ms < transfer_ms:
         yield (
             f"an evicted run gets {format_millis(offer.notice_ms)} to save, which takes {takes}; "

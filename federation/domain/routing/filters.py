@@ -24,7 +24,7 @@ from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Check, CheckReason
 from intertie.model.texts import shortened
-from intertie.model.units import format_millis
+from intertie.model.units import format_millis, format_size
 from intertie.rules.residency import day_of, decide
 from intertie.rules.residency.links import LinkEnd
 from intertie.rules.residency.trust import destination_refusal
@@ -147,7 +147,10 @@ def _lending(s: FilterInput) -> tuple[str, str, bool]:
     return need, f"an owner that {rejection or 'lends to them'}", not rejection
 
 
-def _data(s: FilterInput) -> tuple[str, str, bool]:
+def _data(s: FilterInput) -> tuple[str, str, bool] | Check:
+    if 0 < (limit := s.member.hello.max_project_bytes) < s.scheduling_class.stored_bytes:
+        need = f"{format_size(s.scheduling_class.stored_bytes)} for three snapshots"
+        return Check("data", need, f"{format_size(limit)} per project", False, CheckReason.STORAGE)
     if s.scheduling_class.needs_gateway and s.member.hello.gateway is None:
         return "a gateway, because the task's data bypasses the federation", "no gateway", False
     if not s.scheduling_class.inputs:

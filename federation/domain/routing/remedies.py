@@ -257,6 +257,11 @@ def _advice(
             return _placement(scheduling_class, region)
         case "lending":
             return _lending(scheduling_class, member)
+        case "data" if check.reason is CheckReason.STORAGE:
+            return (
+                f"`checkpoint.size` does not fit into {region}. Set `checkpoint.uri`, or ask its "
+                "operator for a larger store (`retention.max_bytes`)."
+            )
         case "data":
             return f"Give the data a `uri`, or copy it to {region}."
         case "latency" if check.reason in (CheckReason.LINK, CheckReason.LINK_UNMEASURED):

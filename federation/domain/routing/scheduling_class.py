@@ -133,6 +133,8 @@ class SchedulingClass:
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
+    stored_bytes: int = 0
+    """The space for its snapshots in a region: the two that it keeps, and the next one."""
     price_epoch: int | None = None
     names: tuple[str, ...] = ()
     speeds: tuple[float, ...] = ()
@@ -432,6 +434,7 @@ def _new_class(
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,
         attempts=attempts,
+        stored_bytes=0 if checkpoint.uri else 3 * checkpoint.size,
         needs_gateway=spec.payload is not None,
         priority=spec.priority,
         level=level,

@@ -33,6 +33,7 @@ class Ingress:
         regions: returns the jurisdiction paths by region ID.
         ranked: returns the regions that a project's task may use, best first.
         is_gateway_down: returns whether the federation cannot reach a region's gateway.
+        is_gone: returns whether a region has left or was removed.
         policy: returns the current residency policy.
         clock: for transfer rules that expire.
     """
@@ -42,6 +43,7 @@ class Ingress:
     regions: Callable[[], Mapping[str, str]]
     ranked: Callable[[str, TaskSpec], Sequence[RegionRecord]]
     is_gateway_down: Callable[[str], bool]
+    is_gone: Callable[[str], bool]
     policy: Callable[[], Policy]
     clock: Clock
 
@@ -118,6 +120,8 @@ class Ingress:
             )
         if not 1 <= len(ref.regions) <= PAYLOAD_COPIES:
             raise invalid("payload.regions", f"must name 1 to {PAYLOAD_COPIES} regions")
+        if all(map(self.is_gone, ref.regions)):
+            raise invalid("payload.regions", "have left the federation", remedy="Submit again.")
         for region in ref.regions:
             path = self.regions().get(region)
             if path is None or self._violation(project, spec, path, None):

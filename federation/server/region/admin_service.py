@@ -211,6 +211,7 @@ class RegionAdminServicer(RegionServicer):
         if is_running and drain.leave:
             left = core.copies.departures.progress(drain.region)
             message.handover_tasks = left.tasks
+            message.handover_secrets = left.secrets
             message.handover_bytes = left.size
             message.handover_problem = left.problem
         fill_timestamp(drain.created_ms, message.create_time)

@@ -15,6 +15,7 @@ from intertie.billing.metering.dsse import StatementSigner
 from intertie.errors import Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
+from intertie.model.copies import PAYLOAD_COPY
 from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
 from intertie.model.names import TaskName
 from intertie.model.states import RegionState
@@ -73,7 +74,7 @@ class Capabilities:
                 await self._ownership.check_checkpoint(task)
             spec = task.spec
             # A region that runs a downstream task needs this task's results, but not its payload.
-            is_own = capability.consumer in ("", request.name)
+            is_own = capability.consumer in ("", request.name, PAYLOAD_COPY)
             if spec is not None and spec.payload is not None and is_own:
                 capability = changed(capability, payload=spec.payload.sha256)
         elif capability.scope in (Scope.EXEC, Scope.CALL):
@@ -110,10 +111,13 @@ class Capabilities:
         )
 
     async def _check_project(self, project: str, capability: Capability, caller: Identity) -> None:
-        """Allow the project's members, and for secrets a region that runs one of its tasks."""
+        """Allow the project's members, and for secrets a region that needs or takes over one."""
         if caller.project == project:
             return
         if caller.role is Role.SCHEDULER and capability.scope is Scope.SECRETS:
+            if self._tasks.copy_source(capability.resource, caller, capability.consumer):
+                self._tasks.check_trusted(project, caller.region or "")
+                return
             consumer = TaskName.parse(capability.consumer, "consumer")
             if (await self._tasks.get_for(consumer, caller)).project == project:
                 return

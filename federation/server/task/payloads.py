@@ -3,7 +3,7 @@
 import zlib
 
 from federation.domain.core import FederationCore
-from federation.domain.regions.registry import RegionRecord, membership_error
+from federation.domain.regions.registry import RegionRecord
 from intertie.base.interfaces import Now
 from intertie.model.spec import TaskSpec
 
@@ -27,6 +27,7 @@ def rank_regions(
     allowed = [
         record
         for record in core.registry.records.values()
-        if membership_error(record) is None and not router.refusal(project, record.id, placement)
+        if core.copies.holders.stays(record.id)
+        and not router.refusal(project, record.id, placement)
     ]
     return sorted(allowed, key=rank)

@@ -19,7 +19,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.arrays import array_id_of, uncreated_member
-from intertie.model.copies import COPY_CONSUMERS, RESULTS_COPY
+from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.decision import Decision
 from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import items_of
@@ -118,12 +118,11 @@ class TaskReader:
             message = f"No data may be sent there: {refusal}."
             raise error(Reason.RESIDENCY_VIOLATION, message, remedy=TRUST_REMEDY)
 
-    def copy_source(self, name: TaskName, caller: Identity, consumer: str) -> str:
-        """Return the region from which the caller was asked to copy a task's data, or ""."""
+    def copy_source(self, name: TaskName | str, caller: Identity, consumer: str) -> str:
+        """Return the region from which the caller was asked to copy data of `name`, or ""."""
         if caller.role is not Role.SCHEDULER or consumer not in COPY_CONSUMERS:
             return ""
-        transfers, results = self.core.copies.transfers, consumer == RESULTS_COPY
-        return transfers.source_for(caller.region or "", str(name), results=results)
+        return self.core.copies.transfers.source_for(caller.region or "", str(name), consumer)
 
     def request_rate(self, default: int, project: str) -> int:
         """Return the calls per second of a project, or `default` while the core is not loaded."""

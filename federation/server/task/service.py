@@ -168,6 +168,14 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     ) -> pb.ListProducersResponse:
         return await list_producers(self._tasks, request, caller())
 
+    async def LocatePayload(
+        self, request: pb.LocatePayloadRequest, context: Context
+    ) -> pb.LocatePayloadResponse:
+        task = await self._tasks.get_for(TaskName.parse(request.name), caller())
+        if task.group:
+            task = await self._tasks.get(TaskName(task.project, task.group))
+        return pb.LocatePayloadResponse(regions=task.payload.regions if task.payload else ())
+
     async def CheckPayloads(
         self, request: pb.CheckPayloadsRequest, context: Context
     ) -> pb.CheckPayloadsResponse:

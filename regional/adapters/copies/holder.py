@@ -19,9 +19,7 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.copies import (
-    CHECKPOINT_COPY,
     COPY_MISSING,
-    RESULTS_COPY,
     CopyRequest,
     CopyStatus,
     ReleaseCopy,
@@ -31,6 +29,7 @@ from intertie.model.names import project_of
 from intertie.model.outputs import stored_roots
 from intertie.model.task import Snapshot
 from intertie.transport.gateways import Target
+from regional.adapters.copies.payloads import PayloadHandover
 from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.copies.rows import (
     StoredCopy,
@@ -75,6 +74,7 @@ class CopyHolder:
         peers: Reads from other regions.
         egress: Checks residency.
         proofs: Computes the proofs of handovers.
+        payloads: Hands over payloads and secrets.
     """
 
     def __init__(
@@ -84,6 +84,7 @@ class CopyHolder:
         peers: Peers,
         egress: RegionEgress,
         proofs: CopyProofs,
+        payloads: PayloadHandover,
     ) -> None:
         self._data = data
         self._references = data.references
@@ -91,6 +92,7 @@ class CopyHolder:
         self._peers = peers
         self._egress = egress
         self._proofs = proofs
+        self._payloads = payloads
         self._running: dict[str, asyncio.Task[CopyStatus]] = {}
 
     async def load(self) -> None:
@@ -104,7 +106,7 @@ class CopyHolder:
         self, request: CopyRequest | ReleaseCopy, send: Callable[[CopyStatus], None]
     ) -> None:
         """Send the progress and the result of a request. It replaces one for the same copy."""
-        key = f"{request.task}/{request.run}"
+        key = f"{request.task}/{_payload_or_secret(request) or request.run}"
         progress = self._puller.progress(self._reference(request))
         if isinstance(request, CopyRequest) and request.proof_only:
             key += f" for {request.proof_for}"  # Several holders may wait for their proofs.
@@ -138,6 +140,11 @@ class CopyHolder:
             if isinstance(request, ReleaseCopy):
                 await self._release(request)
                 return done
+            if _payload_or_secret(request):
+                if not request.proof_only:
+                    constraints = constraints_of_copy(request)
+                    self._egress.check_arrival(constraints, request.source_jurisdiction)
+                return changed(done, proof=await self._payloads.prove(request, progress))
             status = done if request.proof_only else await self._copy(request, progress, done)
             if request.proof_for and not status.error:
                 return changed(status, proof=await self._proofs.compute(request, progress))
@@ -159,7 +166,7 @@ class CopyHolder:
         return changed(done, error=code.value, message=text)
 
     def _reference(self, request: CopyRequest | ReleaseCopy) -> Reference:
-        task, name = request.task, copy_name(request.run)
+        task, name = request.task, _payload_or_secret(request) or copy_name(request.run)
         return self._references.new(project_of(task), id_of(task), name, StorageClass.COPY)
 
     def _index(self, reference: Reference, copy: StoredCopy | None) -> None:
@@ -245,7 +252,8 @@ class CopyHolder:
     async def _copy_results(
         self, request: CopyRequest, reference: Reference, copy: StoredCopy
     ) -> None:
-        report = await self._peers.gateways.report(_target(request), request.run)
+        target = Target(request.source.region, Scope.TASK, request.source.task, request.consumer)
+        report = await self._peers.gateways.report(target, request.run)
         trees, sizes = stored_roots(copied_files(report, request))
         data, lease = msgspec.json.encode(report), self._puller.lease(reference)
         digest = await self._references.blobs.of(reference.project).put(
@@ -262,16 +270,16 @@ class CopyHolder:
         heirs = [heir for heir, source in self._data.inherited.items() if source == writer]
         read = self._peers.reader(
             request.source,
-            _target(request).consumer,
+            request.consumer,
             constraints_of_copy(request),
             results=bool(request.run),
         )
         return PullSource(read=read, tasks=(writer, id_of(request.task), *heirs[:1]))
 
 
-def _target(request: CopyRequest) -> Target:
-    consumer = RESULTS_COPY if request.run else CHECKPOINT_COPY
-    return Target(request.source.region, Scope.TASK, request.source.task, consumer)
+def _payload_or_secret(request: CopyRequest | ReleaseCopy) -> str:
+    """Return the digest of a request's payload or the version of its secret, if it has one."""
+    return (request.payload or request.secret) if isinstance(request, CopyRequest) else ""
 
 
 def _explain(exc: IntertieError, request: CopyRequest | ReleaseCopy) -> tuple[Reason, str]:

@@ -6,7 +6,7 @@ compute it, and the federation compares the two.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import aclosing
 from hashlib import sha256
 
@@ -47,6 +47,7 @@ class CopyProofs:
         self._blobs = blobs
         self._report = report
         self._unfinished: OrderedDict[CopyRequest, _UnfinishedProof] = OrderedDict()
+        self._of_files: OrderedDict[object, str] = OrderedDict()
 
     async def compute(self, request: CopyRequest, progress: TransferProgress) -> str:
         """Return the proof for the run of a request, or for the first of its snapshots.
@@ -55,22 +56,53 @@ class CopyProofs:
             IntertieError: NOT_FOUND for an unknown run. DIGEST_MISMATCH if a blob is missing or
                 damaged. A damaged one is deleted, so that a holder fetches it again.
         """
-        report = await self._report(request.task, request.run) if request.run else None
+        prefix = request.proof_for
+        if request.run:
+            report = await self._report(request.task, request.run)
+            trees, sizes = stored_roots(copied_files(report, request))
+            prefix += f" {report.proof_salt}"
+        else:
+            trees, sizes = request.snapshots[0].manifests, {}
+        return await self._compute(request, prefix, trees, sizes, progress)
+
+    async def of_files(
+        self, request: CopyRequest, trees: set[str], files: set[str], progress: TransferProgress
+    ) -> str:
+        """Like `compute`, for the files of a payload. Tasks that share them need only one read."""
+        key = project_of(request.task), request.proof_for, frozenset(trees), frozenset(files)
+        if key not in self._of_files:
+            self._of_files[key] = await self._compute(
+                request, request.proof_for, trees, files, progress
+            )
+            if len(self._of_files) > MAX_UNFINISHED:
+                self._of_files.popitem(last=False)
+        return self._of_files[key]
+
+    async def _compute(
+        self,
+        request: CopyRequest,
+        prefix: str,
+        trees: Collection[str],
+        files: Iterable[str],
+        progress: TransferProgress,
+    ) -> str:
         try:
-            return await self._resume(request, report, progress)
+            if request not in self._unfinished:
+                blobs = self._blobs.of(project_of(request.task))
+                listed = [await blobs.tree(tree) for tree in trees]
+                digests = sorted({*trees, *files}.union(*listed))
+                self._unfinished[request] = _UnfinishedProof(prefix, digests)
+                if len(self._unfinished) > MAX_UNFINISHED:
+                    self._unfinished.popitem(last=False)
+            return await self._resume(request, progress)
         except IntertieError as exc:
             self._unfinished.pop(request, None)
             if exc.reason is not Reason.NOT_FOUND:
                 raise
             raise error(Reason.DIGEST_MISMATCH, exc.message) from exc
 
-    async def _resume(
-        self, request: CopyRequest, report: RunUpdate | None, progress: TransferProgress
-    ) -> str:
-        if (proof := self._unfinished.get(request)) is None:
-            proof = self._unfinished[request] = await self._begin(request, report)
-            if len(self._unfinished) > MAX_UNFINISHED:
-                self._unfinished.popitem(last=False)
+    async def _resume(self, request: CopyRequest, progress: TransferProgress) -> str:
+        proof = self._unfinished[request]
         progress.done_bytes += proof.read_bytes
         blobs = self._blobs.of(project_of(request.task))
         while proof.digests:
@@ -90,14 +122,3 @@ class CopyProofs:
             proof.of_blob = sha256()
         self._unfinished.pop(request, None)
         return proof.of_all.hexdigest()
-
-    async def _begin(self, request: CopyRequest, report: RunUpdate | None) -> _UnfinishedProof:
-        prefix = request.proof_for
-        if report is None:
-            trees, sizes = request.snapshots[0].manifests, dict[str, int]()
-        else:
-            trees, sizes = stored_roots(copied_files(report, request))
-            prefix += f" {report.proof_salt}"
-        for tree in trees:
-            sizes |= await self._blobs.of(project_of(request.task)).tree(tree)
-        return _UnfinishedProof(prefix, sorted({*trees, *sizes}))

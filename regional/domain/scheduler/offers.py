@@ -265,7 +265,6 @@ class Offers:
             refusal=refusal,
             staging_allowance_ms=self.loop.timing.staging_allowance_ms,
             notice_ms=self.loop.timing.notice_ms,
-            max_project_bytes=self.site.max_project_bytes,
             pilot_grace_ms=min((each.grace_ms for each in self.site.providers), default=0),
         )
 

@@ -16,6 +16,7 @@ EXEMPT = {
     "MeteringService/AddLogCheckpoint": "of the metering log, which is signed",
     "MeteringService/PushEntries": "likewise",
     "SecretService/LocateSecret": "changes nothing",
+    "TaskService/LocatePayload": "likewise",
     "SecretService/PutCiphertext": "has no effect without SetSecret",
     "TaskService/IssueCapability": "changes nothing; a capability for exec writes its own entry",
     "PayloadService/StorePayload": "has no effect without CreateTask",

@@ -35,9 +35,11 @@ def _unless_cancelled(drain: Drain, number: str) -> str:
 
 
 def _format_handover(drain: Drain) -> str:
-    if not drain.handover_tasks:
+    if not (drain.handover_tasks or drain.handover_secrets):
         return "discarded" if drain.discard_data else ""
     tasks = "1 task" if drain.handover_tasks == 1 else f"{drain.handover_tasks} tasks"
+    if secrets := drain.handover_secrets:
+        tasks += " and 1 secret" if secrets == 1 else f" and {secrets} secrets"
     problem = f": {drain.handover_problem}" if drain.handover_problem else ""
     return f"{format_size(drain.handover_bytes)} of {tasks}{problem}"
 
@@ -84,9 +86,7 @@ def drain(
     ] = "",
     leave: Annotated[
         bool,
-        typer.Option(
-            "--leave", help="Hand over checkpoints and results, and then leave the federation."
-        ),
+        typer.Option("--leave", help="Hand over all stored data, and then leave the federation."),
     ] = False,
     discard_data: Annotated[
         bool,
@@ -193,7 +193,7 @@ def _format_progress(drain: Drain) -> str:
         f", waiting for {drain.guests_waited_for} to finish" if drain.guests_waited_for else ""
     )
     text = f"{drain.guests_left} of {drain.guests} left{waiting}"
-    if drain.handover_tasks:
+    if drain.handover_tasks or drain.handover_secrets:
         text += f"; still to hand over: {_format_handover(drain)}"
     if drain.handover_problem:
         text += ". To leave anyway, repeat the command with --discard-data"

@@ -11,6 +11,7 @@ from typing import Any
 from intertie.api.federation.v1.task_service_pb2 import (
     CheckResidencyRequest,
     CheckResidencyResponse,
+    LocatePayloadRequest,
 )
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest, StorePayloadRequest
@@ -198,8 +199,12 @@ async def read_spec(connection: Connection, task: Task) -> TaskSpec:
     assert spec is not None, "GetTask returns the spec"
     if spec.payload is None or spec.payload.salt:
         return spec
+    found = await connection.unary(
+        TaskServiceStub, "LocatePayload", LocatePayloadRequest(name=name)
+    )
+    spec = changed(spec, payload=changed(spec.payload, regions=tuple(found.regions)))
     errors = []
-    for region in dict.fromkeys([*(run.region for run in task.runs[-1:]), *spec.payload.regions]):
+    for region in dict.fromkeys([*(run.stored_at for run in task.runs[-1:]), *found.regions]):
         try:
             gateway = _gateway(connection, region, Scope.TASK, name)
             request = GetPayloadRequest(name=name)
@@ -288,7 +293,8 @@ async def check_repeated(
         stored = await read_spec(connection, task)
     except IntertieError:
         return
-    if with_payload(task.spec, changed(with_defaults(spec), payload=stored.payload)) != stored:
+    repeated = with_payload(task.spec, changed(with_defaults(spec), payload=stored.payload))
+    if repeated is None or changed(repeated, payload=stored.payload) != stored:
         raise error(
             Reason.REQUEST_ID_REUSED,
             f"The request ID already created {task.name}, with another command or other files.",

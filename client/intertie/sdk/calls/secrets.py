@@ -63,6 +63,8 @@ async def attach_secrets(
     )
     for request in requests:
         request.scope = scope
+        request.residency.CopyFrom(RESIDENCY.to_pb(spec.residency))
+        request.placement.CopyFrom(PLACEMENT.to_pb(spec.placement))
         await _store(connection, request, regions)
     return spec
 

@@ -187,6 +187,7 @@ class Drain(Value, frozen=True, kw_only=True):
     ended_ms: int = 0
     discard_data: bool = False
     handover_tasks: int = 0
+    handover_secrets: int = 0
     handover_bytes: int = 0
     handover_problem: str = ""
 

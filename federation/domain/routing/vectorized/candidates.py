@@ -237,7 +237,9 @@ class Candidates:
         if any(not item.has_uri for item in scheduling_class.inputs):
             by_name("data", lambda r: not unavailable_inputs(scheduling_class.inputs, r))
         if scheduling_class.needs_gateway:
-            by_name("data", columns.has_gateway.__getitem__)
+            by_name("data", lambda r: columns.hellos[r].gateway is not None)
+        if needed := scheduling_class.stored_bytes:
+            by_name("data", lambda r: not 0 < columns.hellos[r].max_project_bytes < needed)
         if scheduling_class.latency is not None:
             by_name("latency", lambda r: _is_near(scheduling_class, r, facts))
         return result

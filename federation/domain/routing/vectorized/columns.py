@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from federation.domain.regions.fleet import FleetMember
 from intertie.base.interfaces import NS_PER_MS, Now
+from intertie.model.federation_session import RegionHello
 from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
 from intertie.model.states import RegionState
 from intertie.rules.capability.matching import nominal_memory
@@ -47,7 +48,7 @@ class Columns:
         self._place_of: dict[str, int] = {}
         self.classes: dict[int, tuple[NodeClass, ...]] = {}
         self.lending: dict[int, LendingTerms] = {}
-        self.has_gateway: dict[str, bool] = {}
+        self.hellos: dict[str, RegionHello] = {}
         self.compatible_kinds: dict[ResourceRequest, NDArray[np.bool_]] = {}
         self.loads = 0
         self._journal: list[int] = []
@@ -163,7 +164,7 @@ class Columns:
         self.lending.pop(row, None)
         if summary is not None and summary.lending is not None:
             self.lending[row] = summary.lending
-        self.has_gateway[member.hello.region] = member.hello.gateway is not None
+        self.hellos[member.hello.region] = member.hello
         self.place[row] = self._place(member.hello.jurisdiction)
         self.kind[row, :] = NO_KIND
         self.kind[row, : len(classes)] = [self._kind(c) for c in classes]

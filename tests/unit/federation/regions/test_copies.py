@@ -23,7 +23,7 @@ class Scene:
     """A task that runs in `eu`, and the other regions."""
 
     def __init__(self, *regions: str, **spec: Any) -> None:
-        self.harness = CoreHarness(copy_bytes=1 << 30)
+        self.harness = CoreHarness(copy_bytes=1 << 30, serves=True)
         self.task = self.harness.run_task(make_spec(**spec))
         self._seen = 0
         self._ref: CheckpointRef | None = None
@@ -32,7 +32,7 @@ class Scene:
 
     @property
     def current(self) -> Task:
-        return self.harness.task(self.task)
+        return self.harness.read(self.task.id)
 
     @property
     def held(self) -> dict[str, int]:
@@ -80,15 +80,15 @@ class Scene:
         )
         self.harness.advance(1)
 
-    def leave(self, id_: str = "d1", **more: Any) -> None:
+    def leave(self, id_: str = "d1", region: str = "eu", **more: Any) -> None:
         drain = CreateDrain(
-            correlation_id=1, region="eu", id=id_, reason="r", actor="root", leave=True, **more
+            correlation_id=1, region=region, id=id_, reason="r", actor="root", leave=True, **more
         )
         self.harness.handle(drain)
 
-    def has_left(self) -> bool:
+    def has_left(self, region: str = "eu") -> bool:
         self.harness.advance(1)
-        return self.harness.core.registry.records["eu"].state is RegionState.LEFT
+        return self.harness.core.registry.records[region].state is RegionState.LEFT
 
     def events(self, reason: str) -> list[str]:
         return [e.message for e in self.harness.events(self.task) if e.reason == reason]

@@ -14,7 +14,7 @@ from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 
 
 def produced(*regions: str, **spec: Any) -> Scene:
-    scene = Scene(*regions, checkpoint=CheckpointSpec(copies=1), **spec)
+    scene = Scene(*regions, checkpoint=CheckpointSpec(uri="s3://bucket/run"), **spec)
     scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
     assert scene.requests() == [], "nothing reads the output yet"
     return scene
@@ -71,6 +71,14 @@ def test_last_copy_is_neither_purged_nor_released_but_is_deleted_with_its_task()
     assert not messages(harness.cancel(reader), ReleaseCopy)
     effects = harness.handle(DeleteTasks(tasks=(scene.current,)))
     assert "us" in dict(messages(effects, DeleteData))
+
+
+def test_reader_does_not_override_a_single_copy() -> None:
+    scene = Scene("us", checkpoint=CheckpointSpec(copies=1))
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    add_reader(scene)
+    assert scene.requests() == []
+    assert scene.harness.place_after_backoff("eu")
 
 
 def test_output_is_not_copied_against_its_residency() -> None:

@@ -38,9 +38,7 @@ def test_limits_of_the_task(disk: int, fields: dict[str, Any], expected: list[st
 @pytest.mark.parametrize(
     ("fields", "limits", "expected"),
     [
-        ({}, {"max_project_bytes": 32 * TIB, "notice_ms": 10_000}, ""),
-        ({}, {"max_project_bytes": TIB}, "retention.max_project_bytes"),
-        ({"uri": "s3://bucket/run"}, {"max_project_bytes": TIB}, ""),
+        ({}, {"notice_ms": 10_000}, ""),
         ({"write_time": 0}, {"notice_ms": 10_000}, "gets 10s to save"),
         ({}, {"pilot_grace_ms": 30_000}, "10s for the last upload"),
     ],
@@ -56,3 +54,22 @@ def test_limits_of_a_region(
     warnings = reply(effects, Plan).warnings
     assert len(warnings) == bool(expected)
     assert all(each.startswith("in eu: ") and expected in each for each in warnings)
+
+
+@pytest.mark.parametrize(
+    ("space", "uri", "fits"),
+    [(3 * TIB, "", True), (3 * TIB - 1, "", False), (GIB, "s3://bucket/run", True)],
+)
+def test_region_needs_space_for_three_snapshots(space: int, uri: str, fits: bool) -> None:
+    harness = CoreHarness(max_project_bytes=space)
+    harness.connect("eu")
+    spec = make_spec(checkpoint=changed(LARGE, uri=uri))
+    if not fits:
+        plan = reply(harness.handle(PlanTask(correlation_id=99, spec=spec)), Plan)
+        assert not plan.verdicts[0].feasible
+        assert "`checkpoint.size` does not fit into eu" in plan.remedy
+        harness.max_project_bytes = 3 * TIB
+        harness.connect("large")
+    harness.submit(spec)
+    harness.advance(1)
+    assert set(dict(messages(harness.effects, OfferRequest))) == {"eu" if fits else "large"}

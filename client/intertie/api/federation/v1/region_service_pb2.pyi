@@ -194,7 +194,7 @@ class RemoveRegionRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class Drain(_message.Message):
-    __slots__ = ("name", "state", "guests", "guests_left", "guests_waited_for", "deadline", "leave", "reason", "creator", "create_time", "end_time", "discard_data", "handover_tasks", "handover_bytes", "handover_problem")
+    __slots__ = ("name", "state", "guests", "guests_left", "guests_waited_for", "deadline", "leave", "reason", "creator", "create_time", "end_time", "discard_data", "handover_tasks", "handover_bytes", "handover_problem", "handover_secrets")
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     GUESTS_FIELD_NUMBER: _ClassVar[int]
@@ -210,6 +210,7 @@ class Drain(_message.Message):
     HANDOVER_TASKS_FIELD_NUMBER: _ClassVar[int]
     HANDOVER_BYTES_FIELD_NUMBER: _ClassVar[int]
     HANDOVER_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    HANDOVER_SECRETS_FIELD_NUMBER: _ClassVar[int]
     name: str
     state: DrainState
     guests: int
@@ -225,7 +226,8 @@ class Drain(_message.Message):
     handover_tasks: int
     handover_bytes: int
     handover_problem: str
-    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[DrainState, str]] = ..., guests: _Optional[int] = ..., guests_left: _Optional[int] = ..., guests_waited_for: _Optional[int] = ..., deadline: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., leave: bool = ..., reason: _Optional[str] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., discard_data: bool = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., handover_problem: _Optional[str] = ...) -> None: ...
+    handover_secrets: int
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[DrainState, str]] = ..., guests: _Optional[int] = ..., guests_left: _Optional[int] = ..., guests_waited_for: _Optional[int] = ..., deadline: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., leave: bool = ..., reason: _Optional[str] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., discard_data: bool = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., handover_problem: _Optional[str] = ..., handover_secrets: _Optional[int] = ...) -> None: ...
 
 class CreateDrainRequest(_message.Message):
     __slots__ = ("parent", "reason", "deadline", "leave", "request_id", "gate", "discard_data", "immediate")

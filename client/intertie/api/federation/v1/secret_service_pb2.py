@@ -26,7 +26,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/secret_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\x8c\x01\n\x06Secret\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06within\x18\x02 \x03(\t\x12\x0f\n\x07regions\x18\x03 \x03(\t\x12/\n\x0bupdate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\nupdated_by\x18\x05 \x01(\t\x12\x0e\n\x06shared\x18\n \x01(\x08\"\x92\x01\n\x10SetSecretRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\r\n\x05scope\x18\x03 \x01(\t\x12\r\n\x05value\x18\x04 \x01(\x0c\x12\x0e\n\x06within\x18\x05 \x03(\t\x12\x0f\n\x07regions\x18\x06 \x03(\t\x12\x0f\n\x07version\x18\x07 \x01(\t\x12\x0e\n\x06shared\x18\n \x01(\x08\"$\n\x12ListSecretsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\"J\n\x13ListSecretsResponse\x12\x33\n\x07secrets\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Secret\"E\n\x13\x44\x65leteSecretRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\x0e\n\x06shared\x18\x03 \x01(\x08\"\x99\x01\n\x13LocateSecretRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x38\n\tresidency\x18\x02 \x01(\x0b\x32%.intertie.api.federation.v1.Residency\x12\x38\n\tplacement\x18\x05 \x01(\x0b\x32%.intertie.api.federation.v1.Placement\"\'\n\x14LocateSecretResponse\x12\x0f\n\x07regions\x18\x01 \x03(\t\"J\n\x14GetRunSecretsRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x17\n\x0f\x66or_preparation\x18\x03 \x01(\x08\"O\n\x15GetRunSecretsResponse\x12\x36\n\x07secrets\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.RunSecret\"J\n\tRunSecret\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x0f\n\x07regions\x18\x03 \x03(\t\x12\x0f\n\x07version\x18\x04 \x01(\t\"K\n\x14PutCiphertextRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x12\n\nciphertext\x18\x03 \x01(\x0c\"\x17\n\x15PutCiphertextResponse\"7\n\x14GetCiphertextRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\"+\n\x15GetCiphertextResponse\x12\x12\n\nciphertext\x18\x01 \x01(\x0c\x32\x98\x06\n\rSecretService\x12]\n\tSetSecret\x12,.intertie.api.federation.v1.SetSecretRequest\x1a\".intertie.api.federation.v1.Secret\x12n\n\x0bListSecrets\x12..intertie.api.federation.v1.ListSecretsRequest\x1a/.intertie.api.federation.v1.ListSecretsResponse\x12\x63\n\x0c\x44\x65leteSecret\x12/.intertie.api.federation.v1.DeleteSecretRequest\x1a\".intertie.api.federation.v1.Secret\x12q\n\x0cLocateSecret\x12/.intertie.api.federation.v1.LocateSecretRequest\x1a\x30.intertie.api.federation.v1.LocateSecretResponse\x12t\n\rGetRunSecrets\x12\x30.intertie.api.federation.v1.GetRunSecretsRequest\x1a\x31.intertie.api.federation.v1.GetRunSecretsResponse\x12t\n\rPutCiphertext\x12\x30.intertie.api.federation.v1.PutCiphertextRequest\x1a\x31.intertie.api.federation.v1.PutCiphertextResponse\x12t\n\rGetCiphertext\x12\x30.intertie.api.federation.v1.GetCiphertextRequest\x1a\x31.intertie.api.federation.v1.GetCiphertextResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/secret_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\x8c\x01\n\x06Secret\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06within\x18\x02 \x03(\t\x12\x0f\n\x07regions\x18\x03 \x03(\t\x12/\n\x0bupdate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\nupdated_by\x18\x05 \x01(\t\x12\x0e\n\x06shared\x18\n \x01(\x08\"\x86\x02\n\x10SetSecretRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\r\n\x05scope\x18\x03 \x01(\t\x12\r\n\x05value\x18\x04 \x01(\x0c\x12\x0e\n\x06within\x18\x05 \x03(\t\x12\x0f\n\x07regions\x18\x06 \x03(\t\x12\x0f\n\x07version\x18\x07 \x01(\t\x12\x0e\n\x06shared\x18\n \x01(\x08\x12\x38\n\tresidency\x18\x0b \x01(\x0b\x32%.intertie.api.federation.v1.Residency\x12\x38\n\tplacement\x18\x0c \x01(\x0b\x32%.intertie.api.federation.v1.Placement\"$\n\x12ListSecretsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\"J\n\x13ListSecretsResponse\x12\x33\n\x07secrets\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Secret\"E\n\x13\x44\x65leteSecretRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\x0e\n\x06shared\x18\x03 \x01(\x08\"\x99\x01\n\x13LocateSecretRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x38\n\tresidency\x18\x02 \x01(\x0b\x32%.intertie.api.federation.v1.Residency\x12\x38\n\tplacement\x18\x05 \x01(\x0b\x32%.intertie.api.federation.v1.Placement\"\'\n\x14LocateSecretResponse\x12\x0f\n\x07regions\x18\x01 \x03(\t\"J\n\x14GetRunSecretsRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x17\n\x0f\x66or_preparation\x18\x03 \x01(\x08\"O\n\x15GetRunSecretsResponse\x12\x36\n\x07secrets\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.RunSecret\"J\n\tRunSecret\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x0f\n\x07regions\x18\x03 \x03(\t\x12\x0f\n\x07version\x18\x04 \x01(\t\"K\n\x14PutCiphertextRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x12\n\nciphertext\x18\x03 \x01(\x0c\"\x17\n\x15PutCiphertextResponse\"7\n\x14GetCiphertextRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\"+\n\x15GetCiphertextResponse\x12\x12\n\nciphertext\x18\x01 \x01(\x0c\x32\x98\x06\n\rSecretService\x12]\n\tSetSecret\x12,.intertie.api.federation.v1.SetSecretRequest\x1a\".intertie.api.federation.v1.Secret\x12n\n\x0bListSecrets\x12..intertie.api.federation.v1.ListSecretsRequest\x1a/.intertie.api.federation.v1.ListSecretsResponse\x12\x63\n\x0c\x44\x65leteSecret\x12/.intertie.api.federation.v1.DeleteSecretRequest\x1a\".intertie.api.federation.v1.Secret\x12q\n\x0cLocateSecret\x12/.intertie.api.federation.v1.LocateSecretRequest\x1a\x30.intertie.api.federation.v1.LocateSecretResponse\x12t\n\rGetRunSecrets\x12\x30.intertie.api.federation.v1.GetRunSecretsRequest\x1a\x31.intertie.api.federation.v1.GetRunSecretsResponse\x12t\n\rPutCiphertext\x12\x30.intertie.api.federation.v1.PutCiphertextRequest\x1a\x31.intertie.api.federation.v1.PutCiphertextResponse\x12t\n\rGetCiphertext\x12\x30.intertie.api.federation.v1.GetCiphertextRequest\x1a\x31.intertie.api.federation.v1.GetCiphertextResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,31 +36,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SECRET']._serialized_start=157
   _globals['_SECRET']._serialized_end=297
   _globals['_SETSECRETREQUEST']._serialized_start=300
-  _globals['_SETSECRETREQUEST']._serialized_end=446
-  _globals['_LISTSECRETSREQUEST']._serialized_start=448
-  _globals['_LISTSECRETSREQUEST']._serialized_end=484
-  _globals['_LISTSECRETSRESPONSE']._serialized_start=486
-  _globals['_LISTSECRETSRESPONSE']._serialized_end=560
-  _globals['_DELETESECRETREQUEST']._serialized_start=562
-  _globals['_DELETESECRETREQUEST']._serialized_end=631
-  _globals['_LOCATESECRETREQUEST']._serialized_start=634
-  _globals['_LOCATESECRETREQUEST']._serialized_end=787
-  _globals['_LOCATESECRETRESPONSE']._serialized_start=789
-  _globals['_LOCATESECRETRESPONSE']._serialized_end=828
-  _globals['_GETRUNSECRETSREQUEST']._serialized_start=830
-  _globals['_GETRUNSECRETSREQUEST']._serialized_end=904
-  _globals['_GETRUNSECRETSRESPONSE']._serialized_start=906
-  _globals['_GETRUNSECRETSRESPONSE']._serialized_end=985
-  _globals['_RUNSECRET']._serialized_start=987
-  _globals['_RUNSECRET']._serialized_end=1061
-  _globals['_PUTCIPHERTEXTREQUEST']._serialized_start=1063
-  _globals['_PUTCIPHERTEXTREQUEST']._serialized_end=1138
-  _globals['_PUTCIPHERTEXTRESPONSE']._serialized_start=1140
-  _globals['_PUTCIPHERTEXTRESPONSE']._serialized_end=1163
-  _globals['_GETCIPHERTEXTREQUEST']._serialized_start=1165
-  _globals['_GETCIPHERTEXTREQUEST']._serialized_end=1220
-  _globals['_GETCIPHERTEXTRESPONSE']._serialized_start=1222
-  _globals['_GETCIPHERTEXTRESPONSE']._serialized_end=1265
-  _globals['_SECRETSERVICE']._serialized_start=1268
-  _globals['_SECRETSERVICE']._serialized_end=2060
+  _globals['_SETSECRETREQUEST']._serialized_end=562
+  _globals['_LISTSECRETSREQUEST']._serialized_start=564
+  _globals['_LISTSECRETSREQUEST']._serialized_end=600
+  _globals['_LISTSECRETSRESPONSE']._serialized_start=602
+  _globals['_LISTSECRETSRESPONSE']._serialized_end=676
+  _globals['_DELETESECRETREQUEST']._serialized_start=678
+  _globals['_DELETESECRETREQUEST']._serialized_end=747
+  _globals['_LOCATESECRETREQUEST']._serialized_start=750
+  _globals['_LOCATESECRETREQUEST']._serialized_end=903
+  _globals['_LOCATESECRETRESPONSE']._serialized_start=905
+  _globals['_LOCATESECRETRESPONSE']._serialized_end=944
+  _globals['_GETRUNSECRETSREQUEST']._serialized_start=946
+  _globals['_GETRUNSECRETSREQUEST']._serialized_end=1020
+  _globals['_GETRUNSECRETSRESPONSE']._serialized_start=1022
+  _globals['_GETRUNSECRETSRESPONSE']._serialized_end=1101
+  _globals['_RUNSECRET']._serialized_start=1103
+  _globals['_RUNSECRET']._serialized_end=1177
+  _globals['_PUTCIPHERTEXTREQUEST']._serialized_start=1179
+  _globals['_PUTCIPHERTEXTREQUEST']._serialized_end=1254
+  _globals['_PUTCIPHERTEXTRESPONSE']._serialized_start=1256
+  _globals['_PUTCIPHERTEXTRESPONSE']._serialized_end=1279
+  _globals['_GETCIPHERTEXTREQUEST']._serialized_start=1281
+  _globals['_GETCIPHERTEXTREQUEST']._serialized_end=1336
+  _globals['_GETCIPHERTEXTRESPONSE']._serialized_start=1338
+  _globals['_GETCIPHERTEXTRESPONSE']._serialized_end=1381
+  _globals['_SECRETSERVICE']._serialized_start=1384
+  _globals['_SECRETSERVICE']._serialized_end=2176
 # @@protoc_insertion_point(module_scope)

@@ -27,7 +27,7 @@ class Secret(_message.Message):
     def __init__(self, name: _Optional[str] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., updated_by: _Optional[str] = ..., shared: bool = ...) -> None: ...
 
 class SetSecretRequest(_message.Message):
-    __slots__ = ("parent", "secret", "scope", "value", "within", "regions", "version", "shared")
+    __slots__ = ("parent", "secret", "scope", "value", "within", "regions", "version", "shared", "residency", "placement")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
@@ -36,6 +36,8 @@ class SetSecretRequest(_message.Message):
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     SHARED_FIELD_NUMBER: _ClassVar[int]
+    RESIDENCY_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_FIELD_NUMBER: _ClassVar[int]
     parent: str
     secret: str
     scope: str
@@ -44,7 +46,9 @@ class SetSecretRequest(_message.Message):
     regions: _containers.RepeatedScalarFieldContainer[str]
     version: str
     shared: bool
-    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., scope: _Optional[str] = ..., value: _Optional[bytes] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., shared: bool = ...) -> None: ...
+    residency: _task_spec_pb2.Residency
+    placement: _task_spec_pb2.Placement
+    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., scope: _Optional[str] = ..., value: _Optional[bytes] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., shared: bool = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ...) -> None: ...
 
 class ListSecretsRequest(_message.Message):
     __slots__ = ("parent",)

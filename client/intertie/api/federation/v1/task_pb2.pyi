@@ -27,6 +27,7 @@ class CheckReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CHECK_REASON_LINK_UNMEASURED: _ClassVar[CheckReason]
     CHECK_REASON_UNTRUSTED: _ClassVar[CheckReason]
     CHECK_REASON_UNUSUAL_PRICE: _ClassVar[CheckReason]
+    CHECK_REASON_STORAGE: _ClassVar[CheckReason]
 CHECK_REASON_UNSPECIFIED: CheckReason
 CHECK_REASON_ASSUMED_DOWN: CheckReason
 CHECK_REASON_ESTIMATED: CheckReason
@@ -34,9 +35,10 @@ CHECK_REASON_LINK: CheckReason
 CHECK_REASON_LINK_UNMEASURED: CheckReason
 CHECK_REASON_UNTRUSTED: CheckReason
 CHECK_REASON_UNUSUAL_PRICE: CheckReason
+CHECK_REASON_STORAGE: CheckReason
 
 class Task(_message.Message):
-    __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "price_epoch", "copies", "user", "shared_with", "resumes_home", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage")
+    __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "price_epoch", "copies", "user", "shared_with", "resumes_home", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage", "moved_payload", "asked_for_payload")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ETAG_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
@@ -82,6 +84,8 @@ class Task(_message.Message):
     ENDS_WITH_TARGET_FIELD_NUMBER: _ClassVar[int]
     FAILED_UPSTREAM_FIELD_NUMBER: _ClassVar[int]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
+    MOVED_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FOR_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     name: str
     etag: str
     spec: _task_spec_pb2.TaskSpec
@@ -127,7 +131,9 @@ class Task(_message.Message):
     ends_with_target: bool
     failed_upstream: str
     lineage: Lineage
-    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., price_epoch: _Optional[int] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., shared_with: _Optional[_Iterable[str]] = ..., resumes_home: bool = ..., approved_by: _Optional[str] = ..., next_start: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ..., lineage: _Optional[_Union[Lineage, _Mapping]] = ...) -> None: ...
+    moved_payload: _task_spec_pb2.PayloadRef
+    asked_for_payload: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., price_epoch: _Optional[int] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., shared_with: _Optional[_Iterable[str]] = ..., resumes_home: bool = ..., approved_by: _Optional[str] = ..., next_start: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ..., lineage: _Optional[_Union[Lineage, _Mapping]] = ..., moved_payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., asked_for_payload: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkspaceInputs(_message.Message):
     __slots__ = ("data", "payload")

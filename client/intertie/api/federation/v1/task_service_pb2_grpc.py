@@ -171,6 +171,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
                 _registered_method=True)
+        self.LocatePayload = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/LocatePayload',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.FromString,
+                _registered_method=True)
 
 
 class TaskServiceServicer(object):
@@ -372,6 +377,14 @@ class TaskServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def LocatePayload(self, request, context):
+        """Returns the regions that store a task's payload now. They differ from those in its spec after
+        one of them has left. Callers: those of GetTask, and the region that runs the task.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TaskServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -504,6 +517,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.ListRunLocations,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.SerializeToString,
+            ),
+            'LocatePayload': grpc.unary_unary_rpc_method_handler(
+                    servicer.LocatePayload,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1213,6 +1231,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/ListRunLocations',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def LocatePayload(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/LocatePayload',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.FromString,
             options,
             channel_credentials,
             insecure,

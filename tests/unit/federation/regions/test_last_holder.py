@@ -1,0 +1,160 @@
+"""A region does not leave while it is the last holder of anything."""
+
+from typing import Any
+
+import pytest
+
+from federation.domain.deletions import SECRET
+from federation.domain.events import ChangeSecrets, DeleteTasks
+from intertie.model.federation_session import DeleteData
+from intertie.model.secrets import Secret, StoredSecret
+from intertie.model.spec import CheckpointSpec, PayloadRef, Placement, Residency
+from intertie.model.states import FailureClass, Outcome
+from tests.support.federation import make_spec, messages, present
+from tests.unit.federation.regions.test_copies import OUTPUT, Scene
+
+BOUNDS: dict[str, Any] = {
+    "residency": Residency(within=("DE",)),
+    "placement": Placement(never=("barred",)),
+}
+KINDS = ["live task", "ended task", "live array", "ended array", "secret"]
+
+
+class Stored(Scene):
+    """Regions store one payload or secret, and nothing else."""
+
+    def __init__(self, kind: str, *regions: str) -> None:
+        super().__init__()
+        self.harness.end(self.task)
+        self.harness.handle(DeleteTasks(tasks=(self.current,)))
+        self.key = ""
+        if kind == "secret":
+            secret = Secret(name="TOKEN", regions=regions)
+            put = StoredSecret(
+                project="demo", scope="", secret=secret, sealed=b"", version="1", **BOUNDS
+            )
+            self.key = put.key
+            self.harness.handle(ChangeSecrets(correlation_id=1, put=put))
+        else:
+            payload = PayloadRef(sha256="b" * 64, regions=regions)
+            size = 3 if "array" in kind else 0
+            self.task = self.harness.submit(make_spec(payload=payload, array=size, **BOUNDS))
+        if "ended" in kind:
+            self.harness.cancel(self.task)
+        self.harness.restart()
+        self.harness.connect("eu")
+
+    @property
+    def secret(self) -> StoredSecret:
+        stored = self.harness.rows[SECRET, self.key]
+        assert isinstance(stored, StoredSecret)
+        return stored
+
+    @property
+    def regions(self) -> tuple[str, ...]:
+        return self.secret.secret.regions if self.key else present(self.current.payload).regions
+
+    def delete(self) -> set[str]:
+        """Return the regions that are asked to delete it."""
+        if self.key:
+            effects = self.harness.handle(ChangeSecrets(correlation_id=1, remove=(self.secret,)))
+        else:
+            self.harness.cancel(self.task)
+            effects = self.harness.handle(DeleteTasks(tasks=(self.current,)))
+        return set(dict(messages(effects, DeleteData)))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_only_a_permitted_region_takes_over_and_hands_over_again(kind: str) -> None:
+    scene = Stored(kind, "eu")
+    harness = scene.harness
+    harness.connect("abroad", jurisdiction="US/US-VA/a")
+    harness.connect("barred")
+    harness.serves = False
+    harness.connect("no-gateway")
+    harness.serves = True
+    scene.leave()
+    assert scene.requests() == []
+    assert not scene.has_left()
+    assert "no other region" in harness.core.copies.departures.progress("eu").problem
+
+    harness.connect("second")
+    scene.hand_over()
+    assert scene.has_left()
+    harness.connect("third")
+    scene.leave(region="second")
+    scene.hand_over()
+    assert scene.has_left("second")
+    assert scene.regions == ("third",)
+    assert scene.delete() == {"eu", "second", "third"}
+
+
+@pytest.mark.parametrize("kind", ["ended task", "secret"])
+@pytest.mark.parametrize("lie", [{"proof": "guessed"}, {"error": "NOT_FOUND"}, None])
+def test_second_holder_must_prove_its_copy(kind: str, lie: dict[str, str] | None) -> None:
+    scene = Stored(kind, "eu", "second")
+    scene.harness.connect("third")
+    scene.harness.copy_bytes = 0
+    scene.harness.connect("second")
+    scene.leave()
+    if lie is None:
+        assert list(dict(scene.requests())) == ["second"]
+        scene.harness.advance(301)
+    else:
+        assert scene.answer(**lie).proof_for == "second"
+        scene.answer(proof="right")
+    assert not scene.has_left()
+    scene.hand_over()
+    assert scene.has_left()
+    assert scene.regions == ("third", "second")
+
+
+@pytest.mark.parametrize("kind", ["ended task", "secret"])
+@pytest.mark.parametrize("fate", ["deleted", "expired"])
+def test_what_no_longer_exists_does_not_hold_up_the_drain(kind: str, fate: str) -> None:
+    scene = Stored(kind, "eu")
+    scene.harness.connect("second")
+    scene.leave()
+    scene.answer(error="NOT_FOUND")
+    if fate == "deleted":
+        assert scene.delete() == {"eu", "second"}
+    scene.answer(error="NOT_FOUND")
+    assert scene.has_left()
+
+
+def test_second_copies_are_handed_over_when_they_are_the_last() -> None:
+    scene = Scene("second")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.hand_over()
+    scene.remove("eu")
+    scene.leave(region="second")
+    assert not scene.has_left("second")
+    scene.harness.connect("third")
+    scene.hand_over()
+    assert scene.has_left("second")
+    assert (scene.current.runs[0].stored_at, scene.held["third"]) == ("third", 1)
+
+
+@pytest.mark.parametrize("uri", ["", "s3://bucket/run"])
+def test_snapshot_that_another_task_resumes_from_is_handed_over(uri: str) -> None:
+    scene = Scene("second")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED)
+    spec = make_spec(resume_from=scene.task.id, checkpoint=CheckpointSpec(uri=uri))
+    scene.task = scene.harness.submit(spec, source=scene.current)
+    scene.leave()
+    scene.hand_over()
+    assert scene.has_left()
+    assert present(scene.current.checkpoint_origin).region == "second"
+
+
+def test_report_of_a_run_that_never_started_is_handed_over() -> None:
+    scene = Stored("live task", "eu")
+    assert scene.harness.place_after_backoff("eu")
+    scene.harness.end(scene.task, Outcome.FAILED, FailureClass.USER, is_redacted=True)
+    assert not scene.current.runs[0].started_ms
+    scene.harness.connect("second")
+    scene.leave()
+    scene.hand_over()
+    assert scene.current.runs[0].stored_at == "second"
