@@ -78,6 +78,7 @@ nav:
           - Ports, copies and SSH: tasks/connect.md
           - Use images and Python packages: tasks/environments.md
           - Upload files and get results: tasks/files.md
+          - See and free stored data: tasks/storage.md
           - Read data sets and weights: tasks/datasets.md
           - Pass secrets: tasks/secrets.md
           - Work in a shared project: tasks/shared-projects.md
@@ -198,6 +199,7 @@ nav:
       - Architecture: internals/architecture.md
       - Guarantees and their tests: internals/guarantees.md
       - How files are stored: internals/trees.md
+      - How servers keep and delete data: internals/storage.md
       - What is tested: internals/testing.md
       - Performance: internals/performance.md
       - Data for the benchmarks: internals/benchmark-data.md

@@ -11,6 +11,8 @@ first two tasks run again in a region whose blob root is in S3.
 
 `pause_share` is the pause that a busy program sees during a snapshot, divided by the default
 interval. The same measure over an equal time without a snapshot shows the machine's noise.
+
+`checkpoint_store.py` has the parts `retention` and `collection`, which ignore `--size`.
 """
 
 import argparse
@@ -34,6 +36,7 @@ from unittest.mock import patch
 
 import grpc
 
+from bench.checkpoint_store import collection, retention
 from bench.harness import Figure, Report
 from bench.processes import federation, peak_mib, pids
 from devcluster import configs
@@ -364,7 +367,14 @@ def pauses(out: Report, _size: int) -> None:
 
 def main() -> None:
     """Measure each part in a federation of its own."""
-    parts = {"single": single_node, "gang": gang, "s3": with_s3, "pause": pauses}
+    parts = {
+        "single": single_node,
+        "gang": gang,
+        "s3": with_s3,
+        "pause": pauses,
+        "retention": retention,
+        "collection": collection,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--size", type=parse_bytes, default="4GiB", help="size of the checkpoint")

@@ -462,6 +462,7 @@ class Application(BaseApplication):
             self._federation_state,
             self._services.conditions,
             self.nodes.refusals,
+            data.space,
         )
 
     def _count_bytes(self, direction: str, size: int) -> None:

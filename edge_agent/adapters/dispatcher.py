@@ -194,11 +194,13 @@ class EffectDispatcher:
             await self._check_host(effect.key)  # After a change, the next agent stages it again.
         self._post(result)
 
-    async def _take_snapshot(self, effect: TakeSnapshot) -> None:
-        def report(reason: str) -> None:
-            self._post(SnapshotBlocked(key=effect.key, reason=reason))
+    def _report_waits(self, key: RunKey) -> None:
+        current_watch.set(
+            TransferWatch(lambda why: self._post(SnapshotBlocked(key=key, reason=why)))
+        )
 
-        current_watch.set(TransferWatch(report))
+    async def _take_snapshot(self, effect: TakeSnapshot) -> None:
+        self._report_waits(effect.key)
         if effect.command.workspace is not None:
             self._post(await self._checkpoints.for_home(effect.key, effect.slot).save(effect))
             return
@@ -206,6 +208,7 @@ class EffectDispatcher:
         self._post(SnapshotTaken(key=effect.key, saved=saved, is_forced=effect.is_forced))
 
     async def _collect(self, effect: Collect) -> None:
+        self._report_waits(effect.key)
         self._remote.limit(effect.key, _FINAL_UPLOAD_FACTOR * FINISH_MS)
         # Ask before the uploads, which can take long.
         problem = None if effect.succeeded else await self._disk_problem(effect.key)

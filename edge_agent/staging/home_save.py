@@ -12,7 +12,7 @@ from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.staging.home_reader import HomeReader
 from intertie.base.interfaces import NS_PER_MS, Clock
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.spec import FileRef
@@ -73,6 +73,8 @@ class HomeSaver:
         self._clock = clock
         self._memo: PackMemo = {}
         self._complete: dict[str, _ChunkedFile] = {}
+        self._is_refused = False
+        """A full region refuses a home only if its workspace is being deleted."""
 
     async def save(self, request: TakeSnapshot) -> SnapshotTaken:
         """Save the home of a running workspace, if it has changed or the request is forced."""
@@ -90,7 +92,7 @@ class HomeSaver:
         for delay_s in _FINAL_RETRIES_S:
             await asyncio.sleep(delay_s)
             saved, problem = await self._try_save(request, is_final=True)
-            if saved is not None or not self._tree.root.exists():
+            if saved is not None or self._is_refused or not self._tree.root.exists():
                 break
         kind = ConditionKind.HOME_INCOMPLETE if problem else ConditionKind.HOME_SAVED
         return saved, RunCondition(kind=kind, detail=problem)
@@ -133,7 +135,11 @@ class HomeSaver:
         listing = reader.entries(settled_ns, is_urgent=is_final)
         plan = await asyncio.to_thread(plan_tree, listing, self._memo)
         self._memo = plan.memo
-        await self._blobs.reserve(plan.new_bytes, replace=not is_final)
+        try:
+            await self._blobs.reserve(plan.new_bytes, replace=not is_final)
+        except IntertieError as exc:
+            self._is_refused = exc.reason is Reason.QUOTA_EXCEEDED
+            raise
         tree = await _HomePacker(reader, send, self._complete).pack(plan)
         if not await self._blobs.has_all(list(tree.blobs)):
             self._memo.clear()

@@ -2,16 +2,19 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from functools import partial
 
 from federation.server.billing.metering.billing import Billing
 from federation.server.etcd_conditions import members
 from federation.server.region.conditions import RegionConditions
 from federation.server.services import ServiceDeps
+from federation.server.storage import federation_storage
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.base.interfaces import Now, StoreUnavailableError
 from intertie.identity.spiffe import Role
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
+from serverlib.blobs.usage import space_conditions, storage_samples
 from serverlib.config import EtcdSection
 from serverlib.rpc.call import caller
 from serverlib.rpc.conditions import sources
@@ -47,6 +50,7 @@ def add_status(
     all_sources: Sequence[Source] = (
         sources.store(id_, deps.commit_loop),
         sources.disk(id_, backups.config.state_dir),
+        partial(space_conditions, id_, deps.blob_access.uploads.space),
         _shards(id_, deps.commit_loop),
         *extra_sources,
         members(id_, etcd),
@@ -60,7 +64,9 @@ def add_status(
         ),
         _billing(deps.billing),
     )
-    servicer = StatusServicer("federation", id_, deps.clock, all_sources)
+    metrics.on_scrape(partial(storage_samples, deps.blob_access.references))
+    storage = partial(federation_storage, deps)
+    servicer = StatusServicer("federation", id_, deps.clock, all_sources, storage)
     add_StatusServiceServicer_to_server(servicer, server)
 
 

@@ -27,7 +27,9 @@ from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
 from intertie.model.names import project_of
 from intertie.model.states import RunState
+from intertie.model.storage import STORAGE_STREAM
 from intertie.model.task import StoredFile
+from intertie.wire.status import STORAGE
 from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
 from regional.adapters.task_data import (
@@ -45,6 +47,7 @@ from regional.domain.runs.run import RegionRun
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore
+from serverlib.blobs.usage import storage_report
 from serverlib.runtime.fair_limit import FairLimit
 
 MAX_CHUNK = 512 << 10
@@ -91,6 +94,9 @@ class RunReader:
         """Return the requested chunk. Errors are returned in the message, not raised."""
         try:
             with self._limit.slot(project_of(request.task)):
+                if request.stream == STORAGE_STREAM:
+                    report = STORAGE.to_pb(await storage_report(self._references, request.task))
+                    return _chunk(request, report.SerializeToString(), 0, final=True)
                 return await self._read(request)
         except IntertieError as exc:
             return _error_chunk(request, exc.reason, exc.message)

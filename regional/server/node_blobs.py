@@ -190,7 +190,8 @@ class _RunCaller(_NodeCaller):
             rank = self._rank
             outcome = rank.stop.outcome if rank.stop else None
             is_unwanted = rank.is_cancelled or outcome in (Outcome.CANCELLED, Outcome.SUPERSEDED)
-            # A workspace is stopped in the same way, and must not lose its home.
-            if exc.reason is not Reason.QUOTA_EXCEEDED or (is_unwanted and not rank.spec.workspace):
+            if rank.spec.workspace:  # It is stopped in the same way, and must not lose its home.
+                is_unwanted = rank.is_discarded
+            if exc.reason is not Reason.QUOTA_EXCEEDED or is_unwanted:
                 raise
             raise error(Reason.STORE_UNAVAILABLE, f"{exc.message} {exc.remedy}") from None

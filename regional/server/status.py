@@ -16,6 +16,8 @@ from regional.domain.core import RegionCore
 from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
 from regional.domain.restore.status import RestoreMarker
+from serverlib.blobs.space import StoreSpace
+from serverlib.blobs.usage import space_conditions, storage_report, storage_samples
 from serverlib.rpc.conditions import sources
 from serverlib.rpc.conditions.service import StatusServicer
 from serverlib.rpc.server import Server
@@ -73,6 +75,7 @@ def add_status(
     federation_state: Callable[[], FederationState],
     service_ports: Callable[[Iterable[str]], Iterable[Condition]],
     refusals: Callable[[], Mapping[str, str]],
+    space: StoreSpace,
 ) -> None:
     """Add StatusService to a server before it starts."""
     id_ = config.region
@@ -114,6 +117,7 @@ def add_status(
     all_sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
         sources.store(id_, commit_loop),
         sources.disk(id_, config.state_dir),
+        partial(space_conditions, id_, space),
         sources.certificate(id_, server.identity),
         sources.clock(id_, server.clock_trust),
         sources.backup(id_, backups, commit_loop.store),
@@ -125,7 +129,9 @@ def add_status(
         grid,
         nodes,
     )
-    servicer = StatusServicer("regional", id_, clock, all_sources)
+    metrics.on_scrape(partial(storage_samples, space.references))
+    storage = partial(storage_report, space.references)
+    servicer = StatusServicer("regional", id_, clock, all_sources, storage)
     add_StatusServiceServicer_to_server(servicer, server)
 
 

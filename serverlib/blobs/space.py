@@ -5,6 +5,7 @@ copies that another region also has. Otherwise the writer gets an error that say
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 
@@ -56,6 +57,9 @@ class StoreSpace:
         self._redundant = redundant
         self._reservations: dict[str, _Reservation] = {}
         self._dropping = asyncio.Lock()
+        self._reserving = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        self._refused_ms: dict[str, int] = {}
+        """When each lease that still waits for space was last refused."""
         references.on_dropped.append(self.release)
 
     async def reserve(self, lease: Reference, size: int, *, is_copy: bool = False) -> None:
@@ -66,8 +70,17 @@ class StoreSpace:
         """
         self.release(lease)
         await self.references.collect(lease.project)
-        if size:
-            await self._make_space(lease.project, size, is_copy=is_copy)
+        if not size:
+            return
+        # Those that share a limit take turns, or the ranks of a gang would all pass its check.
+        async with self._reserving["" if is_copy else lease.project]:
+            try:
+                await self._make_space(lease.project, size, is_copy=is_copy)
+            except IntertieError:
+                if not is_copy:  # Another region can take a copy.
+                    self._waiting()[lease.key] = self.references.clock.now().utc_ms
+                raise
+            self._refused_ms.pop(lease.key, None)
             now_ms = self.references.clock.now().utc_ms
             self._reservations[lease.key] = _Reservation(lease.project, is_copy, size, now_ms)
 
@@ -76,7 +89,10 @@ class StoreSpace:
         reservation = self._reservations.get(lease.key)
         if reservation is not None and size <= reservation.left_bytes:
             reservation.used_ms = self.references.clock.now().utc_ms
-        elif size:
+            # Another program may have filled the disk since the space was reserved.
+            if size <= (await in_thread(self.references.blobs.disk_space))[1]:
+                return
+        if size:
             await self._make_space(lease.project, size, is_copy=False)
 
     async def record(self, lease: Reference, sha256: str, size: int) -> None:
@@ -89,11 +105,18 @@ class StoreSpace:
         """End the reservation of a lease."""
         self._reservations.pop(lease.key, None)
 
+    async def problem(self) -> str:
+        """Return why the store counts as full, or ""."""
+        if waiting := self._waiting():
+            return f"writers that wait for space: {len(waiting)}"
+        _, free = await self.measure()
+        return "" if free + self.used(_DROP_ORDER[:-1]) > 0 else "full"
+
     async def measure(self, size: int = SMALL_BYTES + 1) -> tuple[int, int]:
         """Return the bytes that the store can hold, and those free for a write of `size`."""
         capacity, free = await in_thread(self.references.blobs.disk_space)
         capacity = min(capacity, self._max_bytes)
-        free = min(free, self._max_bytes - self._used(StorageClass))
+        free = min(free, self._max_bytes - self.used())
         if size > SMALL_BYTES:
             free -= min(capacity // 50, 1 << 30)
         return capacity, free - sum(each.left_bytes for each in self._active())
@@ -106,7 +129,7 @@ class StoreSpace:
             return
         async with self._dropping:
             await self.references.collect()
-            if (await self.measure(size))[1] + self._used(droppable) >= size:
+            if (await self.measure(size))[1] + self.used(droppable) >= size:
 
                 async def fits() -> bool:
                     return (await self.measure(size))[1] >= size
@@ -129,11 +152,11 @@ class StoreSpace:
         if not is_copy or (max_bytes := self._max_copy_bytes) is None:
             return
         needed = size + sum(each.left_bytes for each in self._active() if each.is_copy)
-        if self._used([StorageClass.COPY]) + needed > max_bytes:
+        if self.used([StorageClass.COPY]) + needed > max_bytes:
             raise _full(size, f"`retention.max_copy_bytes` is {format_size(max_bytes)}")
 
         async def fits() -> bool:
-            return self._used([StorageClass.COPY, StorageClass.SPARE]) + needed <= max_bytes
+            return self.used([StorageClass.COPY, StorageClass.SPARE]) + needed <= max_bytes
 
         await self._drop_until(fits, [StorageClass.SPARE])
 
@@ -153,8 +176,14 @@ class StoreSpace:
                         )
                         await self.references.collect(reference.project)
 
-    def _used(self, classes: Iterable[StorageClass]) -> int:
+    def used(self, classes: Iterable[StorageClass] = StorageClass) -> int:
+        """Return the bytes that all projects store in some classes."""
         return sum(usage[each] for usage in self.references.usage.values() for each in classes)
+
+    def _waiting(self) -> dict[str, int]:
+        since_ms = self.references.clock.now().utc_ms - IDLE_MS
+        self._refused_ms = {key: ms for key, ms in self._refused_ms.items() if ms > since_ms}
+        return self._refused_ms
 
     def _active(self) -> Iterable[_Reservation]:
         since_ms = self.references.clock.now().utc_ms - IDLE_MS
@@ -167,5 +196,6 @@ def _full(size: int, why: str) -> IntertieError:
     return error(
         Reason.QUOTA_EXCEEDED,
         f"The store is full: {format_size(size)} are needed, and {why}.",
-        remedy="Delete finished tasks (intertie task delete), or ask the operator for more space.",
+        remedy="Find large tasks (intertie project show --storage) and delete them "
+        "(intertie task delete), or ask the operator for more space.",
     )

@@ -216,6 +216,9 @@ BLOB_BYTES = CounterMetric(
     "nodes and an S3 store do not count.",
     ("direction",),
 )
+STORED_BYTES = GaugeMetric(
+    "intertie_stored_bytes", "Bytes in the blob store. A chunk counts once.", ("project", "class")
+)
 REGION_NODES = GaugeMetric("intertie_region_nodes", "Nodes with an open agent session.")
 REGION_RUNS = GaugeMetric(
     "intertie_region_runs", "Runs in the region that are queued or on a node.", ("state",)

@@ -10,6 +10,7 @@ from intertie.cli import members
 from intertie.cli.clients import call_api, fetch_all, open_admin, open_client, open_projects
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, RelatedList, View
+from intertie.cli.storage import Storage, print_storage
 from intertie.errors import invalid
 from intertie.formats.project_limits import parse_limits
 from intertie.formats.text import format_money, format_time
@@ -105,6 +106,7 @@ def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 def show(
     ctx: typer.Context,
     project: Annotated[str, typer.Argument(help="Project ID. Default: your project.")] = "",
+    storage: Storage = False,
     output: Output = Format.TABLE,
 ) -> None:
     """Show a project's settings and members, and how much of its budget and quotas it uses.
@@ -112,6 +114,9 @@ def show(
     Example: intertie project show vision
     """
     project = project or open_client(ctx).project
+    if storage:
+        print_storage(call_api(open_client(ctx, project), lambda c: c.get_storage()), output)
+        return
     found = call_api(open_projects(ctx), lambda client: client.get(project))
     admin = open_admin(ctx)
     related = []

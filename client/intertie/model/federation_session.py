@@ -412,6 +412,7 @@ class CancelRun(Value, frozen=True, kw_only=True):
     the run is still waiting in its queue. `for_task` marks an eviction that the task's own
     settings cause, for which the region owes no credit.
     With `max_unsaved_ms`, it ignores the request unless the run has saved so recently.
+    With `discard`, the home of a workspace does not wait for space in a full store.
     """
 
     task: str
@@ -419,6 +420,7 @@ class CancelRun(Value, frozen=True, kw_only=True):
     reason: str
     superseded: bool = False
     evict: bool = False
+    discard: bool = False
     if_queued: bool = False
     for_task: bool = False
     max_unsaved_ms: int = 0

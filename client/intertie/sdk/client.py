@@ -50,6 +50,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.snapshot_choice import as_of_run
 from intertie.model.spec import TaskSpec
+from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.model.validate import with_defaults
 from intertie.rules.latency import Stats
@@ -80,7 +81,7 @@ from intertie.sdk.calls.project_residency import ProjectResidency
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.services import ServiceCalls
-from intertie.sdk.calls.status import get_status
+from intertie.sdk.calls.status import get_status, get_storage
 from intertie.sdk.calls.submit import submit
 from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
@@ -1179,6 +1180,10 @@ class Client(WorkspaceCalls, ServiceCalls):
     async def status(self) -> ServiceStatus:
         """Return the health of the responding replica and of its regions."""
         return await get_status(self.connection)
+
+    async def get_storage(self, name: str = "") -> StorageReport:
+        """Return what is stored for the project, or for the task with a full name."""
+        return await get_storage(self.connection, name or self._parent)
 
     async def measure_rtts(self) -> dict[str, Stats]:
         """Measure round-trip times from this machine to each region whose beacon responds."""

@@ -19,9 +19,10 @@ from intertie.model.names import full_name
 from intertie.model.providers import ProviderStatus
 from intertie.model.queueing import QueueStatus
 from intertie.model.spec import TaskSpec
+from intertie.model.storage import StorageReport
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.packing import pack
-from intertie.sdk.calls.status import get_status
+from intertie.sdk.calls.status import get_status, get_storage
 from intertie.sdk.calls.upload import OnProgress, Uploader
 from intertie.sdk.changes import Gate
 from intertie.sdk.connection import Endpoint
@@ -49,6 +50,10 @@ class PoolClient(ServiceClient):
     async def status(self) -> ServiceStatus:
         """Return the health of the regional scheduler and of its nodes."""
         return await get_status(self.connection)
+
+    async def get_storage(self) -> StorageReport:
+        """Return what is stored for all projects in the region."""
+        return await get_storage(self.connection, "")
 
     async def create_console_link(self) -> str:
         """Return a URL that signs one browser in to the region's console, for two minutes."""

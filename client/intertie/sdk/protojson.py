@@ -25,6 +25,7 @@ from intertie.model.secrets import Secret
 from intertie.model.service_routes import KeyUsage
 from intertie.model.services import Service, ServiceKey
 from intertie.model.spec import FileRef, TaskSpec
+from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.rules.audit.entry import AuditEntry
 from intertie.sdk.membership.values import (
@@ -73,7 +74,7 @@ from intertie.wire.projects import (
     PROJECT,
 )
 from intertie.wire.secrets import RANK_STATS, SECRET_INFO
-from intertie.wire.status import STATUS
+from intertie.wire.status import STATUS, STORAGE
 from intertie.wire.tasks import (
     EVENT,
     FILE_REF,
@@ -117,6 +118,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Reclaim: RECLAIM,
     TaskOutput: TASK_OUTPUT,
     ServiceStatus: STATUS,
+    StorageReport: STORAGE,
     AuditEntry: ENTRY,
     JoinToken: TOKEN,
     Join: JOIN,

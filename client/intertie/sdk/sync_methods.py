@@ -22,6 +22,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.services import Service
 from intertie.model.spec import DataItem, Replicas, TaskSpec
+from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent, WorkspaceChanges
 from intertie.model.workspaces import Workspace
 from intertie.rules.latency import Stats
@@ -485,6 +486,10 @@ class SyncMethods:
     def status(self) -> ServiceStatus:
         """Return the health of the responding replica and of its regions."""
         return self._loop.run(self._client.status())
+
+    def get_storage(self, name: str = "") -> StorageReport:
+        """Return what is stored for the project, or for the task with a full name."""
+        return self._loop.run(self._client.get_storage(name))
 
     def measure_rtts(self) -> dict[str, Stats]:
         """Measure round-trip times from this machine to each region whose beacon responds."""

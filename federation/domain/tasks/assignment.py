@@ -315,11 +315,13 @@ def send_idle_timeout(effects: EffectBuffer, task: Task) -> None:
         effects.send(run.region, message)
 
 
-def send_cancel(effects: EffectBuffer, task: Task) -> None:
+def send_cancel(effects: EffectBuffer, task: Task, *, discard: bool = False) -> None:
     """Ask its region to stop the run of a cancelled task. This is idempotent."""
     run = task.live_run
     assert run is not None, "the task has no run to cancel"
-    cancel = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=task.cancel_reason)
+    cancel = CancelRun(
+        task=str(task.name), epoch=run.token.epoch, reason=task.cancel_reason, discard=discard
+    )
     effects.send(run.region, cancel)
 
 

@@ -117,7 +117,10 @@ class TaskRequests:
         if task is None:
             return
         is_stopped = task.is_workspace and task.state is TaskState.HELD
-        if event.discard and not is_stopped:
+        if event.discard and task.is_workspace and task.state is TaskState.CANCELLING:
+            if task.live_run is not None:
+                send_cancel(self._effects, task, discard=True)
+        elif event.discard and not is_stopped:
             message = f"{task.name} is not a stopped workspace."
             refusal = error(Reason.WRONG_STATE, message, remedy="Stop it first.")
             self._effects.fail(event.correlation_id, refusal)

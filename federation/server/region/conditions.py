@@ -20,7 +20,7 @@ from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_SKEW_MS = 5_000
 """Clock skew above this fails the status check. At 10 minutes, calls are rejected."""
-_GONE = frozenset({RegionState.LEFT, RegionState.REMOVED, RegionState.REQUESTED})
+GONE = frozenset({RegionState.LEFT, RegionState.REMOVED, RegionState.REQUESTED})
 
 
 class RegionConditions:
@@ -49,7 +49,7 @@ class RegionConditions:
         ]
         conditions: list[Condition] = []
         for record in sorted(records, key=lambda record: record.id):
-            if record.state not in _GONE:
+            if record.state not in GONE:
                 conditions += self._session_conditions(record, now)
                 conditions += self._probes.conditions(record.id, caller().role)
                 conditions.append(await self._log_condition(record))

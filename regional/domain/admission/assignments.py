@@ -152,6 +152,9 @@ class Assignments:
         if cancel.is_withdrawn:
             self.stops.withdraw_eviction(run)
             return
+        if cancel.discard and run.is_live:
+            before, run = run, run.revised(is_discarded=True)
+            self.runs.save(before, run)
         ranks = self.runs.ranks(run)
         if cancel.max_unsaved_ms:
             if not has_saved_since(ranks, self.effects.now.utc_ms - cancel.max_unsaved_ms):

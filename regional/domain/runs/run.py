@@ -332,6 +332,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     stop: StopIntent | None = None
     is_cancelled: bool = False
     """Whether it was cancelled while it was already stopping for another reason."""
+    is_discarded: bool = False
+    """Whether its workspace is being deleted."""
     wait: Wait | None = None
     """Set while the node is unreachable, or while the run waits in the queue."""
     checkpoint: CheckpointRef | None = None

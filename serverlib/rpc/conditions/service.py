@@ -7,8 +7,9 @@ from intertie.api.federation.v1 import status_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock, Now, StoreUnavailableError
 from intertie.errors import IntertieError, Reason
 from intertie.model.condition import Condition, ServiceStatus
+from intertie.model.storage import StorageReport
 from intertie.transport.versions import software
-from intertie.wire.status import STATUS
+from intertie.wire.status import STATUS, STORAGE
 from serverlib.rpc.call import Context
 
 Source = Callable[[Now], Awaitable[Iterable[Condition]]]
@@ -23,9 +24,18 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
         id_: The replica or region ID.
         clock: The time source.
         sources: The condition sources, in display order.
+        storage: Returns the report on what a GetStorageRequest names.
     """
 
-    def __init__(self, service: str, id_: str, clock: Clock, sources: Sequence[Source]) -> None:
+    def __init__(
+        self,
+        service: str,
+        id_: str,
+        clock: Clock,
+        sources: Sequence[Source],
+        storage: Callable[[str], Awaitable[StorageReport]],
+    ) -> None:
+        self._storage = storage
         self._service = service
         self._id = id_
         self._clock = clock
@@ -56,6 +66,9 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
             conditions=tuple(conditions),
         )
         return STATUS.to_pb(status)
+
+    async def GetStorage(self, request: pb.GetStorageRequest, context: Context) -> pb.StorageReport:
+        return STORAGE.to_pb(await self._storage(request.name))
 
 
 def _incomplete(id_: str) -> Condition:

@@ -17,6 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from intertie.base.interfaces import Store, StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
+from intertie.model.arrays import array_id_of, member_id
 from regional.adapters.pull import Puller, PullSource
 from serverlib.blobs.references import (
     MIN_BLOB_BYTES,
@@ -27,6 +28,7 @@ from serverlib.blobs.references import (
 )
 from serverlib.blobs.space import IDLE_MS, StoreSpace
 from serverlib.blobs.store import BlobStore
+from serverlib.blobs.usage import storage_report
 from serverlib.store.memory import MemoryStore
 from tests.support.blob_table import digest, manifest_of, open_table, stored_digests
 from tests.support.clock import FakeClock
@@ -247,3 +249,52 @@ async def test_a_source_must_send_what_only_another_task_has(tmp_path: Path) -> 
         await Puller(StoreSpace(table)).pull(stolen, PullSource(read=read, tasks=["thief"]))
     assert refused.value.reason is Reason.DIGEST_MISMATCH
     assert not await table.held_by(await table.below("ada", "thief/"), [digest(b"private")])
+
+
+async def test_ranks_that_reserve_at_once_stay_within_the_projects_share(tmp_path: Path) -> None:
+    clock = FakeClock()
+    table = await open_table(tmp_path, clock)
+    space = StoreSpace(table, 100 * MIB)
+    asks = (space.reserve(table.new("ada", "task", rank), 30 * MIB) for rank in "012")
+    assert (await asyncio.gather(*asks, return_exceptions=True)).count(None) == 2
+    assert await space.problem()
+    clock.advance(IDLE_MS / 1000 + 1)
+    assert not await space.problem()
+
+
+async def test_a_writer_learns_that_its_reserved_space_is_gone(tmp_path: Path) -> None:
+    table = await open_table(tmp_path)
+    space, lease = StoreSpace(table), table.new("ada", "task", "lease")
+    await space.reserve(lease, 8 * MIB)
+    with patch.object(table.blobs, "disk_space", return_value=(100 * MIB, 2 * MIB)):
+        await space.admit(lease, 2 * MIB)
+        with pytest.raises(IntertieError, match="The store is full"):
+            await space.admit(lease, 2 * MIB + 1)
+
+
+async def test_a_report_counts_each_chunk_once(tmp_path: Path) -> None:
+    table = await open_table(tmp_path, FakeClock())
+    array = array_id_of("0" * 32)
+    first, second = member_id(array, 0), member_id(array, 1)
+    for project, task, storage_class, chunks in (
+        ("ada", first, StorageClass.RESULT, "cd"),
+        ("ada", first, StorageClass.SNAPSHOT, "ab"),
+        ("ada", first, StorageClass.SNAPSHOT, "bc"),
+        ("ada", second, StorageClass.RESULT, "de"),
+        ("bob", first, StorageClass.CACHE, "a"),
+    ):
+        reference = table.new(project, task, chunks, storage_class)
+        await table.add(reference, dict.fromkeys(chunks, MIB))
+    report = await storage_report(table, "projects/ada")
+    assert [(i.owner, i.storage_class, i.size_bytes, i.expires_ms) for i in report.items] == [
+        (first, "snapshot", 3 * MIB, 0),
+        (first, "result", MIB, reference.expires_ms),
+        (second, "result", 2 * MIB, reference.expires_ms),
+    ]
+    assert [total.size_bytes for total in report.totals] == [3 * MIB, 2 * MIB]
+    assert (await storage_report(table, f"projects/ada/tasks/{array}")).items == report.items
+    assert (await storage_report(table, f"projects/ada/tasks/{second}")).items == report.items[2:]
+    with patch("serverlib.blobs.usage.MAX_OWNERS", 2):
+        assert not (await storage_report(table, "projects/ada")).is_truncated
+        everything = await storage_report(table, "")
+    assert (everything.items, everything.is_truncated) == (report.items, True)

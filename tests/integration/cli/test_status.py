@@ -21,6 +21,7 @@ def conditions(harness: CliHarness) -> dict[tuple[str, str], dict[str, Any]]:
 def test_status_reports_replica_and_region_conditions(harness: CliHarness) -> None:
     matches = conditions(harness)
     assert matches["r1", "store"]["passed"]
+    assert matches["r1", "blob store"]["passed"]
     assert matches["r1", "certificate"]["passed"]
     assert matches["r1", "circuit breaker"]["have"] == "not paused"
     assert matches["regions/eu", "session"]["have"].startswith("REACHABLE")
@@ -52,5 +53,6 @@ def test_unreachable_region_fails_session_condition(harness: CliHarness) -> None
     try:
         eventually_sync(lambda: not conditions(harness)["regions/eu", "session"].get("passed"))
         assert "A region is unreachable" in harness.ok("status")
+        assert harness.json("project", "show", "--storage")["missing_regions"] == ["eu"]
     finally:
         harness.attach()

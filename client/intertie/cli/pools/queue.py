@@ -14,6 +14,7 @@ from intertie.cli.printing import (
     print_structured,
     print_table,
 )
+from intertie.cli.storage import Storage, print_storage
 from intertie.formats.text import (
     format_age,
     format_cores,
@@ -92,13 +93,16 @@ def _shares_view(status: QueueStatus) -> View[ProjectShare]:
     return View("shares", columns, lambda share: share.project, json_of)
 
 
-def overview(ctx: typer.Context, output: Output = Format.TABLE) -> None:
+def overview(ctx: typer.Context, storage: Storage = False, output: Output = Format.TABLE) -> None:
     """Show the pool and its queue; lend and reclaim capacity.
 
     Without a command, print the devices, the queued runs with their estimated start, the nodes
     that are reserved for blocked runs, and each project's weight and recent usage.
     """
     if ctx.invoked_subcommand is not None:
+        return
+    if storage:
+        print_storage(call_api(open_pool(ctx), lambda c: c.get_storage()), output, by_project=True)
         return
     status = call_api(open_pool(ctx), lambda client: client.get_queue())
     if output is Format.NAME:

@@ -31,6 +31,7 @@ from intertie.cli.printing import (
     print_result,
     print_structured,
 )
+from intertie.cli.storage import Storage, print_storage
 from intertie.cli.tasks import checkpoint, notifications, recovery
 from intertie.cli.tasks.cost import TaskCost, read_cost
 from intertie.cli.tasks.plan_view import show_plan
@@ -47,6 +48,7 @@ from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, 
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.formats.run_status import format_status
 from intertie.model.states import TaskState
+from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.calls.watch import is_settled
 from intertie.sdk.client import Client
@@ -174,7 +176,11 @@ async def _list_and_count(
 
 @app.command()
 def show(
-    ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
+    ctx: typer.Context,
+    task_id: TaskId,
+    storage: Storage = False,
+    project: Project = "",
+    output: Output = Format.TABLE,
 ) -> None:
     """Show one task, with its cost so far.
 
@@ -185,6 +191,12 @@ def show(
         task = await client.with_details(await resolve_newest(client, task_id))
         return task, await read_cost(client, [task])
 
+    async def stored(client: Client) -> StorageReport:
+        return await client.get_storage(str((await resolve_newest(client, task_id)).name))
+
+    if storage:
+        print_storage(call_api(open_client(ctx, project), stored), output)
+        return
     task, cost = call_api(open_client(ctx, project), call)
     columns: list[Column[Task]] = [*TASK.columns, Column("cost", lambda _: str(cost))]
     replace(TASK, columns=columns, extra={"cost": asdict(cost)}).print_one(task, output)

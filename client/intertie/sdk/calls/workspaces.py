@@ -280,12 +280,14 @@ class WorkspaceCalls(ServiceClient):
     async def delete_workspace(self, name: str) -> list[str]:
         """Stop a workspace, and permanently delete it and its home. Returns as `delete_tasks`."""
         task = str((await self.stop_workspace(name, force=True)).task.name)
-        await self.wait_for_workspace(name, _check_reachable)
-        request = pb.CancelTaskRequest(
-            name=task, reason="it was deleted", request_id=self._ids.uuid7(), discard=True
-        )
-        await self.connection.unary(TaskServiceStub, "CancelTask", request)
-        return await self._tasks.delete_tasks([task])
+        while True:  # The first request keeps a stopping workspace from waiting for space.
+            request = pb.CancelTaskRequest(
+                name=task, reason="it was deleted", request_id=self._ids.uuid7(), discard=True
+            )
+            reply = await self.connection.unary(TaskServiceStub, "CancelTask", request)
+            if task_from_pb(reply).is_final:
+                return await self._tasks.delete_tasks([task])
+            await self.wait_for_workspace(name, _check_reachable)
 
     async def wait_for_jupyter(self, name: str) -> JupyterServer:
         """Wait until JupyterLab listens in a running workspace. Reach it with `forward_port`.

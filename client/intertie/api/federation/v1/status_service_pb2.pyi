@@ -42,3 +42,37 @@ class Condition(_message.Message):
     passed: bool
     runbook: str
     def __init__(self, subject: _Optional[str] = ..., name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ..., runbook: _Optional[str] = ...) -> None: ...
+
+class GetStorageRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class StorageReport(_message.Message):
+    __slots__ = ("totals", "items", "is_truncated", "missing_regions")
+    TOTALS_FIELD_NUMBER: _ClassVar[int]
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    IS_TRUNCATED_FIELD_NUMBER: _ClassVar[int]
+    MISSING_REGIONS_FIELD_NUMBER: _ClassVar[int]
+    totals: _containers.RepeatedCompositeFieldContainer[StoredData]
+    items: _containers.RepeatedCompositeFieldContainer[StoredData]
+    is_truncated: bool
+    missing_regions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, totals: _Optional[_Iterable[_Union[StoredData, _Mapping]]] = ..., items: _Optional[_Iterable[_Union[StoredData, _Mapping]]] = ..., is_truncated: bool = ..., missing_regions: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class StoredData(_message.Message):
+    __slots__ = ("region", "project", "owner", "storage_class", "size_bytes", "expire_time")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_CLASS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    project: str
+    owner: str
+    storage_class: str
+    size_bytes: int
+    expire_time: _timestamp_pb2.Timestamp
+    def __init__(self, region: _Optional[str] = ..., project: _Optional[str] = ..., owner: _Optional[str] = ..., storage_class: _Optional[str] = ..., size_bytes: _Optional[int] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...

@@ -40,6 +40,11 @@ class StatusServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStatusRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.ServiceStatus.FromString,
                 _registered_method=True)
+        self.GetStorage = channel.unary_unary(
+                '/intertie.api.federation.v1.StatusService/GetStorage',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStorageRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.StorageReport.FromString,
+                _registered_method=True)
 
 
 class StatusServiceServicer(object):
@@ -53,6 +58,13 @@ class StatusServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetStorage(self, request, context):
+        """Returns what is stored, and until when. The federation also asks its regions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_StatusServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -60,6 +72,11 @@ def add_StatusServiceServicer_to_server(servicer, server):
                     servicer.GetStatus,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStatusRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.ServiceStatus.SerializeToString,
+            ),
+            'GetStorage': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetStorage,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStorageRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.StorageReport.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -90,6 +107,33 @@ class StatusService(object):
             '/intertie.api.federation.v1.StatusService/GetStatus',
             intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStatusRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.ServiceStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetStorage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.StatusService/GetStorage',
+            intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStorageRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.StorageReport.FromString,
             options,
             channel_credentials,
             insecure,
