@@ -222,6 +222,14 @@ class Application(BaseApplication):
         self._commit_loop = self._store = self._charges = self._grant_reader = None
         self._sweepers = ()
 
+    async def _open_blobs(self) -> BlobStore:
+        config = self.config
+        blobs = BlobStore(
+            config.blobs_url, staging=config.uploads_path, limits=config.blob.as_limits()
+        )
+        await blobs.claim(f"federation of {config.trust_domain}", config.state_dir)
+        return blobs
+
     async def _start(self) -> None:
         config = self.config
         keys = await self._open_state()
@@ -260,10 +268,7 @@ class Application(BaseApplication):
         await self._charges.set_terms(config.settlement.as_terms())
         tasks = TaskReader(commit_loop, self._clock)
         claim_directory("state_dir", config.state_dir, "federation", ("uploads",))
-        blobs = BlobStore(
-            config.blobs_url, staging=config.uploads_path, limits=config.blob.as_limits()
-        )
-        await blobs.claim(f"federation of {config.trust_domain}", config.state_dir)
+        blobs = await self._open_blobs()
         references = References(self._store, lambda: commit_loop.heads[0].epoch, blobs, self._clock)
         await references.load()
         egress = self._egress(tasks)

@@ -229,6 +229,12 @@ class Application(BaseApplication):
 
     # --- startup ---------------------------------------------------------------------------------
 
+    async def _open_blobs(self) -> BlobStore:
+        config = self.config
+        blobs = BlobStore(config.blobs_url, staging=config.uploads_path, on_bytes=self._count_bytes)
+        await blobs.claim(f"region {config.region} of {config.trust_domain}", config.state_dir)
+        return blobs
+
     async def _start(self) -> None:
         config = self.config
         store = self._store = await asyncio.to_thread(open_store, config.store_url)
@@ -250,8 +256,7 @@ class Application(BaseApplication):
         await commit_loop.start()
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
         await replayer.start(is_standalone=self.publisher is None)
-        blobs = BlobStore(config.blobs_url, staging=config.uploads_path, on_bytes=self._count_bytes)
-        await blobs.claim(f"region {config.region} of {config.trust_domain}", config.state_dir)
+        blobs = await self._open_blobs()
         data = self.data = DataPlane(
             config,
             commit_loop,

@@ -308,7 +308,9 @@ class References:
         self, row: Reference, storage_class: StorageClass, sizes: Mapping[str, int | None]
     ) -> Reference:
         """Change some blobs of a reference and all totals in one commit. None removes a blob."""
-        project, key, total = row.project, row.key, row.size
+        project = row.project
+        key = row.key
+        total = row.size
         members = await self._get_many(MEMBER, f"{key}/", sizes)
         blobs = await self._blob_rows(project, sizes)
         # The totals in memory are stale after a commit whose outcome was unknown.

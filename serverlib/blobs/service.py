@@ -147,7 +147,9 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         return pb.UploadBlobResponse(sha256=sha256, size_bytes=size)
 
     async def _begin(self, access: BlobCaller, first: pb.UploadBlobRequest) -> Upload:
-        sha256, size, store = first.sha256, first.size_bytes, access.store
+        sha256 = first.sha256
+        size = first.size_bytes
+        store = access.store
         is_visible = await _is_visible(access, sha256)
         (stat,) = await store.stat([sha256], owner=access.owner, visible=None if is_visible else ())
         if not stat.exists and size <= store.limits.max_blob_bytes:
