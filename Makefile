@@ -14,13 +14,16 @@ SEED    ?= 1
 RUN_SUITE = $(VENV)/python -m tools.check --suite $@ $(if $(filter-out 0,$(RESUME)),--resume) $(PART)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test-fast test test-all test-hosts test-parts coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
+.PHONY: help demo bundle test-fast test test-all test-hosts test-parts coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
 demo: environment  ## train, serve and bill a model on a federation on this machine; KEEP=1 leaves it running
 	@$(VENV)/python -m examples.demo $(if $(KEEP),--keep)
+
+bundle: environment  ## build one archive with Python and all programs into dist/ (needs micromamba); ARCH=x86_64 or aarch64
+	@$(VENV)/python -m tools.bundle $(if $(ARCH),--arch $(ARCH))
 
 test-fast: environment-test  ## lint, types, unit tests, some seeds and one end-to-end task
 	@$(RUN_SUITE)

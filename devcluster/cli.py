@@ -1,5 +1,6 @@
 """`intertie dev ...`: control a development cluster (`devcluster`)."""
 
+import shlex
 from pathlib import Path
 from typing import Annotated
 
@@ -144,7 +145,7 @@ def _print_usage(cluster: Cluster, state: Path) -> None:
     elif count := cluster.description.real_devices:
         first = next(iter(cluster.description.agents))
         print_lines([f"GPUs:     {count} on {first}, which may use most of this machine."])
-    print_lines([f"Use it:   export INTERTIE_CONFIG={context}"])
+    print_lines([f"Use it:   export INTERTIE_CONFIG={shlex.quote(str(context))}"])
     print_lines(["Try:      intertie submit --name hello --follow -- echo hello"])
     print_lines(["Console:  intertie ui (for the operator: intertie ui --pool)"])
     print_lines([f"Stop it:  intertie dev down --state {state}"])

@@ -5,6 +5,7 @@ Flags override `INTERTIE_AGENT_*` environment variables, which override the TOML
 """
 
 import os
+import sys
 from collections.abc import Mapping
 from ipaddress import ip_network
 from pathlib import Path
@@ -22,6 +23,7 @@ from edge_agent.domain.settings import (
     TelemetrySettings,
     Volume,
 )
+from intertie.base.programs import commands_directory
 from intertie.errors import IntertieError
 from intertie.model.egress import parse_egress_rule
 from intertie.model.inputs import VOLUME_NAME
@@ -450,6 +452,12 @@ class VolumeSection(Section):
         return self
 
 
+def _this_version(directory: str) -> str:
+    """Replace the bundle's link to its current version, so that an upgrade changes no run."""
+    is_own = Path(directory) == commands_directory()
+    return str(Path(sys.executable).parent) if is_own else directory
+
+
 class Config(Settings):
     """All settings of an agent."""
 
@@ -591,7 +599,7 @@ class Config(Settings):
             metrics_host=self.metrics_host,
             metrics_port=self.metrics_port,
             log_level=self.log_level,
-            task_path=tuple(part for part in self.task_path.split(":") if part),
+            task_path=tuple(_this_version(part) for part in self.task_path.split(":") if part),
             uid_base=self.uid_base,
             uid_count=self.uid_count,
             first_uid=self.uid_base if self.uid_base and may_change_users else None,

@@ -4,6 +4,7 @@ Namespaces, mounts, interfaces and firewall tables end with the processes that h
 can be repeated, and the configuration is deleted last, so an interrupted removal can continue.
 """
 
+import asyncio
 import os
 import signal
 import time
@@ -17,13 +18,11 @@ from edge_agent.drivers.accounts import remove_accounts
 from edge_agent.run_files.directories import OWNER, PAUSE_FILE, Directories
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.sandbox import host
-from edge_agent.sandbox.runtime import helper_cgroup_prefix
-from edge_agent.supervisor.container import veth
+from edge_agent.sandbox.runtime import helper_cgroup_prefix, restore_forwarding
 from edge_agent.supervisor.disk.journal import Journal, SchemaError
 from edge_agent.supervisor.machine import tmpdir
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import kill_groups, machine_mounts
-from intertie.base.programs import program
 from intertie.errors import Reason, error
 from intertie.identity.load import CERT, JOIN_ENDPOINTS, KEY, PENDING_KEY, REGION_TRUST, TRUST
 from serverlib.store.journal import JournalStore
@@ -76,7 +75,7 @@ def remove_node(config: Config, file: Path) -> list[Path]:
         remove_accounts(state)
         if config.sandbox.veth:
             with suppress(FileNotFoundError):  # Without ip(8), nothing was changed.
-                veth.restore_forwarding(program("ip"))
+                asyncio.run(restore_forwarding())
 
     paths += [config.identity_dir / name for name in (KEY, PENDING_KEY)]
     if config.identity_dir.resolve() == file.parent.resolve() / "identity":  # `join` wrote these.

@@ -88,7 +88,7 @@ class ProviderSection(Section):
         default=(),
         description=(
             "The command that starts a pilot on a node, such as "
-            '["intertie", "server", "agent", "pilot"]. '
+            '["intertie", "server", "agent", "serve", "--pilot"]. '
             "Default: the region's own installation, at the same path."
         ),
     )

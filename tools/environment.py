@@ -116,6 +116,7 @@ KUBERNETES_PROGRAMS = {
     "/usr/lib/cni/bridge": ("containernetworking-plugins",),
 }
 GUEST_PROGRAMS = {
+    "aarch64-linux-gnu-strip": ("binutils-aarch64-linux-gnu",),
     "depmod": ("kmod",),
     "mkfs.ext4": ("e2fsprogs",),
     "mmdebstrap": ("mmdebstrap",),

@@ -15,7 +15,7 @@ import intertie
 from edge_agent.run_files.directories import INSIDE, RunDirectories
 from edge_agent.run_files.steps import Mount, Prepared
 from edge_agent.sandbox.host import program_files
-from intertie.base.programs import python_library_path
+from intertie.base.programs import BUNDLED, python_library_path
 from intertie.base.values import changed
 from intertie.model.run_identity import SOCKET_VARIABLE
 
@@ -42,7 +42,8 @@ def with_client(prepared: Prepared, directories: RunDirectories, has_sandbox: bo
     package = Path(intertie.__file__).parent
     dependencies = Path(grpc.__file__).parents[1]
     # In a conda environment, the extension modules have their libraries in the prefix.
-    conda = [f"{sys.base_prefix}/lib"] if Path(sys.base_prefix, "conda-meta").is_dir() else []
+    is_conda = BUNDLED.is_dir() or Path(sys.base_prefix, "conda-meta").is_dir()
+    conda = [f"{sys.base_prefix}/lib"] if is_conda else []
     library_path = dict.fromkeys([*conda, *python_library_path(), *map(os.path.dirname, libraries)])
     root = _HOST if has_sandbox else ""
     paths = [f"{root}{package.parent}", f"{root}{dependencies}"]

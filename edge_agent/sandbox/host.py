@@ -26,7 +26,10 @@ _ETC = (
 """The files of /etc that programs need and that hold no secrets."""
 _MIN_SUBNET_PREFIX = 8
 """A wider route without a gateway leads to the internet, as those of a VPN do."""
-_PREFIX = ("pyvenv.cfg", "bin", "lib", "lib64", "include", "ssl", "share/zoneinfo")
+_PREFIX = (
+    *("pyvenv.cfg", "bin", "lib", "lib64", "include", "ssl", "share/zoneinfo"),
+    "components.json",  # The bundle's `intertie` reads it.
+)
 
 
 def system_files() -> tuple[list[str], dict[str, str]]:

@@ -40,7 +40,7 @@ from edge_agent.sandbox.nat import (
     with_overlay,
 )
 from edge_agent.sandbox.overlay import Overlay
-from edge_agent.supervisor import container
+from edge_agent.supervisor import container, launch
 from edge_agent.supervisor.container import id_ranges, sockets, veth
 from edge_agent.supervisor.container.launcher import ContainerCommand
 from edge_agent.supervisor.container.layers import Layers
@@ -64,7 +64,7 @@ HOSTNAME = "intertie"
 MAX_OUTPUT_BYTES = 4 << 20
 REFRESH_S = 30
 SUBNET_POLL_S = 2
-_LAUNCHER = (sys.executable, "-I", "-S", str(Path(container.__file__).with_name("__main__.py")))
+_LAUNCHER = (launch.PYTHON, "-I", "-S", str(Path(container.__file__).with_name("__main__.py")))
 _EXTERNAL = "intertie.external"
 """`Mount.is_external` in an OCI mount. Runtimes ignore properties that they do not know."""
 _SLIRP = ("--configure", "--mtu=65520", f"--cidr={SUBNET}", "--enable-sandbox", "--enable-seccomp")
@@ -294,7 +294,7 @@ class Sandbox:
         """Switch off the forwarding that veth needed, unless a sandbox of any agent still runs."""
         if self.settings.veth and self.helper_uid is not None:
             try:
-                await _call_launcher("restore", program("ip"))
+                await restore_forwarding()
             except OSError as exc:
                 if self.has_veth:
                     _log.warning("cannot restore the host's forwarding", error=str(exc))
@@ -602,6 +602,11 @@ async def _call_launcher(*arguments: str, stdin: int = subprocess.DEVNULL) -> No
     )
     if done.returncode:
         raise OSError(errno.EIO, done.stderr.decode(errors="replace").strip()[-1000:])
+
+
+async def restore_forwarding() -> None:
+    """Run `veth.restore_forwarding` in the launcher. Raises OSError."""
+    await _call_launcher("restore", program("ip"))
 
 
 def helper_cgroup_prefix(directory: Path) -> str:

@@ -12,6 +12,10 @@ from typing import NamedTuple
 
 from edge_agent.supervisor import protocol
 
+_BUNDLED_PYTHON = f"{sys.prefix}/lib/intertie/bin/supervisor-python"
+PYTHON = _BUNDLED_PYTHON if os.path.exists(_BUNDLED_PYTHON) else sys.executable
+"""In a bundle, this Python has the bundle's C library, so it can load the bundle's libnftables."""
+
 
 class RunningSupervisor(NamedTuple):
     """The PID and state directory of a running supervisor."""
@@ -38,7 +42,7 @@ def command(
     flags = ["-I", "-S"]
     options = ["--cgroup", cgroup, "--t-kill-ms", str(t_kill_ms)]
     options += [] if pilot_grace_ms is None else ["--pilot-grace-ms", str(pilot_grace_ms)]
-    return [sys.executable, *flags, program, state_dir, *options, "--node", node]
+    return [PYTHON, *flags, program, state_dir, *options, "--node", node]
 
 
 def find_running(node: str) -> RunningSupervisor | None:

@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.errors import invalid
 from serverlib.cli.classify import classify
 from serverlib.cli.connections import connections
 from serverlib.cli.doctor import doctor
@@ -81,12 +82,30 @@ def serve_region(config: Config, check: Check = False, settings: Settings = None
 
 
 @agent.command("serve")
-def serve_agent(config: Config, check: Check = False, settings: Settings = None) -> None:
+def serve_agent(
+    config: Annotated[
+        Path | None, typer.Option("--config", metavar="FILE", help="Configuration file (TOML).")
+    ] = None,
+    pilot: Annotated[
+        bool, typer.Option("--pilot", help="Run inside a job of Slurm or another scheduler.")
+    ] = False,
+    check: Check = False,
+    settings: Settings = None,
+) -> None:
     """Run a node agent in the foreground, logging JSON to stderr.
+
+    A pilot is a short-lived agent that needs no configuration file. Providers start it for you, and
+    INTERTIE_PILOT_* variables describe its job (docs/operate/existing-clusters.md).
 
     Example: intertie server agent serve --config config.toml
     """
-    _exec_service("edge_agent", config, settings or [], check=check)
+    if config is None and not pilot:
+        raise invalid("--config", "is required.", remedy="`intertie join` writes this file.")
+    if pilot and check:
+        raise invalid("--check", "does not apply to a pilot.", remedy="Omit one of the options.")
+    _exec_service(
+        "edge_agent.pilot" if pilot else "edge_agent", config, settings or [], check=check
+    )
 
 
 @agent.command()
@@ -107,23 +126,6 @@ def resume(config: Config) -> None:
     Example: intertie server agent resume --config node/config.toml
     """
     _exec_module("edge_agent.pause", "resume", "--config", str(config))
-
-
-@agent.command()
-def pilot(
-    config: Annotated[
-        Path | None, typer.Option("--config", metavar="FILE", help="Agent settings (TOML).")
-    ] = None,
-    settings: Settings = None,
-) -> None:
-    """Run a short-lived agent inside a job of another scheduler, such as Slurm or Kubernetes.
-
-    Providers do this for you. INTERTIE_PILOT_* variables describe the job
-    (docs/operate/existing-clusters.md).
-
-    Example: intertie server agent pilot --config agent.toml
-    """
-    _exec_service("edge_agent.pilot", config, settings or [], check=False)
 
 
 def _exec_service(

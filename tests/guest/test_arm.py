@@ -1,4 +1,4 @@
-"""The agent runs a task on aarch64."""
+"""The bundle runs a task on aarch64."""
 
 from collections.abc import Iterator
 
@@ -6,6 +6,7 @@ import pytest
 
 from intertie.model.states import TaskState
 from tests.support.cluster import User
+from tests.support.guest.bundle import guest_with_bundle
 from tests.support.guest.image import ARM64
 from tests.support.guest.machine import TIMEOUT_S, Guest
 from tests.support.guest.nodes import GuestNodes, Launch
@@ -14,14 +15,13 @@ from tests.support.guest.nodes import GuestNodes, Launch
 @pytest.fixture(scope="module")
 def guest() -> Iterator[Guest]:
     """Replace the x86-64 guest for this module."""
-    booted = Guest.boot(ARM64)
-    yield booted
-    booted.stop()
+    yield from guest_with_bundle(ARM64)
 
 
 async def test_an_arm_node_runs_a_sandboxed_task(
     guest: Guest, nodes: GuestNodes, user: User
 ) -> None:
+    assert guest.output("python3 -c 'import ssl; print(6 * 7)'") == "42"
     node = nodes.join(Launch.ROOT_LOGIN)
     shown = node.show()
     assert shown is not None

@@ -2,7 +2,7 @@
 
 The bundle (docs/operate/install.md) is a Python installation that has these programs in `BUNDLED`.
 Most are scripts that start the real program with the bundle's own loader and C library. So run
-them at the path where they are found, and never load their libraries into Python.
+them at the path where they are found, and never load their libraries into this process.
 """
 
 import errno
@@ -59,3 +59,25 @@ def python_variables() -> dict[str, str]:
     """Return the variables that `sys.executable` needs in an otherwise empty environment."""
     directories = python_library_path()
     return {"LD_LIBRARY_PATH": ":".join(directories)} if directories else {}
+
+
+def bundle_directory() -> Path | None:
+    """Return the directory with all versions of the running bundle, or None without a bundle.
+
+    Its `bin` is a link to the current version. Write only that path into lasting files.
+    """
+    version = Path(sys.prefix, "bin").resolve().parent
+    return version.parents[1] if BUNDLED.is_dir() else None
+
+
+def commands_directory() -> Path:
+    """Return the directory of this installation's `python3`, by a path that survives upgrades."""
+    bundle = bundle_directory()
+    return bundle / "bin" if bundle else Path(sys.executable).parent
+
+
+def intertie_command() -> tuple[str, ...]:
+    """Return the command line of this installation's `intertie`, which survives upgrades."""
+    if bundle_directory():
+        return (str(commands_directory() / "intertie"),)
+    return (sys.executable, "-P", "-m", "intertie.cli")

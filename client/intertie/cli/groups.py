@@ -59,6 +59,9 @@ _SERVER: Mapping[str, CommandEntry] = {
     "support-bundle": CommandEntry(
         "serverlib.cli.support", "support_bundle", "Collect diagnostics for a bug report."
     ),
+    "upgrade": CommandEntry(
+        "serverlib.cli.upgrade", "upgrade", "Upgrade this machine from a bundle."
+    ),
     "uninstall": CommandEntry(
         "serverlib.cli.uninstall", "uninstall", "Remove a service from this machine."
     ),

@@ -2,6 +2,8 @@
 
 AGENT_SLICE = "intertie.slice"
 """The top-level slice of agents and their tasks."""
+SERVING_STATUS = "serving"
+"""What a service reports to systemd when it has started."""
 DRAIN_SIGNAL = "SIGUSR1"
 """Makes an agent drain its node and exit. SIGTERM stops only the agent, as a restart needs."""
 

@@ -19,7 +19,10 @@ from regional.provider_config import SlurmSection
 
 MAX_LOGS = 1_000
 """Beyond this many, the oldest output files of pilots are deleted."""
-_INHERITED = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF", "SLURM_CONF_SERVER")
+_INHERITED = (
+    *("PATH", "HOME", "USER", "LOGNAME", "LANG", "PYTHONNOUSERSITE"),
+    *("SLURM_CONF", "SLURM_CONF_SERVER"),
+)
 """sbatch passes its environment to the job, and the region's may contain secrets."""
 _PENDING = ("PENDING", "CONFIGURING", "REQUEUED", "REQUEUE_HOLD", "RESV_DEL_HOLD")
 _RUNNING = ("RUNNING", "SUSPENDED", "STOPPED", "SIGNALING", "RESIZING")

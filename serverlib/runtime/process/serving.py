@@ -5,9 +5,13 @@ This module does not import the configuration libraries, to keep the agent's mem
 
 import asyncio
 import json
+import os
+import re
 import signal
+import socket
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Protocol
 
 import uvloop
@@ -16,6 +20,7 @@ from intertie.base import garbage_collection, logs
 from intertie.base.background import wait_first
 from intertie.base.clock import SystemClock
 from intertie.errors import IntertieError
+from intertie.model.shutdown import SERVING_STATUS
 from serverlib.telemetry import cpu
 
 GIL_SWITCH_S = 0.0005
@@ -64,6 +69,13 @@ def run(service: ServiceLifecycle, name: str, log_level: str) -> int:
         return exc.entry.exit
 
 
+def _notify_systemd() -> None:
+    """Report the start as in sd_notify(3). `intertie server upgrade` waits for it."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.sendto(f"STATUS={SERVING_STATUS}".encode(), re.sub("^@", "\0", address))
+
+
 async def _serve(service: ServiceLifecycle) -> int:
     cpu.measure_running_loop()
     await service.start()
@@ -74,6 +86,7 @@ async def _serve(service: ServiceLifecycle) -> int:
         loop.add_signal_handler(number, stop_requested.set)
     sys.stdout.write(json.dumps(service.ports) + "\n")
     sys.stdout.flush()
+    _notify_systemd()
     try:
         await wait_first(
             stop_requested.wait(), service.ended(), garbage_collection.collect_periodically()

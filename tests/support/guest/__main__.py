@@ -18,10 +18,10 @@ def main() -> int:
     parser.add_argument("action", choices=["build", "start", "sync", "shell", "stop"])
     parser.add_argument("script", nargs="?", help="what `shell` runs instead of a login shell")
     parser.add_argument("--user", default=ROOT_USER, help="the user of `shell`")
-    parser.add_argument("--architecture", choices=list(RECIPES), default=X86_64.architecture)
+    parser.add_argument("--image", choices=list(RECIPES), default=X86_64.name)
     parser.add_argument("--user-mode", action="store_true", help="start User-mode Linux, not QEMU")
     arguments = parser.parse_intermixed_args()
-    recipe = RECIPES[arguments.architecture]
+    recipe = RECIPES[arguments.image]
     name = os.environ.get("INTERTIE_TEST_GUEST", "default")
     directory = named_directory(name)
     is_running = (directory / "guest.json").exists() and Guest(directory).is_running

@@ -2,6 +2,7 @@
 
 An image holds Debian and the third-party Python packages. It does not hold Intertie, which
 `sources.py` copies into the running guest, so a change of the code needs no new image.
+A bare image has neither Python nor our programs, and its tests install the bundle.
 """
 
 import fcntl
@@ -53,7 +54,6 @@ table ip host {
     }
 }
 """,
-    f"{VENV[1:]}/pyvenv.cfg": "home = /usr/bin\ninclude-system-site-packages = false\n",
 }
 
 
@@ -61,30 +61,34 @@ table ip host {
 class Recipe:
     """What an image contains."""
 
+    name: str
     architecture: str
     """As `uname -m` prints it."""
     debian_architecture: str
     variant: str
     """The `--variant` of mmdebstrap."""
     packages: tuple[str, ...]
-    extras: tuple[str, ...]
+    extras: tuple[str, ...] = ()
     """The extras of intertie-server whose dependencies are installed."""
+    suite: str = SUITE
+
+    @property
+    def is_bare(self) -> bool:
+        return "python3" not in self.packages
 
     @property
     def setup_script(self) -> Path:
-        return Path(__file__).with_name(f"setup_{self.architecture}.sh")
+        return Path(__file__).with_name(f"setup_{self.name}.sh")
 
 
-NODE_PACKAGES = (
-    *("python3", "catatonit", "crun", "nftables", "slirp4netns"),
-    *("busybox-static", "iproute2", "kmod", "openssh-server", "procps", "rsync"),
-)
 X86_64 = Recipe(
+    name="x86_64",
     architecture="x86_64",
     debian_architecture="amd64",
     variant="apt",
     packages=(
-        *NODE_PACKAGES,
+        *("python3", "catatonit", "crun", "nftables", "slirp4netns"),
+        *("busybox-static", "iproute2", "kmod", "openssh-server", "procps", "rsync"),
         *("linux-image-cloud-amd64", "tiny-initramfs", "apparmor", "user-mode-linux"),
         *("systemd-sysv", "udev", "dbus", "dbus-user-session", "libpam-systemd", "login"),
         *("etcd-server", "haproxy", "skopeo", "ca-certificates", "git", "make", "sudo"),
@@ -92,20 +96,31 @@ X86_64 = Recipe(
     ),
     extras=("examples", "twin"),
 )
+DEBIAN_11 = Recipe(
+    name="debian11",
+    architecture="x86_64",
+    debian_architecture="amd64",
+    variant="apt",
+    packages=(
+        *("linux-image-cloud-amd64", "tiny-initramfs", "openssh-server"),
+        *("systemd-sysv", "udev", "dbus", "libpam-systemd"),
+    ),
+    suite="bullseye",
+)
 ARM64 = Recipe(
+    name="aarch64",
     architecture="aarch64",
     debian_architecture="arm64",
     variant="extract",
     packages=(
-        *NODE_PACKAGES,
-        *("linux-image-cloud-arm64", "tiny-initramfs", "libstdc++6"),
+        *("catatonit", "iproute2", "kmod", "openssh-server"),
+        *("linux-image-cloud-arm64", "tiny-initramfs"),
         # This variant leaves out even the essential packages.
         *("base-files", "base-passwd", "bash", "coreutils", "dash"),
-        *("grep", "libc-bin", "mount", "sed", "util-linux"),
+        *("findutils", "grep", "gzip", "libc-bin", "mount", "sed", "tar", "util-linux"),
     ),
-    extras=(),
 )
-RECIPES = {recipe.architecture: recipe for recipe in (X86_64, ARM64)}
+RECIPES = {recipe.name: recipe for recipe in (X86_64, DEBIAN_11, ARM64)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,12 +153,10 @@ def ensure_image(recipe: Recipe = X86_64) -> Image:
 
     A build takes a few minutes, and needs root and the Debian and Python package archives.
     """
-    if recipe is not X86_64:
-        ensure_image(X86_64)  # `compile_bytecode` needs it.
-    image = Image(recipe, CACHE / f"{recipe.architecture}-{_digest(recipe)}")
-    with locked(recipe.architecture):
+    image = Image(recipe, CACHE / f"{recipe.name}-{_digest(recipe)}")
+    with locked(recipe.name):
         if not image.disk.exists():
-            for outdated in CACHE.glob(f"{recipe.architecture}-*"):
+            for outdated in CACHE.glob(f"{recipe.name}-*"):
                 shutil.rmtree(outdated)
             _build(image)
     return image
@@ -216,7 +229,8 @@ def _build(image: Image) -> None:
         path.write_text(text, encoding="utf-8")
     _run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "tests", "-f", image.ssh_key)
     shutil.copy(image.ssh_key.with_suffix(".pub"), image.root / "etc/ssh/tests.pub")
-    _install_python_packages(image)
+    if not image.recipe.is_bare:
+        _install_python_packages(image)
     unfinished = image.disk.with_suffix(".unfinished")
     _run("/usr/sbin/mkfs.ext4", "-q", "-d", image.root, unfinished, "16G")
     unfinished.rename(image.disk)
@@ -232,12 +246,12 @@ def _install_debian(image: Image) -> None:
         f"--include={','.join(recipe.packages)}",
         f"--keyring={DEBIAN_KEYRING}",
         "--dpkgopt=force-unsafe-io",
-        SUITE,
+        recipe.suite,
         image.root,
-        f"deb {_mirror()} {SUITE} main",
+        f"deb {_mirror()} {recipe.suite} main",
     )
     # The host can run the image's own shell only if it has the same architecture.
-    chroot = ["/usr/sbin/chroot", "."] if recipe is X86_64 else []
+    chroot = ["/usr/sbin/chroot", "."] if recipe.architecture == "x86_64" else []
     with recipe.setup_script.open("rb") as script:
         subprocess.run([*chroot, "/bin/sh"], stdin=script, cwd=image.root, check=True)
 
@@ -251,7 +265,9 @@ def _mirror() -> str:
 
 def _install_python_packages(image: Image) -> None:
     programs = image.root / VENV[1:] / "bin"
-    programs.mkdir()
+    programs.mkdir(parents=True)
+    settings = "home = /usr/bin\ninclude-system-site-packages = false\n"
+    programs.with_name("pyvenv.cfg").write_text(settings, encoding="utf-8")
     for name in ("python", "python3"):
         (programs / name).symlink_to(f"/usr/bin/python{PYTHON_VERSION}")
     target = image.root / SITE_PACKAGES[1:]

@@ -45,7 +45,7 @@ class Guest:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         state = json.loads((directory / "guest.json").read_text(encoding="utf-8"))
-        self.recipe = RECIPES[state["architecture"]]
+        self.recipe = RECIPES[state["recipe"]]
         self.slowdown = USER_MODE_SLOWDOWN if state.get("user_mode") else SLOWDOWN
         self._port = int(state["port"])
         self._pid = int(state["pid"])
@@ -72,7 +72,7 @@ class Guest:
         start = start_user_mode if user_mode else start_qemu
         pid = start(image, directory, port)
         state = {
-            "architecture": recipe.architecture,
+            "recipe": recipe.name,
             "user_mode": user_mode,
             "port": port,
             "pid": pid,
@@ -82,7 +82,8 @@ class Guest:
         guest = cls(directory)
         try:
             guest._wait_booted()
-            guest.sync()
+            if not recipe.is_bare:
+                guest.sync()
         except BaseException as problem:
             problem.add_note(f"console of the guest:\n{guest.console()}")
             guest.stop()
@@ -166,10 +167,19 @@ class Guest:
     def forward(self, *ports: int) -> None:
         """Make TCP ports of the host's loopback reachable at 127.0.0.1 in the guest.
 
-        This also holds during a shutdown and after a reboot.
+        This also holds during a shutdown and after a reboot, except in a bare guest.
         """
+        if self.recipe.is_bare:
+            self.tunnel("-R", *ports)
+            return
         rule = f"add element ip host ports {{ {', '.join(map(str, ports))} }}"
         self.run(f"nft '{rule}'; echo '{rule}' >>/etc/nftables.conf")
+
+    def tunnel(self, direction: str, *ports: int) -> None:
+        """Connect the loopbacks through SSH: `-L` leads into the guest, and `-R` out of it."""
+        self._connect(ROOT_USER)
+        options = [f"{direction}127.0.0.1:{port}:127.0.0.1:{port}" for port in ports]
+        subprocess.run(self.ssh_command(ROOT_USER, "-O", "forward", *options), check=True)
 
     def reboot(self) -> None:
         """Shut down in order with `systemctl reboot`, and wait until the guest is back."""

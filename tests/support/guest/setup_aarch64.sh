@@ -33,8 +33,6 @@ chmod 666 /dev/net/tun
 ip link set lo up
 ip link set eth0 up
 ip address add 10.0.2.15/24 dev eth0
-sysctl --quiet --system
-nft --file /etc/nftables.conf
 exec catatonit -- /usr/sbin/sshd -D -e
 END
 chmod 755 usr/sbin/init

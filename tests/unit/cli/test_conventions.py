@@ -18,7 +18,7 @@ DEVELOPMENT = ("dev",)
 WITHOUT_RESULT = {
     *("task logs", "task exec", "task ssh", "service logs"),  # the task's own output
     *("server federation serve", "server federation restore", "server region serve"),
-    *("server agent serve", "server agent pilot", "server agent pause", "server agent resume"),
+    *("server agent serve", "server agent pause", "server agent resume"),
 }
 SHORT_FLAGS = {
     "-f": "--follow",

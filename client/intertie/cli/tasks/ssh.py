@@ -12,6 +12,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from intertie.base.background import cancel_and_wait
+from intertie.base.programs import intertie_command
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.lazy import command_of
 from intertie.cli.options import Format, GlobalOptions, Output, Project, TaskId
@@ -112,7 +113,7 @@ def _options(ctx: typer.Context, project: str, task_id: str, rank: int) -> list[
         context = load_contexts().current
     proxy = [
         *("env", f"{VARIABLE}={config_path().absolute()}"),
-        *(sys.executable, "-P", "-m", "intertie.cli", f"--context={context}"),
+        *(*intertie_command(), f"--context={context}"),
         *("task", "ssh", "--stdio", f"--project={project}", f"--rank={rank}", task_id),
     ]
     with _files() as files:

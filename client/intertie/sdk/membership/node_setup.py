@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from intertie.base.programs import commands_directory
 from intertie.errors import Reason, error
 from intertie.identity.issue import create_csr
 from intertie.sdk.membership.config_file import write_config
@@ -38,7 +39,8 @@ def _task_python() -> tuple[str, str]:
             "They get the system's python3; to change that, set task_path in the configuration to "
             "the bin directory of an environment that all users can read"
         )
-    return str(python.parent), f"tasks use the programs in {python.parent} first (task_path)"
+    directory = commands_directory()
+    return str(directory), f"tasks use the programs in {directory} first (task_path)"
 
 
 def _sandbox_warning() -> list[str]:

@@ -9,18 +9,20 @@ import re
 import shlex
 import shutil
 import subprocess
-import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, get_args
 
-from intertie.base.programs import python_variables
+from intertie.base.programs import intertie_command, python_variables
 from intertie.errors import Reason, error
-from intertie.model.shutdown import AGENT_SLICE, DRAIN_SIGNAL, stop_timeout_s
+from intertie.model.shutdown import AGENT_SLICE, DRAIN_SIGNAL, SERVING_STATUS, stop_timeout_s
 
 Service = Literal["federation", "regional", "agent"]
 """The services in the order in which they start. They stop in the reverse order."""
 
+_START_TIMEOUT_S = 600
+_STABLE_S = 5
 _REPEAT = "Repeat the command in a login of the user who installed the unit."
 _AGENT_NEEDS = "remote-fs.target nvidia-persistenced.service nvidia-fabricmanager.service"
 _SERVER_SETTINGS = ("LimitNOFILE=65536", "UMask=0077")
@@ -47,7 +49,7 @@ def unit_text(
 
     `installed` has the file names of the other units of Intertie on this host.
     """
-    command = (sys.executable, "-m", "intertie.cli", *_serve_arguments(service, config.absolute()))
+    command = (*intertie_command(), *_serve_arguments(service, config.absolute()))
     lines = (
         "[Unit]",
         f"Description=Intertie {service}",
@@ -60,6 +62,7 @@ def unit_text(
         "Type=exec",
         f"ExecStart={' '.join(_quote(word) for word in command)}",
         *(f"Environment={_quote('='.join(pair))}" for pair in python_variables().items()),
+        "NotifyAccess=main",
         "Restart=always",
         "RestartSec=2",
         *(_agent_stop_settings(is_system=is_system) if service == "agent" else ()),
@@ -170,7 +173,7 @@ def install_unit(service: Service, name: str, config: Path) -> list[str]:
 
 
 def units_of(config: Path) -> list[Path]:
-    """Return the files of this user's units that serve a configuration."""
+    """Return the files of this user's units whose command names a configuration or a program."""
     units = []
     for unit in sorted(_unit_path("agent", "").parent.glob("intertie-*-*.service")):
         text = unit.read_text(encoding="utf-8").replace("%%", "%").replace("$$", "$")
@@ -178,6 +181,46 @@ def units_of(config: Path) -> list[Path]:
         if any(word.startswith("/") and Path(word).resolve() == config.resolve() for word in words):
             units.append(unit)
     return units
+
+
+def running_units(program: Path) -> list[Path]:
+    """Return this user's units of a program in their starting order, without stopped ones."""
+    units = [
+        unit
+        for service in get_args(Service)
+        for unit in units_of(program)
+        if unit.name.startswith(f"intertie-{service}-")
+    ]
+    return [unit for unit in units if _state(unit)["ActiveState"] in ("active", "activating")]
+
+
+def restart_and_wait(unit: Path) -> None:
+    """Restart a unit, and wait until its service has served for a few seconds.
+
+    Raises:
+        IntertieError: WRONG_STATE if it exits or takes too long; CONFIG_INVALID from systemctl.
+    """
+    _systemctl("restart", unit.name, remedy=_REPEAT)
+    pid = _state(unit)["MainPID"]
+    served_s = 0
+    for _ in range(_START_TIMEOUT_S):
+        time.sleep(1)
+        state = _state(unit)
+        if pid == "0" or state["MainPID"] != pid:
+            break
+        if state["StatusText"] == SERVING_STATUS:
+            served_s += 1
+        if served_s == _STABLE_S:
+            return
+    option = "--unit" if os.geteuid() == 0 else "--user-unit"
+    message = f"{unit.name} did not start; see `journalctl {option} {unit.name}`."
+    raise error(Reason.WRONG_STATE, message)
+
+
+def _state(unit: Path) -> dict[str, str]:
+    properties = "--property=ActiveState,MainPID,StatusText"
+    lines = _systemctl("show", properties, unit.name, remedy=_REPEAT).splitlines()
+    return dict(line.split("=", 1) for line in lines)
 
 
 def stop_unit(unit: Path) -> None:
@@ -208,13 +251,13 @@ def _quote(word: str) -> str:
     return f'"{word}"'
 
 
-def _systemctl(*arguments: str, remedy: str = "") -> None:
+def _systemctl(*arguments: str, remedy: str = "") -> str:
     command = ["systemctl", *(() if os.geteuid() == 0 else ("--user",)), *arguments]
     problem = "systemctl is not installed"
     if shutil.which("systemctl"):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode == 0:
-            return
+            return done.stdout
         problem = f"`{' '.join(command)}` failed: {' '.join(done.stderr.split())}"
     if remedy:
         raise error(Reason.CONFIG_INVALID, problem, remedy=remedy)

@@ -1,0 +1,1 @@
+"""Build the archive that installs Intertie on any Linux: `make bundle`."""
