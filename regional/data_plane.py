@@ -124,6 +124,7 @@ class DataPlane:
             ),
         )
         self.collectors = (
+            Sweeper("leases", self._sync, SYNC_S),
             Sweeper("blobs", self._collect, SYNC_S),
             Sweeper("superseded snapshots", self._review.drop_superseded, SYNC_S),
         )
@@ -161,9 +162,12 @@ class DataPlane:
         marker = self._commit_loop.runtime.view.get(RESTORED, SINGLETON_KEY)
         return self._commit_loop.is_loaded and marker is None
 
-    async def _collect(self) -> int:
+    async def _sync(self) -> int:
         if self._knows_its_runs():
             await self.tasks.sync_changed()
+        return 0
+
+    async def _collect(self) -> int:
         refusals = {
             project: f"project {project} keeps {format_size(used)} of finished tasks there, and "
             f"`retention.max_project_bytes` is {format_size(self._max_project_bytes)}; "

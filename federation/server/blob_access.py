@@ -30,7 +30,7 @@ class FederationBlobAccess:
     Args:
         references: The federation's table.
         tasks: Provides the blobs that live tasks need.
-        retention_ms: How long files that no live task needs are kept after their last submission.
+        retention_ms: How long files are kept after a task last needed them.
         may_send: Returns whether the residency policy allows a task's blob to go to a region.
     """
 
@@ -67,7 +67,7 @@ class FederationBlobAccess:
     async def sweep(self) -> int:
         """Delete the expired uploads that no live task needs, and return their number."""
         await self.references.expire(
-            lambda due: self.uploads.review(due, self._tasks.core.blob_usage)
+            lambda due: self.uploads.review(due, self._tasks.core.blob_usage, self._retention_ms)
         )
         return await self.references.collect() + await self.references.sweep_root()
 

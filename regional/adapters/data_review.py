@@ -9,10 +9,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from regional.adapters.copies.rows import copy_of
 from regional.adapters.task_data import (
+    IMPORT,
     OF_RUN,
     PINNED,
     READER,
@@ -83,7 +85,7 @@ class DataReview:
                 await self._data.sync_project(reference.project)
             elif reference.storage_class is StorageClass.TRANSFER:
                 await self._review_lease(reference, now_ms)
-            elif reference.storage_class not in (StorageClass.SPARE, StorageClass.CACHE):
+            elif reference.storage_class is not StorageClass.CACHE:
                 asked.append(reference)
         for before, status in zip(asked, await self._statuses(asked), strict=True):
             after = reviewed(before, status, now_ms, self._spare_ms)
@@ -94,8 +96,11 @@ class DataReview:
 
     async def _review_lease(self, lease: Reference, now_ms: int) -> None:
         if lease.name.startswith(UPLOAD):
-            await self._data.sync(task_of(lease), lease.run)  # It drops a lease that is over.
+            with suppress(StoreUnavailableError):  # One unreadable file must not keep all others.
+                await self._data.sync(task_of(lease), lease.run)  # It drops a lease that is over.
             await self._references.update(lease, expires_ms=now_ms + LEASE_MS)
+        elif lease.name.startswith(IMPORT) and lease.run:  # A restart may have come before `sync`.
+            await self._data.sync(task_of(lease), lease.run)
         elif lease.name.startswith(RESULTS) and lease.expires_ms:  # A `task:` input is staged.
             expires_ms = now_ms + self._spare_ms
             await self._references.update(

@@ -141,7 +141,8 @@ class Puller:
     async def _list(self, reference: Reference, source: PullSource) -> dict[str, int]:
         """Fetch the manifests, and return the sizes of all blobs by digest."""
         lease, blobs = self.lease(reference), self.references.blobs.of(reference.project)
-        trees = dict.fromkeys(chain(*reference.trees))
+        # The source keeps the snapshot that was read last, which must be the newest.
+        trees = dict.fromkeys(chain(*reversed(reference.trees)))
         known = await self._known(lease, source, trees)
         sizes = dict(source.blobs)
         for tree in trees:

@@ -137,6 +137,8 @@ class TaskData:
     async def sync_changed(self) -> None:
         """Sync the watched runs whose data has changed."""
         for watched, synced in list(self._watched.items()):
+            # If this run fails, the next call begins with the runs after it.
+            self._watched[watched] = self._watched.pop(watched)
             task, n, key = watched
             rank = self._commit_loop.runtime.view.get(RUN, key)
             if not isinstance(rank, RegionRun) or not rank.is_live:
@@ -148,10 +150,13 @@ class TaskData:
 
     async def sync_project(self, project: str) -> None:
         """Sync all runs of a project. Those that were replayed after a restore had no lease."""
+        runs = set()
         for kind in (RUN, DONE):
             async for row in self._commit_loop.store.scan(SHARD, kind):
                 if project_of(row.key) == project and not (rank := _decode(row.body)).rank:
-                    await self.sync(rank.task, rank.token.epoch.n)
+                    runs.add((rank.task, rank.token.epoch.n))
+        for task, n in sorted(runs):
+            await self.sync(task, n)
 
     async def sync(self, task: str, n: int) -> None:
         """Give the committed data of a run its references, and end the leases that are over."""
@@ -178,14 +183,16 @@ class TaskData:
             self.retention_ms,
         )
         result = changed(result, run=n)
+        now_ms = self.references.clock.now().utc_ms
         has_ended = not any(rank.is_live for rank in ranks)
         if has_ended:
             ended_ms = max(rank.result.ended_ms for rank in ranks)
-            result = changed(result, expires_ms=ended_ms + self.retention_ms)
+            # A time in the past could undo a renewal between the review and the expiry.
+            result = changed(result, expires_ms=max(ended_ms + self.retention_ms, now_ms + 1))
         has_succeeded = all(rank.result.outcome is Outcome.SUCCEEDED for rank in ranks)
         resumable = result
         if not (has_succeeded or (has_ended and head.native)):
-            review_ms = self.references.clock.now().utc_ms + FIRST_REVIEW_MS
+            review_ms = now_ms + FIRST_REVIEW_MS
             resumable = changed(result, storage_class=StorageClass.SNAPSHOT, review_ms=review_ms)
         if await self._put(head, changed(resumable, name=f"{OF_RUN}{n}"), _snapshots_of(ranks), {}):
             self.changed_tasks.add(head.task)
@@ -235,7 +242,7 @@ class TaskData:
         sizes = await references.held_as(project, held)
         complete = {tree for tree, each in listed.items() if each and each.keys() <= sizes.keys()}
         trees = tuple(group for group in groups if complete.issuperset(group))
-        if not (trees or blobs):
+        if not trees and sizes.keys().isdisjoint(blobs):
             return False
         await references.put(changed(reference, trees=trees), sizes)
         return True

@@ -18,7 +18,7 @@ from intertie.model.pilots import PilotRecord, is_pilot
 from intertie.model.states import Outcome
 from intertie.model.units import format_size
 from regional.adapters.blob_source import FETCHED, BlobSource
-from regional.adapters.task_data import TaskData
+from regional.adapters.task_data import OF_RUN, TaskData
 from regional.domain.rows import PILOT
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import staged_ranks
@@ -171,6 +171,11 @@ class _RunCaller(_NodeCaller):
 
     async def check_restore(self, manifest: str) -> None:
         data, rank = self._nodes.data, self._rank
+        own = await data.references.get(
+            rank.project, f"{self._lease.owner}/{OF_RUN}{self._lease.run}"
+        )
+        if own is not None and manifest in chain(*own.trees):
+            return  # Each rank asks for every manifest, and a sync can visit all of their blobs.
         for n in {self._lease.run, rank.checkpoint.token.epoch.n if rank.checkpoint else 0} - {0}:
             await data.sync(rank.task, n)
         if (origin := rank.request.checkpoint_origin) is not None and origin.task != rank.task:

@@ -91,7 +91,10 @@ class ClientUploads:
             return False
         trees = ((sha256,),) if is_tree else stored.trees
         expires_ms = max(wanted.expires_ms, stored.expires_ms)
-        await references.add(changed(wanted, trees=trees, expires_ms=expires_ms), sizes)
+        review_ms = references.clock.now().utc_ms + keep_ms // RENEWALS_PER_PERIOD
+        await references.add(
+            changed(wanted, trees=trees, expires_ms=expires_ms, review_ms=review_ms), sizes
+        )
         for lease in await references.below(project, f"{UPLOADS}/{_NEW}"):
             if held := await references.held_by([lease], sizes):
                 await references.update(lease, removed=held)
@@ -103,12 +106,19 @@ class ClientUploads:
             await self._references.drop(self.reference(project, sha256))
         await self._references.collect(project)
 
-    async def review(self, due: Sequence[Reference], needed: Container[str]) -> None:
-        """Renew the references whose digests live tasks name."""
-        expires_ms = self._references.clock.now().utc_ms + UPLOAD_TIMEOUT_MS
+    async def review(
+        self, due: Sequence[Reference], needed: Container[str], keep_ms: int = UPLOAD_TIMEOUT_MS
+    ) -> None:
+        """Keep the files that live tasks name for `keep_ms`, so that a long task can be retried."""
+        now_ms = self._references.clock.now().utc_ms
         for reference in due:
             if reference.owner == UPLOADS and reference.name in needed:
-                await self._references.update(reference, expires_ms=expires_ms)
+                await self._references.update(
+                    reference,
+                    only_if=reference.__eq__,
+                    expires_ms=max(reference.expires_ms, now_ms + keep_ms),
+                    review_ms=now_ms + keep_ms // RENEWALS_PER_PERIOD,
+                )
 
     def reference(self, project: str, name: str, keep_ms: int = 0) -> Reference:
         """Return a new reference for the file or tree with the digest `name`."""

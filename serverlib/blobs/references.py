@@ -359,6 +359,8 @@ class References:
                     _log.info("references are kept for now", error=exc.message)
                     continue
                 for reference in page:
+                    if reference.review_ms:  # A review that wants another has set its time.
+                        await self.update(reference, only_if=reference.__eq__, review_ms=0)
                     count += await self.drop(reference, lambda row: row.expires_ms <= now_ms)
         return count
 
@@ -395,10 +397,14 @@ class References:
         async with self._adopting:
             if self._has_adopted:
                 return
-            name = str(self.clock.now().utc_ms)
+            now_ms = self.clock.now().utc_ms
             async for project, digests in self.blobs.list_all():
                 known = await self._get_many(BLOB, f"{project}/", digests)
-                reference = self.new(project, UNKNOWN_OWNER, name, StorageClass.UNKNOWN, UNKNOWN_MS)
+                reference = self.new(
+                    project, UNKNOWN_OWNER, str(now_ms), StorageClass.UNKNOWN, UNKNOWN_MS
+                )
+                # Their trees may also have known blobs, whose references can end at any time.
+                reference = changed(reference, review_ms=now_ms)
                 await self.hold(reference, (each for each in digests if each not in known))
             self._has_adopted = True
 

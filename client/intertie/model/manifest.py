@@ -154,7 +154,7 @@ def decode_manifest(data: bytes) -> Manifest:
 def _optional(body: dict[str, object], key: str, kind: type[T]) -> T:
     try:
         return msgspec.convert(body.get(key, kind()), kind)
-    except msgspec.ValidationError as exc:
+    except (msgspec.ValidationError, UnicodeError) as exc:
         raise invalid(f"manifest.{key}", str(exc)) from None
 
 
@@ -176,7 +176,7 @@ def _file(field: str, entry: Any) -> FileRef:  # noqa: ANN401 - anything that JS
         raise invalid(field, f"must be an object with keys from {', '.join(sorted(_KEYS))}")
     try:
         return msgspec.convert(entry, FileRef)
-    except msgspec.ValidationError as exc:
+    except (msgspec.ValidationError, UnicodeError) as exc:
         raise invalid(field, str(exc)) from None
 
 

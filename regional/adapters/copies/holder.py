@@ -97,9 +97,10 @@ class CopyHolder:
 
     async def load(self) -> None:
         """Find the copies that have the snapshot of another task."""
-        async for page in self._references.of_class(StorageClass.COPY):
-            for reference in page:
-                self._index(reference, copy_of(reference))
+        for storage_class in (StorageClass.COPY, StorageClass.SPARE):
+            async for page in self._references.of_class(storage_class):
+                for reference in page:
+                    self._index(reference, copy_of(reference))
         self._references.on_dropped.append(partial(self._index, copy=None))
 
     async def serve(

@@ -1,7 +1,9 @@
 """What a real region keeps of a task that saves, and when the rest goes."""
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -20,6 +22,7 @@ from regional.adapters.task_data import stored_ranks
 from regional.app import Application
 from regional.data_plane import DataPlane
 from regional.domain.rows import DONE
+from serverlib.blobs.references import StorageClass
 from tests.support.blob_table import digest, manifest_of, stored_digests
 from tests.support.clock import ShiftedClock
 from tests.support.fakes.agent import FakeAgent
@@ -130,13 +133,49 @@ async def test_expired_data_stays_until_the_federation_says_that_no_task_needs_i
         (96, unneeded, 1),
         (98, None, 1),
         (98, needed, 1),
-        (100, unneeded, 0),
+        (98.5, StoredRunStatus(is_superseded=True), 1),
+        (99.5, needed, 1),
+        (101, unneeded, 0),
     ):
-        clock.shift_ms, status = days * DAY_MS, answer
+        clock.shift_ms, status = int(days * DAY_MS), answer
+        if answer is not None and answer.is_superseded:
+            await job.data._review.review(await job.data.tasks.owned(job.task))
         await job.data.references.expire(job.data._review_due)
         await job.data.references.collect()
         await job.stores(saved if stays else set())
         assert await retention.sweep() == 1 - stays
+
+
+async def test_an_unreadable_manifest_does_not_keep_the_data_of_other_tasks(
+    job: Job, spec: TaskSpec
+) -> None:
+    other = Job(job.harness, job.region, job.agent, job.harness.federation.assign("eu", spec).task)
+    await eventually(lambda: len(job.agent.runs) == 2)
+    broken = await job.harness.blobs(other.task).put(b"on a bad sector")
+    (path,) = await asyncio.to_thread(list, Path(job.region.config.blobs_url).rglob(broken))
+    path.unlink()
+    path.mkdir()
+    await other.offer(1, broken)
+    await job.save(1)
+    await job.stores({broken} | await job.save(2) | await job.save(3))
+
+
+async def test_a_snapshot_that_is_newer_than_a_restored_table_keeps_its_older_blobs(
+    job: Job,
+) -> None:
+    table = job.data.references
+    await table.adopt_unknown()
+    older = table.new("vision", "older", "snapshot", StorageClass.SPARE)
+    await table.add(older, {digest(b"shared"): 6})
+    files = (b"shared", b"1", manifest_of(b"shared", b"1"))
+    saved = {await table.blobs.of("vision").put(data) for data in files}
+    await job.offer(1, tree(1))
+    table._has_adopted = False
+    await table.adopt_unknown()
+    await table.expire(job.data._review_due)
+    await table.drop(older)
+    await table.collect()
+    assert stored_digests(job.region.config.blobs_url) == saved
 
 
 async def test_a_writer_waits_for_space_until_its_task_is_cancelled(job: Job) -> None:

@@ -114,3 +114,8 @@ def test_duplicate_paths_are_rejected() -> None:
     entry = {"mode": 420, "path": "a", "sha256": SHA, "size": 3}
     with pytest.raises(CallerError, match="listed twice"):
         decode_manifest(body(files=[entry, entry]))
+
+
+def test_a_lone_surrogate_in_a_key_is_an_invalid_field() -> None:
+    with pytest.raises(CallerError, match="bundles"):
+        decode_manifest(rb'{"bundles":[{"\ud800":1}],"files":[],"version":1}')

@@ -94,6 +94,19 @@ async def test_unclaimed_uploads_expire_only_if_the_federation_confirms_it(regio
     assert await region.store.get("ada", kept) is not None
 
 
+@pytest.mark.parametrize("run_days", [13, 30])
+async def test_the_retention_of_files_starts_when_their_task_ends(
+    region: Region, run_days: int
+) -> None:
+    file, _ = await region.submit(1)
+    for _day in range(run_days):
+        region.utc_ms += DAY_MS
+        await region.table.expire(lambda due: region.uploads.review(due, {file}, 14 * DAY_MS))
+    for days, left in ((12, {file}), (3, set())):
+        region.utc_ms += days * DAY_MS
+        assert await region.files(file) == left
+
+
 async def test_unclaimed_upload_expires_after_a_day(region: Region) -> None:
     _, digest = await region.submit(1)
     region.utc_ms += (24 * 60 - 1) * 60_000
