@@ -15,7 +15,6 @@ from intertie.model.inputs import uploaded_digests
 from intertie.model.units import format_size
 from intertie.transport.channels import Channels
 from regional.adapters.assignments import PayloadLoader
-from regional.adapters.blob_source import BlobSource
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.copies.holder import CopyHolder
 from regional.adapters.copies.payloads import PayloadHandover
@@ -23,13 +22,10 @@ from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
 from regional.adapters.payloads import PayloadStore
-from regional.adapters.peers import Peers
-from regional.adapters.pull import Puller
 from regional.adapters.retention import RunRetention
 from regional.adapters.run_reader import RunReader
 from regional.adapters.secrets import CiphertextFiles
 from regional.adapters.stubs import FederationStubs
-from regional.adapters.task_data import TaskData
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.events import StorageChanged
@@ -43,6 +39,10 @@ from regional.server.node_blobs import NodeBlobs
 from regional.server.secrets import Ranks
 from regional.server.site_cache import SiteCacheServicer
 from regional.server.task_inputs import InputServicer
+from regional.storage.blob_source import BlobSource
+from regional.storage.peers import Peers
+from regional.storage.pull import Puller
+from regional.storage.task_data import TaskData
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads
 from serverlib.blobs.references import MIN_BLOB_BYTES, Reference, References, StorageClass
 from serverlib.blobs.service import BlobServicer

@@ -23,8 +23,8 @@ from intertie.model.validate import limits, resource_requests, validate, validat
 from intertie.wire.canonical import decode_spec
 from intertie.wire.payloads import open_payload
 from regional.adapters.payloads import PayloadStore
-from regional.adapters.peers import Peers
 from regional.domain.events import Assigned, AssignRefused
+from regional.storage.peers import Peers
 from serverlib.rpc.slices import Slices
 
 MAX_RETRIES = 1_000

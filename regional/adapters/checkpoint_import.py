@@ -24,16 +24,16 @@ from intertie.model.manifest import MAX_BYTES
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointOrigin, Snapshot
 from intertie.rules.residency import constraints_of
-from regional.adapters.peers import Peers
-from regional.adapters.pull import Puller, PullSource, ReadBlob, TransferProgress
-from regional.adapters.task_data import (
+from regional.domain.events import ImportEnded, ImportProgressed
+from regional.domain.rows import PREPARATION, RUN
+from regional.domain.runs.run import RegionRun
+from regional.storage.peers import Peers
+from regional.storage.pull import Puller, PullSource, ReadBlob, TransferProgress
+from regional.storage.task_data import (
     IMPORT,
     TaskData,
     id_of,
 )
-from regional.domain.events import ImportEnded, ImportProgressed
-from regional.domain.rows import PREPARATION, RUN
-from regional.domain.runs.run import RegionRun
 from serverlib.blobs.references import Reference
 from serverlib.runtime.commit_loop import CommitLoop
 

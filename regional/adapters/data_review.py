@@ -13,7 +13,7 @@ from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from regional.adapters.copies.rows import copy_of
-from regional.adapters.task_data import (
+from regional.storage.task_data import (
     IMPORT,
     OF_RUN,
     PINNED,

@@ -10,19 +10,19 @@ from intertie.model.agent_session import PurgeCache
 from intertie.model.dependencies import input_tasks
 from intertie.model.federation_session import DeleteData
 from intertie.model.inputs import digest_of, items_of, uploaded_digests
-from regional.adapters.blob_source import FETCHED
 from regional.adapters.copies.holder import CopyHolder
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.secrets import CiphertextFiles
-from regional.adapters.task_data import (
-    INPUT,
-    TaskData,
-    stored_ranks,
-)
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, PREPARED
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import staged_ranks
+from regional.storage.blob_source import FETCHED
+from regional.storage.task_data import (
+    INPUT,
+    TaskData,
+    stored_ranks,
+)
 from serverlib.blobs.client_uploads import UPLOADS
 from serverlib.blobs.references import Reference
 from serverlib.runtime.commit_loop import CommitLoop

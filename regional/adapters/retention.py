@@ -5,15 +5,15 @@ import asyncio
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock
 from intertie.model.names import order_at_ms
-from regional.adapters.task_data import (
-    TaskData,
-)
 from regional.config import RetentionSection
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, LISTED, PREPARED
 from regional.domain.runs.run import RegionRun
 from regional.metering.publisher import Publisher
 from regional.metering.store import LogStore
+from regional.storage.task_data import (
+    TaskData,
+)
 from serverlib.runtime.commit_loop import CommitLoop
 
 BATCH_SIZE = 500

@@ -32,7 +32,10 @@ from intertie.model.task import StoredFile
 from intertie.wire.status import STORAGE
 from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
-from regional.adapters.task_data import (
+from regional.domain.runs.gangs import build_update
+from regional.domain.runs.redaction import proof_salt
+from regional.domain.runs.run import RegionRun
+from regional.storage.task_data import (
     IMPORT,
     PINNED,
     READER,
@@ -41,9 +44,6 @@ from regional.adapters.task_data import (
     id_of,
     stored_ranks,
 )
-from regional.domain.runs.gangs import build_update
-from regional.domain.runs.redaction import proof_salt
-from regional.domain.runs.run import RegionRun
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore

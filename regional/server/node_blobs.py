@@ -17,11 +17,11 @@ from intertie.model.inputs import uploaded_digests
 from intertie.model.pilots import PilotRecord, is_pilot
 from intertie.model.states import Outcome
 from intertie.model.units import format_size
-from regional.adapters.blob_source import FETCHED, BlobSource
-from regional.adapters.task_data import OF_RUN, TaskData
 from regional.domain.rows import PILOT
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import staged_ranks
+from regional.storage.blob_source import FETCHED, BlobSource
+from regional.storage.task_data import OF_RUN, TaskData
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads, UploadingClient
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.references import Reference

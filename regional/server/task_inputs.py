@@ -29,14 +29,14 @@ from intertie.model.task import CheckpointOrigin
 from intertie.rules.residency import Constraints, constraints_of
 from intertie.tree.outputs import ListingBudget, list_tree
 from intertie.wire.tasks import EXTENT, FILE_REF
-from regional.adapters.pull import Puller, PullSource, ReadBlob
-from regional.adapters.task_data import (
+from regional.domain.runs.run import RegionRun
+from regional.server.secrets import Ranks
+from regional.storage.pull import Puller, PullSource, ReadBlob
+from regional.storage.task_data import (
     INPUT,
     RESULTS,
     id_of,
 )
-from regional.domain.runs.run import RegionRun
-from regional.server.secrets import Ranks
 from serverlib.blobs.progress import progress_of
 from serverlib.rpc.call import Context, caller
 
@@ -58,7 +58,7 @@ class LocalResults(Protocol):
 
 
 class InputPeers(Protocol):
-    """The federation and other regions. See `regional.adapters.peers`."""
+    """The federation and other regions. See `regional.storage.peers`."""
 
     async def producers(self, run: RegionRun, name: str, token: str) -> ListProducersResponse:
         """Return one page of the runs that hold an upstream task's outputs."""

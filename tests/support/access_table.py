@@ -98,7 +98,7 @@ RPCS = [
     *_capability(OWNER | {"colleague"}, "exec", "$shared_member"),
     *_capability(NOBODY, "link", "$running"),
     *_debug(MEMBERS),
-    *_debug(CONTROL, save=True),
+    *_debug(CONTROL, save={}),
     *_debug(OWNER, command=["sh"]),
     *_rows("DebugService", "DialBack OpenLink GetLinkRoute", NOBODY),
     *_rows("SecretService", "ListSecrets LocateSecret", MEMBERS, parent=DEMO),
@@ -202,6 +202,7 @@ REGION_RPCS = [
     *_rows("EnrollmentService", "Enroll Refresh Renew RevokeIdentity ListBans", NOBODY),
     *_rows("PayloadService", "StorePayload GetPayload", NOBODY),
     *_rows("AgentSessionService", "Attach", NOBODY),
+    *_rows("BlobService", "ReserveSpace", NOBODY),
     *_rows("SiteCacheService", "ClaimInput ReleaseInput", NOBODY),
     *_rows("InputService", "ListInputFiles", NOBODY),
 ]

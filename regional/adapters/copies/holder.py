@@ -39,9 +39,9 @@ from regional.adapters.copies.rows import (
     copy_of,
 )
 from regional.adapters.egress import RegionEgress
-from regional.adapters.peers import Peers
-from regional.adapters.pull import Puller, PullSource, TransferProgress
-from regional.adapters.task_data import (
+from regional.storage.peers import Peers
+from regional.storage.pull import Puller, PullSource, TransferProgress
+from regional.storage.task_data import (
     TaskData,
     id_of,
     task_of,

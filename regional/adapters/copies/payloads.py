@@ -18,12 +18,12 @@ from intertie.model.names import project_of
 from intertie.model.spec import TaskSpec
 from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.payloads import decode_payload
-from regional.adapters.blob_source import BlobSource
 from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.payloads import PayloadStore
-from regional.adapters.peers import Peers
-from regional.adapters.pull import Puller, TransferProgress
 from regional.adapters.secrets import CiphertextFiles, fetch_ciphertext
+from regional.storage.blob_source import BlobSource
+from regional.storage.peers import Peers
+from regional.storage.pull import Puller, TransferProgress
 from serverlib.blobs.client_uploads import ClientUploads
 from serverlib.blobs.progress import progress_of
 

@@ -16,7 +16,7 @@ from intertie.model.federation_session import RunUpdate
 from intertie.model.names import project_of
 from intertie.model.outputs import stored_roots
 from regional.adapters.copies.rows import copied_files
-from regional.adapters.pull import TransferProgress
+from regional.storage.pull import TransferProgress
 from serverlib.blobs.store import BlobStore
 
 MAX_UNFINISHED = 256

@@ -8,7 +8,7 @@ from intertie.model.spec import Residency
 from intertie.model.task import OutputTree, StoredFile
 from intertie.rules.residency import Constraints, build_constraints
 from intertie.rules.residency.constraints import ClassifiedInput
-from regional.adapters.task_data import RESULTS, SNAPSHOT
+from regional.storage.task_data import RESULTS, SNAPSHOT
 from serverlib.blobs.references import Reference
 
 

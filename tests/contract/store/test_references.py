@@ -18,7 +18,7 @@ from intertie.base.interfaces import Store, StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.arrays import array_id_of, member_id
-from regional.adapters.pull import Puller, PullSource
+from regional.storage.pull import Puller, PullSource
 from serverlib.blobs.references import (
     MIN_BLOB_BYTES,
     UNKNOWN_MS,

@@ -58,10 +58,10 @@ from intertie.sdk.contexts import Context
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.channels import Channels
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
-from regional.adapters.peers import Peers
-from regional.adapters.pull import Puller, PullSource
 from regional.domain.runs.run import RegionRun
 from regional.server.task_inputs import InputServicer
+from regional.storage.peers import Peers
+from regional.storage.pull import Puller, PullSource
 from serverlib.blobs.space import StoreSpace
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics
@@ -585,7 +585,7 @@ async def test_a_digest_does_not_give_a_downstream_task_the_file_of_another_proj
 async def test_a_checkpoint_cannot_fill_the_disk_of_the_next_region(
     scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("regional.adapters.pull.MAX_BYTES", MIB)
+    monkeypatch.setattr("regional.storage.pull.MAX_BYTES", MIB)
     liar, us = scene.liar, Downstream(scene, tmp_path / "blobs")
     await us.start()
     name = await scene.submit()

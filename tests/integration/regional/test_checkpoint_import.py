@@ -20,7 +20,7 @@ from intertie.model.states import FailureClass
 from intertie.model.task import CheckpointOrigin, CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
 from intertie.transport.gateways import Gateways
-from regional.adapters.pull import MAX_TRANSFERS
+from regional.storage.pull import MAX_TRANSFERS
 from serverlib.blobs.store import BlobStore, Upload
 from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually

@@ -16,12 +16,12 @@ from intertie.model.federation_session import CancelRun, ReadBytes
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointOrigin, Snapshot
 from intertie.model.token import Epoch
-from regional.adapters.pull import TransferProgress
 from regional.adapters.retention import RunRetention
-from regional.adapters.task_data import stored_ranks
 from regional.app import Application
 from regional.data_plane import DataPlane
 from regional.domain.rows import DONE
+from regional.storage.pull import TransferProgress
+from regional.storage.task_data import stored_ranks
 from serverlib.blobs.references import StorageClass
 from tests.support.blob_table import digest, manifest_of, stored_digests
 from tests.support.clock import ShiftedClock

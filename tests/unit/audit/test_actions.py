@@ -20,6 +20,7 @@ EXEMPT = {
     "SecretService/PutCiphertext": "has no effect without SetSecret",
     "TaskService/IssueCapability": "changes nothing; a capability for exec writes its own entry",
     "PayloadService/StorePayload": "has no effect without CreateTask",
+    "BlobService/ReserveSpace": "changes only the lease of a run",
     "SiteCacheService/ClaimInput": "changes only a cache",
     "SiteCacheService/ReleaseInput": "likewise",
     "AuditService/ExchangeHeads": "writes an entry of its own",

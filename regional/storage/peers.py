@@ -23,8 +23,8 @@ from intertie.rules.residency import Constraints
 from intertie.transport.channels import Channels
 from intertie.transport.gateways import Gateways, Metadata, Target
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.adapters.pull import ReadBlob
 from regional.domain.runs.run import RegionRun
+from regional.storage.pull import ReadBlob
 
 
 class Peers:

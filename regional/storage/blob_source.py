@@ -24,9 +24,9 @@ from intertie.model.spec import TaskSpec
 from intertie.transport.client import clock_metadata
 from intertie.transport.gateways import Metadata
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.adapters.peers import Peers
-from regional.adapters.pull import Puller, PullSource
 from regional.domain.runs.run import RegionRun
+from regional.storage.peers import Peers
+from regional.storage.pull import Puller, PullSource
 from serverlib.blobs.progress import progress_of
 from serverlib.blobs.references import Reference, StorageClass
 
