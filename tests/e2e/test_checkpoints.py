@@ -205,7 +205,8 @@ async def test_the_previous_snapshot_is_used_on_request_or_when_the_newest_is_da
 
     def copies() -> list[Path]:
         found = os.walk(cluster.layout.root)
-        return [Path(directory, newest) for directory, _, names in found if newest in names]
+        paths = (Path(directory, name) for directory, _, names in found for name in names)
+        return [path for path in paths if path.name.endswith(newest)]
 
     await eventually(lambda: len(copies()) >= 2, what="the node caches the snapshot too")
     for copy in copies():

@@ -122,6 +122,7 @@ RPCS = [
     ),
     *_rows("BlobService", "UploadBlob", ANYONE, sha256="$blob", size_bytes=1, data="eA=="),
     *_rows("BlobService", "StatBlobs", ANYONE, sha256=[DIGEST]),
+    *_rows("BlobService", "ReserveSpace", NOBODY),
     AccessRow("BlobService/ReadBlob", MEMBERS, {"sha256": "$uploaded"}, refusal="NOT_FOUND"),
     *_rows("StatusService", "GetStatus", ANYONE),
     *_rows("StatusService", "GetStorage", MEMBERS, name=DEMO),
@@ -202,7 +203,6 @@ REGION_RPCS = [
     *_rows("EnrollmentService", "Enroll Refresh Renew RevokeIdentity ListBans", NOBODY),
     *_rows("PayloadService", "StorePayload GetPayload", NOBODY),
     *_rows("AgentSessionService", "Attach", NOBODY),
-    *_rows("BlobService", "ReserveSpace", NOBODY),
     *_rows("SiteCacheService", "ClaimInput ReleaseInput", NOBODY),
     *_rows("InputService", "ListInputFiles", NOBODY),
 ]

@@ -131,7 +131,11 @@ class TreeContents:
             self._locations[entry.sha256, entry.size] = _Location(blobs, extents[0].offset)
 
     def _locate(self, entry: FileRef) -> _Location:
-        return self._locations[entry.sha256, entry.size] if entry.size else _Location()
+        if not entry.size:
+            return _Location()
+        if (entry.sha256, entry.size) not in self._locations:
+            raise invalid("files", f"the tree has no blob with the content of {entry.path!r}")
+        return self._locations[entry.sha256, entry.size]
 
     def blobs(self, entries: Iterable[FileRef]) -> dict[str, int]:
         """Return the sizes of the blobs that have the content of some entries, by digest."""

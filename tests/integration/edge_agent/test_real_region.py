@@ -193,7 +193,7 @@ async def test_task_runs_with_complete_usage_records(pool: Pool, node: Agent) ->
     assert await pool.held_ms(task) == end["boot_ms"] >= 300
     (output,) = (await pool.run(task)).outputs
     assert pool.region is not None
-    assert output.size == len("42\n")
+    assert output.size_bytes == len("42\n")
 
 
 async def test_truncated_log_is_readable_during_and_after_run(site: Site, pool: Pool) -> None:
