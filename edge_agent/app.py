@@ -523,6 +523,7 @@ class Application:
             self._bulkhead,
             work_directory,
             driver.frozen,
+            lambda request: connection.session_stub().AwaitRanks(request),
             commit_loop.post,
         )
         self.session.on_keep_snapshots = checkpoints.on_keep_snapshots

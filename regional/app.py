@@ -71,6 +71,7 @@ from regional.metering.sequencer import Sequencer
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
+from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
 from regional.server.enrollment import JoinSettings, NodeEnrollment, add_enrollment
@@ -429,6 +430,7 @@ class Application(BaseApplication):
         agents = AgentSessionServicer(
             commit_loop,
             self.nodes,
+            GangBarriers(lambda: commit_loop.runtime.view, self._clock),
             tokens=Tokens(keys.tokens),
             jurisdiction=config.jurisdiction,
             hello_timeout_s=config.timing.hello_timeout / 1000,

@@ -23,7 +23,6 @@ from edge_agent.domain.events import (
     RunKey,
     ScheduleProcessStop,
     SnapshotBlocked,
-    SnapshotTaken,
     Stage,
     StagingFailed,
     StartProcess,
@@ -199,11 +198,7 @@ class EffectDispatcher:
             self._post(SnapshotBlocked(key=effect.key, reason=reason))
 
         current_watch.set(TransferWatch(report))
-        if effect.command.workspace is not None:
-            self._post(await self._checkpoints.for_home(effect.key, effect.slot).save(effect))
-            return
-        saved = await self._checkpoints.for_run(effect).upload_next(effect)
-        self._post(SnapshotTaken(key=effect.key, saved=saved, is_forced=effect.is_forced))
+        self._post(await self._checkpoints.for_run(effect).upload_next(effect))
 
     async def _collect(self, effect: Collect) -> None:
         self._remote.limit(effect.key, _FINAL_UPLOAD_FACTOR * FINISH_MS)

@@ -21,7 +21,6 @@ from edge_agent.domain.events import (
     checkpoint_offer,
 )
 from edge_agent.domain.outbox import AgentOutbox
-from edge_agent.domain.region_clock import RegionClock
 from edge_agent.domain.run import NodeRun, Phase, with_condition
 from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
@@ -87,7 +86,6 @@ class CheckpointScheduler:
         self._store = store
         self._outbox = outbox
         self._timers = timers
-        self._region_clock = RegionClock()
         self.schedules: dict[RunKey, SnapshotSchedule] = {}
 
     def on_running(self, run: NodeRun) -> None:
@@ -147,7 +145,7 @@ class CheckpointScheduler:
         self._set_condition(event.key, ConditionKind.CHECKPOINT_FAILING, event.reason)
 
     def on_behind(self, event: SnapshotBehind) -> None:
-        """Report which files of a running run are not yet saved."""
+        """Report that snapshots are rarer than requested, to limit their pauses."""
         self._set_condition(event.key, ConditionKind.CHECKPOINT_BEHIND, event.detail)
 
     def _set_condition(self, key: RunKey, kind: ConditionKind, reason: str) -> None:
@@ -208,10 +206,6 @@ class CheckpointScheduler:
             schedule.due_ns = self._next_due_ns(run)
         self._request_if_due(run)
 
-    def on_region_time(self, sent_ns: int, region_ms: int) -> None:
-        """Record the region's time from its answer to a heartbeat that was sent at `sent_ns`."""
-        self._region_clock.on_round_trip(sent_ns, region_ms, self._step.now.boot_ns)
-
     def with_offer(self, run: NodeRun, saved: SavedCheckpoint) -> NodeRun:
         """Return the run with an offer for a newer checkpoint."""
         assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is not new"
@@ -223,10 +217,7 @@ class CheckpointScheduler:
                 write_ms=max(offer.write_ms, run.offer.write_ms),
                 upload_ms=max(offer.upload_ms, run.offer.upload_ms),
             )
-        from_ns = 0 if saved.logs_only and run.is_live else saved.valid_from_ns
-        until_ns = saved.valid_until_ns if run.is_live else 0
-        from_ms, until_ms = self._region_clock.period(from_ns, until_ns, self._step.now)
-        return changed(run, offer=changed(offer, valid_from_ms=from_ms, valid_until_ms=until_ms))
+        return changed(run, offer=offer)
 
     def _next_due_ns(self, run: NodeRun) -> int:
         due_ns = self._step.now.boot_ns + run.checkpoint_interval_ms * NS_PER_MS

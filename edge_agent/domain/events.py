@@ -13,7 +13,7 @@ from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionT
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
-from intertie.model.task import SaveState, StoredFile
+from intertie.model.task import StoredFile
 from intertie.model.telemetry import DiskProblem, NodeTelemetry
 from intertie.model.token import Token
 from serverlib.runtime.effects import Erase, Write
@@ -250,15 +250,9 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     size: int
     written_ns: int
     logs_only: bool = False
-    valid_from_ns: int = 0
-    valid_until_ns: int = 0
-    """When the directory had this content (boot_ns). 0 leaves that end open."""
-    state: SaveState = SaveState.COMPLETE
-    full_manifest: str = ""
-    full_size: int = 0
-    """The manifest with all files, if `manifest` leaves out those of an unfinished save."""
-    outputs_only: bool = False
-    save_period_ms: int = 0
+    instant_ms: int = 0
+    is_torn: bool = False
+    starts_clean: bool = False
     write_ms: int = 0
     upload_ms: int = 0
 
@@ -292,7 +286,7 @@ class SnapshotTaken(Value, frozen=True, kw_only=True):
     is_final: bool = False
     """Whether it comes from `Collect`, ahead of the outputs and logs."""
     problem: str = ""
-    """What the snapshot of a home lacks, or why there is none."""
+    """What the snapshot lacks, or why there is none."""
     is_forced: bool = False
     """As in the request."""
 
@@ -510,11 +504,9 @@ def checkpoint_offer(
         written_boot_ms=written_boot_ms,
         final=final,
         logs_only=saved.logs_only,
-        state=saved.state,
-        full_manifest=saved.full_manifest,
-        full_size=saved.full_size,
-        outputs_only=saved.outputs_only,
-        save_period_ms=saved.save_period_ms,
+        instant_ms=0 if final else saved.instant_ms,
+        is_torn=saved.is_torn,
+        starts_clean=saved.starts_clean,
         write_ms=saved.write_ms,
         upload_ms=saved.upload_ms,
     )

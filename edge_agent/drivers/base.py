@@ -35,10 +35,10 @@ class TaskDriver(Protocol):
     def stats(self, request: MeasureUsage) -> None:
         """Measure the resource usage of a run. Posts `UsageMeasured` if it succeeds."""
 
-    def frozen(self, key: RunKey) -> AbstractAsyncContextManager[Callable[[], bool]]:
+    def frozen(self, key: RunKey, max_ms: int) -> AbstractAsyncContextManager[Callable[[], bool]]:
         """Pause all processes of a run during a block, which starts once they are frozen.
 
-        The run continues early after five seconds, when it is stopped, or if the agent dies. So
+        The run continues early after `max_ms`, when it is stopped, or if the agent dies. So
         the block gets a function, for any thread, that says whether the run has been frozen
         without a gap until now. It returns False after the block, and if the freeze has failed:
         there is no freezer, or the run is stopping, blocked in I/O, or frozen by another block.

@@ -89,7 +89,7 @@ class ProcessDriver(TaskDriver):
         self._submit(request.key, "stats", partial(self._stats, request))
 
     @asynccontextmanager
-    async def frozen(self, key: RunKey) -> AsyncIterator[Callable[[], bool]]:
+    async def frozen(self, key: RunKey, max_ms: int) -> AsyncIterator[Callable[[], bool]]:
         """Have the supervisor freeze the run's cgroup."""
         if key in self._frozen:  # A second freeze could hide a gap in the first one.
             yield lambda: False
@@ -104,7 +104,7 @@ class ProcessDriver(TaskDriver):
         fields = translate.run_fields(key, key.token.epoch.n)
         self._frozen.add(key)
         try:
-            state = await self._freeze(fields)
+            state = await self._freeze({**fields, "max_ms": max_ms})
             yield is_frozen
         finally:
             state = None

@@ -4,6 +4,7 @@ Threads share the GIL with the event loop. Long jobs therefore pause, so that to
 most half of a core, and only their own runs wait for them.
 """
 
+import math
 import time
 from typing import ClassVar, Self
 
@@ -16,13 +17,17 @@ _SLICE_S = 0.01
 
 
 class CpuAllowance:
-    """A context for one job in one thread. The job calls `pace` between its small steps."""
+    """A context for one job in one thread. The job calls `pace` between its small steps.
+
+    An urgent job never pauses, because a frozen task waits for it.
+    """
 
     _long_jobs: ClassVar[set["CpuAllowance"]] = set()
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_urgent: bool = False) -> None:
+        self.max_s: float = MAX_CPU_S
         self._started_s = time.thread_time()
-        self._paid_s = _FREE_S
+        self._paid_s = math.inf if is_urgent else _FREE_S
 
     def __enter__(self) -> Self:
         return self
@@ -36,11 +41,11 @@ class CpuAllowance:
         return time.thread_time() - self._started_s
 
     def pace(self) -> None:
-        """Pause if the job has used its share. Raises RefusedError after `MAX_CPU_S`."""
+        """Pause if the job has used its share. Raises RefusedError after `max_s`."""
         used_s = self.used_s
-        if used_s > MAX_CPU_S:
+        if used_s > self.max_s:
             raise RefusedError(
-                f"examining the files needs more than {MAX_CPU_S}s of CPU time; "
+                f"examining the files needs more than {self.max_s}s of CPU time; "
                 "write fewer files, or pack them into an archive"
             )
         if used_s > self._paid_s + _SLICE_S:

@@ -37,8 +37,6 @@ _SYSTEM = frozenset(
     | {"usr", "var"}
 )
 """Never results, if an image's working directory is `/`."""
-_HOME_SETTINGS = frozenset({".aws", ".cache", ".config", ".git-credentials", ".netrc", ".ssh"})
-"""The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""
 _CACHES = frozenset({".cache", ".git", ".keras", ".local", "site-packages"})
 _MODEL_SUFFIXES = (".ckpt", ".gguf", ".h5", ".keras", ".onnx", ".pt", ".pth", ".safetensors")
 _READ_BYTES = 1 << 20
@@ -114,39 +112,6 @@ class WorkDirectory:
         if targets := [glob.escape(path) for path in links if not _is_outside(path)]:
             entries += self._matching(targets, allow)
         return entries
-
-    def saved(self, paths: Sequence[str], allow: Select) -> Sequence[FileRef]:
-        """List the new files that `checkpoint.paths` selects. Raises as `link_declared`."""
-        if "." not in paths:
-            return self._matching(paths, allow) if paths else ()
-        excluded = _HOME_SETTINGS | _SYSTEM if self.in_image == "" else _HOME_SETTINGS
-        named = OutputPatterns(paths, MAX_MATCH_STEPS)
-
-        def select(path: str, is_directory: bool) -> bool:
-            if path.rpartition("/")[2] == "__pycache__" or not allow(path, is_directory):
-                return False
-            is_excluded = path.partition("/")[0] in excluded
-            return not is_excluded or named.selects(path, or_parent=is_directory)
-
-        return self._scan(select)
-
-    def unsaved_settings(self, command: StartRun) -> list[str]:
-        """Return a warning if `checkpoint.paths: [.]` skips entries that the task did not name."""
-        if "." not in command.checkpoint_paths:
-            return []
-        patterns = (*command.checkpoint_paths, *command.checkpoint_ignore)
-        unnamed = _HOME_SETTINGS - {pattern.partition("/")[0] for pattern in patterns}
-        unnamed -= {path.removeprefix("~/").removesuffix("/") for path in command.execution.caches}
-        with ExitStack() as stack:
-            tree = self._open_tree(stack)
-            found = [name for name in unnamed if tree and os.path.lexists(tree.root / name)]
-        if not found:
-            return []
-        names = ", ".join(map(repr, sorted(found)))
-        return [
-            f"not saved, because they may contain credentials: {names} "
-            "(list them in checkpoint.paths or checkpoint.ignore)"
-        ]
 
     def link_undeclared(
         self, secrets: Collection[str] | None, disk_bytes: int, is_saved: Callable[[FileRef], bool]

@@ -1,29 +1,21 @@
 """Present the directories that a snapshot covers as one tree. All calls block.
 
 The checkpoint directory is at the top. The output directory is below `OUTPUTS_PREFIX`, and the
-selected files of the work directory are below `WORK_PREFIX`.
+work directory is below `WORK_PREFIX`.
 """
 
-import os
 import posixpath
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import BinaryIO
 
-from edge_agent.run_files.directories import INSIDE, has_entries
-from edge_agent.run_files.image_users import run_tree
-from edge_agent.run_files.results import WorkDirectory
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
-from intertie.model.texts import relative_path_error
 from intertie.tree.paths import ParentCache
-from intertie.tree.reader import Listing, Pace, RefusedError, Select, TreeReader
-
-_COPY_BYTES = 1 << 20
+from intertie.tree.reader import TreeReader
 
 
 def prefix_of(path: str) -> str:
@@ -58,11 +50,9 @@ class SnapshotReader(TreeReader):
     Attributes:
         places: For each prefix, a directory below `root` that the task cannot replace, and the
             path from there. Both are empty or end with a slash.
-        copies: The file and offset of a private copy, for files that have one.
     """
 
     places: Mapping[str, tuple[str, str]] = field(default_factory=lambda: {"": ("", "")})
-    copies: dict[str, tuple[BinaryIO, int]] = field(default_factory=dict)
 
     def locate(self, entry: FileRef) -> tuple[Path, FileRef]:
         """Return a directory that is safe to mount, and the entry as it is named in there."""
@@ -76,82 +66,16 @@ class SnapshotReader(TreeReader):
         return moved(entry, prefix, "".join(self.places[prefix]))
 
     def has_copy(self, entry: FileRef) -> bool:
-        """Return whether the file is read from a private copy."""
-        return (entry.hardlink or entry.path) in self.copies
-
-    def copy(self, entry: FileRef, spool: BinaryIO) -> None:
-        """Append a file to `spool`, and read it from there from now on. Raises as `read`."""
-        start = spool.tell()
-        ranges = ((entry, offset, _COPY_BYTES) for offset in range(0, entry.size, _COPY_BYTES))
-        spool.writelines(self.read_ranges(ranges))
-        spool.flush()
-        if spool.tell() != start + entry.size:
-            raise RefusedError(f"{entry.path!r} changed while it was read")
-        self.copies[entry.hardlink or entry.path] = spool, start
-
-    def without_copies(self) -> "SnapshotReader":
-        """Return a new reader of the task's own files."""
-        return replace(self, copies={})
+        """Return whether the file cannot safely be read by its path."""
+        del entry
+        return False
 
     def is_hole(self, entry: FileRef, offset: int, size: int) -> bool:
-        """Return whether a range of a file is known to have no data. Copies have no holes."""
-        return not self.has_copy(entry) and super().is_hole(self.on_disk(entry), offset, size)
+        """See `TreeReader.is_hole`."""
+        return super().is_hole(self.on_disk(entry), offset, size)
 
     def _is_unchanged(self, parents: ParentCache, entry: FileRef) -> bool:
-        try:
-            return self.has_copy(entry) or super()._is_unchanged(parents, self.on_disk(entry))
-        except FileNotFoundError:
-            return False
+        return super()._is_unchanged(parents, self.on_disk(entry))
 
     def _read(self, parents: ParentCache, entry: FileRef, offset: int, limit: int) -> bytes:
-        if not self.has_copy(entry):
-            return super()._read(parents, self.on_disk(entry), offset, limit)
-        spool, start = self.copies[entry.hardlink or entry.path]
-        return os.pread(spool.fileno(), min(limit, entry.size - offset), start + offset)
-
-
-class SnapshotTree:
-    """Lists what the snapshots of a run contain. The methods raise as `TreeReader.scan` does."""
-
-    def __init__(self, command: StartRun, work: WorkDirectory, max_entries: int) -> None:
-        self._command = command
-        self._work = work
-        self._max_entries = max_entries
-        self._directories = directories = work.directories
-        self._checkpoint = run_tree(directories.checkpoint, work.tree.uid, INSIDE.checkpoint)
-        self._out = run_tree(directories.out, work.tree.uid, INSIDE.out)
-        places = snapshot_places(work.place)
-        self.reader = SnapshotReader(
-            Path(directories.root), work.tree.uid, other_uids=work.tree.other_uids, places=places
-        )
-
-    def saves(self, pace: Pace) -> Listing:
-        """List the checkpoint directory and `checkpoint.paths`."""
-        listing = self._checkpoint.scan(self._not_ignored(), self._max_entries, pace)
-        work = self._work.saved(self._command.checkpoint_paths, self._not_ignored())
-        return _joined({"": listing.entries, WORK_PREFIX: work}, listing.skipped)
-
-    def outputs(self, pace: Pace) -> Listing:
-        """List the output directory and the declared outputs in the work directory."""
-        listing = self._out.scan(self._not_ignored(), self._max_entries, pace)
-        is_alone = not has_entries(self._directories.out)
-        work = self._work.declared(self._command.outputs, self._not_ignored(), is_alone=is_alone)
-        return _joined({OUTPUTS_PREFIX: listing.entries, WORK_PREFIX: work}, listing.skipped)
-
-    def _not_ignored(self) -> Select:
-        patterns = [p if "/" in p else f"**/{p}" for p in self._command.checkpoint_ignore]
-        ignored = OutputPatterns(patterns, MAX_MATCH_STEPS)
-        return lambda path, _is_directory: not (patterns and ignored.selects(path))
-
-
-def _joined(trees: Mapping[str, Sequence[FileRef]], skipped: Iterable[str]) -> Listing:
-    entries, problems = [], list(skipped)
-    for prefix, tree in trees.items():
-        for entry in tree:
-            if not prefix and prefix_of(f"{entry.path}/"):
-                problems.append(f"{entry.path!r} has a reserved name")
-            elif prefix and (problem := relative_path_error(prefix + entry.path)):
-                problems.append(problem)
-            else:
-                entries.append(moved(entry, "", prefix))
-    return Listing(tuple(entries), tuple(problems))
+        return super()._read(parents, self.on_disk(entry), offset, limit)

@@ -1,15 +1,17 @@
-"""Observe the files of each run, and store snapshots. `edge_agent.domain.snapshot` marks them."""
+"""Watch the disk of each run, and store snapshots of it (docs/reference/checkpoints.md)."""
 
 import asyncio
 import json
+import math
 import os
-import tempfile
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from itertools import count
 from pathlib import Path
-from typing import BinaryIO
 
+import grpc
 import msgspec
 
 from edge_agent.data.transfers import Transfers
@@ -17,62 +19,75 @@ from edge_agent.domain.events import (
     EventSink,
     RunKey,
     SavedCheckpoint,
+    SnapshotBehind,
+    SnapshotTaken,
     SnapshotWanted,
     TakeSnapshot,
 )
-from edge_agent.domain.file_history import ObservedFile
-from edge_agent.domain.save_timer import SaveTimer
 from edge_agent.domain.snapshot import (
-    MAX_PAUSE_MS,
     RunEnding,
-    SnapshotMarks,
     SnapshotPolicy,
+    quoted,
 )
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.disk import TaskDisk
+from edge_agent.run_files.disk_rules import started_ns
+from edge_agent.run_files.disk_scan import DiskScan, DiskScanner
 from edge_agent.run_files.image_users import run_tree
-from edge_agent.run_files.observer import DirectoryScan, Observer
+from edge_agent.run_files.pins import PinnedFiles, Spool
 from edge_agent.run_files.progress import report_blocked
-from edge_agent.run_files.results import FindWork, WorkDirectory
-from edge_agent.run_files.snapshot_tree import SnapshotTree, without_outputs
+from edge_agent.run_files.results import FindWork
+from edge_agent.run_files.snapshot_tree import (
+    SnapshotReader,
+    prefix_of,
+)
 from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.staging.home_save import HomeSaver
-from edge_agent.staging.last_save import LastSave
-from edge_agent.staging.snapshot_cut import SnapshotCut
+from edge_agent.staging.snapshot_capture import DiskCapture, Freeze
 from edge_agent.staging.snapshot_restore import Restored
-from edge_agent.staging.snapshot_timing import SnapshotTiming, UnsavedReporter
 from edge_agent.staging.snapshot_upload import SnapshotUploader
 from edge_agent.supervisor.machine.process import NOTICE_FILE
+from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.manifest import MAX_FILES, tree_size
+from intertie.model.manifest import OUTPUTS_PREFIX
 from intertie.model.spec import FileRef
-from intertie.model.task import KeepSnapshots, SaveState
-from intertie.tree.packer import PackedTree
+from intertie.model.task import KeepSnapshots
+from intertie.model.texts import abbreviated
+from intertie.model.units import format_millis
 from intertie.tree.reader import RefusedError
 
 POLL_S = 0.2
 _REST_FACTOR = 10
 """The pause after work on a task's files is at least this multiple of its CPU time."""
-_THAWED_FACTOR = 100
-"""A failed attempt is repeated only after this multiple of the time for which it froze the task."""
-_MAX_FROZEN_SCAN_S = 0.5
+_IDLE_REST_FACTOR = 50
+_THAWED_FACTOR = 110
+"""A task runs for this multiple of a freeze before the next one, which keeps pauses under 1%."""
 _MIN_CORES = 0.1
 _REPORT_AFTER = 3
-"""A single attempt also fails if the task just deletes an old file."""
-_BUSY_MS = 10
+"""An attempt can fail once or twice before the agent knows which files the program overwrites."""
+_MIN_REPORTED_MS = 30_000
 _EARLY_SNAPSHOTS = 3
+_SOON_MS = 300_000
+_MEET_S = 3.0
+_HOME_RETRIES_S = (0, 5, 15, 45, 120)
 _ERRORS = (RefusedError, IntertieError, OSError)
-_NO_FILES = DirectoryScan(at_ms=0)
 
-Freeze = Callable[[RunKey], AbstractAsyncContextManager[Callable[[], bool]]]
-"""See `TaskDriver.frozen`."""
+AwaitRanks = Callable[[pb.AwaitRanksRequest], Awaitable[pb.AwaitRanksResponse]]
 _FinalResult = tuple[SavedCheckpoint | None, list[str]]
 
 _log = logger(__name__)
+
+
+@dataclass(slots=True)
+class _Deadline:
+    """From when on any moment will do (UTC). The wait starts with the first change."""
+
+    at_ms: float = math.inf
+    has_passed: bool = False
 
 
 class CheckpointUploader:
@@ -88,6 +103,7 @@ class CheckpointUploader:
         bulkhead: Bulkhead,
         find_work: FindWork,
         freeze: Freeze,
+        await_ranks: AwaitRanks,
         post: EventSink,
     ) -> None:
         self._bulkhead = bulkhead
@@ -98,9 +114,9 @@ class CheckpointUploader:
         self._clock = clock
         self._find_work = find_work
         self._freeze = freeze
+        self._await_ranks = await_ranks
         self._post = post
         self._runs: dict[RunKey, Snapshotter] = {}
-        self._homes: dict[RunKey, HomeSaver] = {}
 
     def for_run(self, request: TakeSnapshot) -> "Snapshotter":
         """Return the snapshotter of a staged run. It is kept until `release`."""
@@ -111,16 +127,16 @@ class CheckpointUploader:
             )
             uploader = SnapshotUploader(request.command, self._blobs, self._transfers, self._cache)
             self._runs[request.key] = Snapshotter(
-                request, work, uploader, self._clock, self._bulkhead, self._freeze, self._post
+                request,
+                TaskDisk(request.command, work),
+                uploader,
+                self._clock,
+                self._bulkhead,
+                self._freeze,
+                self._await_ranks,
+                self._post,
             )
         return self._runs[request.key]
-
-    def for_home(self, key: RunKey, slot: int) -> HomeSaver:
-        """Like `for_run`, for a workspace."""
-        if key not in self._homes:
-            tree = run_tree(self._directories.for_run(key).checkpoint, self._directories.uid(slot))
-            self._homes[key] = HomeSaver(tree, self._blobs, self._cache, self._clock)
-        return self._homes[key]
 
     def on_keep_snapshots(self, message: KeepSnapshots) -> None:
         """Let a run delete its task's other snapshots before it takes the next one."""
@@ -129,7 +145,6 @@ class CheckpointUploader:
 
     def release(self, key: RunKey) -> None:
         """Stop observing a run."""
-        self._homes.pop(key, None)
         if snapshotter := self._runs.pop(key, None):
             snapshotter.close()
 
@@ -140,192 +155,249 @@ class CheckpointUploader:
 
 
 class Snapshotter:
-    """Observes one run's files and uploads snapshots of them."""
+    """Watches one run's disk or home, and uploads snapshots of it.
+
+    Attributes:
+        policy: What the scans have shown of the program's saves.
+        kept: The snapshots below `checkpoint.uri` that the federation still needs, if it has said.
+    """
 
     def __init__(
         self,
         request: TakeSnapshot,
-        work: WorkDirectory,
+        disk: TaskDisk,
         uploader: SnapshotUploader,
         clock: Clock,
         bulkhead: Bulkhead,
         freeze: Freeze,
+        await_ranks: AwaitRanks,
         post: EventSink,
     ) -> None:
         self._key = request.key
         self._command = command = request.command
-        self._work = work
-        self._directories = work.directories
+        self._disk = disk
         self._uploader = uploader
         self._clock = clock
         self._bulkhead = bulkhead
         self._freeze = freeze
+        self._await_ranks = await_ranks
         self._post = post
-        self._notice = Path(work.directories.control, NOTICE_FILE)
-        self._stored = stored = Restored.read(work.directories)
-        tree = SnapshotTree(command, work, MAX_FILES + len(stored.borrowed))
-        saves = without_outputs(stored.own, command)
-        history = stored.history((*stored.borrowed, *saves))
-        outputs = stored.history(set(stored.own).difference(saves))
-        borrowed = {entry.path for entry in stored.borrowed}
-        self._reader = tree.reader
-        self._saves = Observer(tree.saves, tree.reader, history, borrowed, clock)
-        self._outputs = Observer(tree.outputs, tree.reader, outputs, borrowed, clock)
-        self._policy = SnapshotPolicy(
+        self._notice = Path(disk.directories.control, NOTICE_FILE)
+        self.policy = SnapshotPolicy(
             settle_ms=command.checkpoint_settle_ms,
-            stored=[f for f in stored.history(saves or stored.own) if not f.is_log],
-            in_gang=command.nodes > 1,
+            interval_ms=command.checkpoint_interval_ms,
             rank=command.rank,
+            now_ms=clock.now().utc_ms,
         )
-        self._safe: set[ObservedFile] = set()
-        """The files that the last snapshot has, as they were observed."""
-        self._early_left = 0 if command.nodes > 1 else _EARLY_SNAPSHOTS
-        self._inexact: set[str] = set()
-        self._is_doubtful = False
-        self._stored_ms = 0.0
-        self._last_save = LastSave(command.disk)
-        self._behind = UnsavedReporter(request.key, post)
-        self._save_timer = SaveTimer(clock.now().utc_ms)
-        self._is_requested = False
-        self._frozen_s = 0.0
-        self._cuts: asyncio.Queue[tuple[SnapshotCut, list[ObservedFile]]] = asyncio.Queue(1)
-        """The last poll, with the files that the last snapshot lacks."""
         self.kept: KeepSnapshots | None = None
         self._delete_error = ""
-        self._polling: asyncio.Task[None] | None = None
+        self._scanner: DiskScanner | None = None
+        self._capture: DiskCapture | None = None
+        self._watching: asyncio.Task[None] | None = None
+        self._scanning = asyncio.Lock()
+        self._is_requested = False
+        self._rest_s = 0.0
+        self._not_before_ms = 0.0
+        self._instant_ms = 0
+        self._copies_all = False
+        self._created_ms = clock.now().utc_ms
+        self._stored_ms = 0.0
+        self._stored_digest: bytes | None = None
+        self._stored_names: set[str] = set()
 
     def close(self) -> None:
-        """Stop polling, and delete the node's copy of the last save."""
-        self._stop_polling()
-        self._last_save.close()
+        """Stop watching."""
+        if self._watching is not None:
+            self._watching.cancel()
 
-    def _stop_polling(self) -> None:
-        if self._polling is not None:
-            self._polling.cancel()
+    # -- watching ----------------------------------------------------------------------------------
 
-    # -- observing ---------------------------------------------------------------------------------
+    def _open_scanner(self) -> DiskScanner | None:
+        """Return None until the setup has ended and the last snapshot is in place. Blocks."""
+        directories = self._disk.directories
+        if (
+            self._scanner is None
+            and (since_ns := started_ns(self._command, directories)) is not None
+        ):
+            borrowed = {entry.path for entry in Restored.read(directories).borrowed}
+            self._scanner = DiskScanner(self._disk, since_ns, borrowed, self._clock)
+            self._capture = DiskCapture(
+                self._key, self._scanner, self._clock, self._freeze, self._meet
+            )
+        return self._scanner
+
+    def _poll(self) -> DiskScan | None:
+        """Scan the disk, if it gets snapshots. Another rank may have a checkpoint. Blocks."""
+        started_s = time.thread_time()
+        try:
+            is_saved = self._command.nodes > 1 or self._disk.has_checkpoint()
+            scanner = self._open_scanner() if is_saved else None
+            return None if scanner is None else self._follow(scanner.scan())
+        finally:
+            self._rest_s = time.thread_time() - started_s
+
+    def _follow(self, scan: DiskScan) -> DiskScan:
+        """A home is never torn, and waits for no quiet moment. Blocks."""
+        if not self._disk.is_home:
+            self.policy.on_scan(scan.at_ms, scan.files)
+        return scan
 
     async def _watch(self) -> None:
+        """Follow the program between snapshots, and store its first saves without waiting."""
+        early_left = 0 if self._command.nodes > 1 else _EARLY_SNAPSHOTS
         with self._bulkhead.catch(self._key, "snapshot"):
-            await self._poll()
-
-    async def _poll(self) -> None:
-        rest_s, failures = 0.0, 0
-        while True:
-            await asyncio.sleep(max(POLL_S, rest_s))
-            try:
-                cut, unsaved, rest_s = await asyncio.to_thread(self._look)
-            except _ERRORS as exc:
-                failures += 1
-                rest_s = (self._saves.last_cpu_s + self._outputs.last_cpu_s) * _REST_FACTOR
-                if failures == _REPORT_AFTER:
-                    report_blocked(_with_remedy(exc))
-                continue
-            if failures >= _REPORT_AFTER:
-                report_blocked("")
-            failures = 0
-            if self._cuts.full():
-                self._cuts.get_nowait()
-            self._cuts.put_nowait((cut, unsaved))
-            if not self._is_requested and self._early_left and cut.has_new_save(self._policy):
-                self._early_left -= 1
-                self._is_requested = True
-                self._post(SnapshotWanted(self._key))
-            self._behind.update(cut, unsaved)
-            if unsaved and not self._policy.in_gang:  # Ranks could keep different saves.
-                await self._keep_last_save(cut)
-
-    async def _keep_last_save(self, poll: SnapshotCut) -> None:
-        if not await asyncio.to_thread(self._last_save.is_due, poll):
-            return
-        started_ms = self._clock.now().utc_ms
-        # An idle database can be copied and checked without a pause.
-        busy = (f for f in poll.files() if f.is_open and f.changed_ms > poll.saves.at_ms - _BUSY_MS)
-        has_database = any(not file.only_grows for file in busy)
-        # After an error, the earlier copy or the last snapshot is used.
-        with suppress(*_ERRORS), ExitStack() as stack:
-            spool = stack.enter_context(self._new_spool())
-            cut = await self._capture(poll, spool, may_freeze=has_database)
-            is_whole = cut.marks.is_settled and not cut.is_writing_output(started_ms - MAX_PAUSE_MS)
-            fits = spool.tell() <= self._last_save.max_bytes  # Files can grow after the poll.
-            if is_whole and fits and not os.path.lexists(self._notice):
-                self._last_save.replace(cut, spool)
-                stack.pop_all()
-        factor = _THAWED_FACTOR if has_database else _REST_FACTOR
-        self._last_save.not_before_ms = started_ms + factor * (
-            self._clock.now().utc_ms - started_ms
-        )
-
-    def _new_spool(self) -> BinaryIO:
-        """The run's own directory would count the copies against its `resources.disk`."""
-        return tempfile.TemporaryFile(dir=Path(self._directories.root).parent)
-
-    def _look(self) -> tuple[SnapshotCut, list[ObservedFile], float]:
-        """Return the files, those that are unsaved, and the seconds until the next poll. Blocks."""
-        saves = self._saves.scan()
-        outputs = self._outputs.recent_scan() if self._has_snapshots(saves) else _NO_FILES
-        started_s = time.thread_time()
-        cut = self._cut(saves, outputs)
-        # The placeholder has no time, and the first save counts from the last empty scan.
-        self._save_timer.on_scan(saves if outputs is _NO_FILES else cut.primary, cut.marks)
-        unsaved = [file for file in cut.files() if file.changed_ms and file not in self._safe]
-        rest_s = (time.thread_time() - started_s) * _REST_FACTOR
-        return cut, unsaved, max(rest_s, self._saves.rest_s)
-
-    def _has_snapshots(self, saves: DirectoryScan) -> bool:
-        """A task without a checkpoint starts in empty directories. Another rank may have one."""
-        return bool(saves.files) or self._command.has_checkpoint_section or self._policy.in_gang
-
-    def _cut(
-        self, saves: DirectoryScan, outputs: DirectoryScan, end: RunEnding | None = None
-    ) -> SnapshotCut:
-        cut = SnapshotCut(self._reader.without_copies(), saves, outputs, SnapshotMarks())
-        if end is None:
-            cut.marks = self._policy.while_running(cut.primary)
-        else:
-            cut.marks = self._policy.after_exit(cut.primary, end)
-        return cut
+            while not self._disk.is_home:
+                await asyncio.sleep(max(POLL_S, self._rest_s * _IDLE_REST_FACTOR))
+                async with self._scanning:
+                    with suppress(*_ERRORS):  # The next snapshot reports it.
+                        await asyncio.to_thread(self._poll)
+                is_new = self.policy.is_quiet and not self.policy.names <= self._stored_names
+                if is_new and early_left and not self._is_requested:
+                    early_left -= 1
+                    self._is_requested = True
+                    self._post(SnapshotWanted(self._key))
 
     # -- while the task runs -----------------------------------------------------------------------
 
-    async def upload_next(self, request: TakeSnapshot) -> SavedCheckpoint | None:
-        """Wait for a good instant with new files, and upload a snapshot.
+    async def upload_next(self, request: TakeSnapshot) -> SnapshotTaken:
+        """Wait for a change and for a good moment, and upload a snapshot.
 
-        Returns None only if the request is forced and the task has nothing to save.
+        For a home or a forced request, the result has none if there is nothing to save, or if
+        several attempts have failed.
         """
-        self._polling = self._polling or asyncio.create_task(self._watch())
+        self._watching = self._watching or asyncio.create_task(self._watch())
         self._is_requested = True
-        timing = SnapshotTiming(request, self._clock.now().utc_ms)
+        result = SnapshotTaken(key=self._key, saved=None, is_forced=request.is_forced)
         cores = max(self._command.cpu / 1000, _MIN_CORES)
-        failures = 0
-        while True:
-            await self._delete_superseded(request)
-            poll, unsaved = await self._cuts.get()
-            if os.path.lexists(self._notice):
-                continue  # A writer may just have been killed. `upload_final` handles that.
-            if not timing.is_due(poll, has_changes=bool(unsaved or failures)):
-                continue
-            hashed_s, self._frozen_s = self._uploader.cpu_s, 0.0
+        for failures in count(1):
+            hashed_s = self._uploader.cpu_s
             try:
-                with self._new_spool() as spool:
-                    cut = await self._capture(poll, spool)
-                    if timing.accepts(cut) and not os.path.lexists(self._notice):
-                        saved = await self._upload(request, cut)
-                        if saved is not None or request.is_forced:
-                            self._is_requested = False
-                            return saved
-                        failures = 0
-                        report_blocked("")
+                saved, problem = await self._attempt(request)
             except _ERRORS as exc:
                 _log.warning("snapshot failed", run=str(request.key), why=str(exc))
-                failures += 1
-                if failures >= _REPORT_AFTER:
-                    report_blocked(_with_remedy(exc))
+                saved, problem = None, self._with_remedy(exc)
+            if saved is not None or not problem or (failures > _REPORT_AFTER and request.is_forced):
+                break
+            if failures >= _REPORT_AFTER:
+                report_blocked(problem)
             # A task can make every attempt useless, so they get a fraction of the run's own CPU.
-            rest_s = (self._uploader.cpu_s - hashed_s) * _REST_FACTOR / cores
+            rest_s = (self._uploader.cpu_s - hashed_s) / cores if failures > 1 else 0
             await asyncio.sleep(
-                max(rest_s, self._frozen_s * _THAWED_FACTOR, min(failures * POLL_S, 60))
+                max((rest_s + self._rest_s) * _REST_FACTOR, min(failures * POLL_S, 60))
             )
+        self._is_requested = False
+        return changed(result, saved=saved, problem=problem)
+
+    async def _attempt(self, request: TakeSnapshot) -> tuple[SavedCheckpoint | None, str]:
+        """Return a snapshot, and what it lacks."""
+        replace, reader = self._uploader.begin(), self._disk.reader
+        deadline = _Deadline()
+        while (first := await self._wait_for_moment(request, deadline)) is not None:
+            spool = await asyncio.to_thread(Spool, reader.root.parent)
+            pins = PinnedFiles(**asdict(reader), spool=spool, copies_all=self._copies_all)
+            try:
+                if (scan := await self._take(first, pins, deadline)) is None:
+                    continue
+                saved = self._describe(request, scan)
+                try:
+                    saved = await self._upload(saved, scan, pins, replace=replace)
+                except (RefusedError, FileNotFoundError):
+                    self._copies_all = True
+                    raise
+            finally:
+                await asyncio.to_thread(pins.close)  # Freeing large files can take seconds.
+            is_needed = request.is_forced or self._command.nodes > 1
+            if is_needed or scan.problems or saved.manifest != request.offered:
+                return saved, abbreviated(scan.problems)
+            break
+        return None, ""
+
+    async def _wait_for_moment(self, request: TakeSnapshot, deadline: _Deadline) -> DiskScan | None:
+        """Return the scan of a good moment, or None if there is nothing to wait for."""
+        policy, in_gang = self.policy, self._command.nodes > 1
+        max_wait_ms = (
+            2 * self._command.checkpoint_settle_ms if request.is_forced else policy.max_wait_ms
+        )
+        while True:
+            wait_ms = 0 if request.is_forced else self._not_before_ms - self._clock.now().utc_ms
+            await asyncio.sleep(max(POLL_S, wait_ms / 1000))
+            await self._delete_superseded(request)
+            async with self._scanning:
+                scan = await asyncio.to_thread(self._poll)
+            is_wanted = scan is not None and (request.is_forced or self._has_changed(scan))
+            if not is_wanted and (request.is_forced or self._disk.is_home):
+                return None
+            # After the notice, a writer may just have been killed. `upload_final` handles that.
+            if scan is not None and (is_wanted or in_gang) and not os.path.lexists(self._notice):
+                deadline.at_ms = min(deadline.at_ms, scan.at_ms + max_wait_ms)
+                deadline.has_passed = scan.at_ms >= deadline.at_ms
+                is_good = policy.is_quiet or (deadline.has_passed and not policy.unfinished)
+                if is_good and await self._meet(pb.SNAPSHOT_STEP_READY, is_wanted=is_wanted):
+                    return scan
+                if (
+                    policy.unfinished
+                    and scan.at_ms > deadline.at_ms + 2 * policy.write_ms + _MIN_REPORTED_MS
+                ):
+                    report_blocked(f"{quoted(policy.unfinished)} is still being written")
+            await asyncio.sleep(self._rest_s * _REST_FACTOR)
+
+    def _has_changed(self, scan: DiskScan) -> bool:
+        if self._stored_digest is None and not (scan.files or self._disk.is_home):
+            self._stored_digest = scan.digest  # The run has started with these files.
+        is_volatile = any(file.is_volatile for file in scan.files.values())
+        return self._disk.has_checkpoint() and (is_volatile or scan.digest != self._stored_digest)
+
+    async def _take(
+        self, first: DiskScan, pins: PinnedFiles, deadline: _Deadline
+    ) -> DiskScan | None:
+        """Capture an instant. Return None if a save has begun meanwhile, on any rank."""
+        capture = self._capture
+        assert capture is not None, "the disk was scanned"
+        async with self._scanning:
+            try:
+                scan = await capture.capture(first, self._uploader.memo, pins)
+            finally:
+                self._limit_pauses(capture.paused_ms)
+            if scan is None:
+                return None
+            await asyncio.to_thread(self._follow, scan)
+            is_good = self.policy.is_quiet or (deadline.has_passed and not self.policy.unfinished)
+            if not is_good or os.path.lexists(self._notice):
+                return None
+            return scan if await self._meet(pb.SNAPSHOT_STEP_CAPTURED) else None
+
+    def _limit_pauses(self, paused_ms: float) -> None:
+        interval_ms = int(paused_ms * _THAWED_FACTOR)
+        self._not_before_ms = self._clock.now().utc_ms + interval_ms
+        detail = ""
+        if interval_ms > max(1.5 * self._command.checkpoint_interval_ms, _MIN_REPORTED_MS):
+            detail = self._with_remedy(
+                RefusedError(
+                    f"each pauses the task for {paused_ms / 1000:.1f}s, so one is taken only every "
+                    f"{format_millis(interval_ms // 1000 * 1000)}"
+                )
+            )
+        self._post(SnapshotBehind(key=self._key, detail=detail))
+
+    async def _meet(self, step: pb.SnapshotStep, *, is_wanted: bool = True) -> bool:
+        """Wait for the other ranks. A frozen task must not wait long, and a moment passes."""
+        if self._command.nodes == 1:
+            return True
+        request = pb.AwaitRanksRequest(
+            task=self._key.task, run=self._key.token.epoch.n, step=step, is_wanted=is_wanted
+        )
+        is_brief = step in (pb.SNAPSHOT_STEP_READY, pb.SNAPSHOT_STEP_FROZEN)
+        while True:
+            try:
+                async with asyncio.timeout(_MEET_S if is_brief else None):
+                    self._instant_ms = (await self._await_ranks(request)).instant_ms
+            except TimeoutError:
+                return False
+            except grpc.aio.AioRpcError as failure:
+                if is_brief or failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+                    return False
+            else:
+                return bool(self._instant_ms)
 
     async def _delete_superseded(self, request: TakeSnapshot) -> None:
         """Deleting never overlaps an upload, whose objects no manifest would protect yet."""
@@ -341,106 +413,85 @@ class Snapshotter:
         else:
             self._delete_error = ""
 
-    async def _capture(
-        self, poll: SnapshotCut, spool: BinaryIO, *, may_freeze: bool = True
-    ) -> SnapshotCut:
-        """Scan and copy, with the task frozen if it is using its files.
-
-        Very many outputs are listed after the thaw. They are then newer than the checkpoint, so a
-        resumed program may repeat some, but misses none.
-        """
-        is_quick = self._outputs.last_cpu_s < _MAX_FROZEN_SCAN_S
-        may_freeze &= self._saves.last_cpu_s < 2 * _MAX_FROZEN_SCAN_S
-        changing = await asyncio.to_thread(lambda: poll.changing(poll.files()))
-        must_freeze = may_freeze and bool(changing)
-
-        def scan_and_copy(is_frozen: Callable[[], bool]) -> SnapshotCut:
-            saves = self._saves.scan()
-            outputs = poll.outputs
-            if is_quick and self._has_snapshots(saves):
-                outputs = self._outputs.scan()
-            cut = self._cut(saves, outputs)
-            cut.copy(cut.files() if is_quick else saves.files, spool, is_frozen)
-            return cut
-
-        started_ns = self._clock.now().boot_ns
-        try:
-            async with (
-                self._freeze(self._key) if must_freeze else nullcontext(lambda: False) as is_frozen
-            ):
-                cut = await asyncio.to_thread(scan_and_copy, is_frozen)
-        finally:
-            if must_freeze:
-                self._frozen_s = (self._clock.now().boot_ns - started_ns) / 1e9
-        if not is_quick:
-            cut.outputs = await asyncio.to_thread(self._outputs.scan)
-            cut.marks = await asyncio.to_thread(self._policy.while_running, cut.primary)
-            await asyncio.to_thread(cut.copy, cut.outputs.files, spool, lambda: False)
-        return cut
-
     # -- after its end -----------------------------------------------------------------------------
 
     async def upload_final(
         self, request: TakeSnapshot, end: RunEnding, *, is_moving: bool = False
     ) -> _FinalResult:
-        """Upload everything that an ended run left. Also returns warnings for the user."""
-        self._stop_polling()
+        """Upload the disk that an ended run left. Also returns warnings for the user."""
+        self.close()
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
         # Collecting then adds to the output directory, so a restarted agent must not look again.
-        record = Path(self._directories.final_snapshot)
+        record = Path(self._disk.directories.final_snapshot)
         with suppress(OSError, msgspec.DecodeError):
             return msgspec.json.decode(
                 await asyncio.to_thread(record.read_bytes), type=_FinalResult
             )
-        saved, warnings = None, list(self._stored.warnings)
+        saved, warnings = None, list[str]()
+        for delay_s in _HOME_RETRIES_S if self._disk.is_home else (0,):
+            await asyncio.sleep(delay_s)
+            try:
+                saved, warnings = await self._upload_last(request, self._with_notice(end))
+                break
+            except _ERRORS as exc:
+                warnings = [f"the last changes were not saved: {self._with_remedy(exc)}"]
+                if not self._disk.reader.root.exists():
+                    break
         if self._delete_error:
             warnings.append(f"old snapshots were not deleted: {self._delete_error}")
-        try:
-            end = self._with_notice(end)
-            cut = await asyncio.to_thread(self._final_cut, end)
-            # The earlier save is offered even if the last files cannot be stored.
-            saved = await self._upload_last_save(request, cut, end)
-            saved = _final_offer(saved, await self._upload(request, cut, is_final=True))
-            if end.is_success and self._stored.own:
-                self._uploader.keep_cached(())
-            if not end.is_success:
-                warnings += await asyncio.to_thread(self._work.unsaved_settings, self._command)
-            warnings += await asyncio.to_thread(
-                cut.warnings, () if self._command.rank else self._command.checkpoint_paths
-            )
-        except _ERRORS as exc:
-            warnings.append(f"the last changes were not saved: {_with_remedy(exc)}")
-        result = saved, [f"checkpoint: {warning}" for warning in warnings]
-        if self._stored.own:
+        if saved is not None:
             with suppress(OSError):
-                await asyncio.to_thread(record.write_bytes, msgspec.json.encode(result))
-        return result
+                await asyncio.to_thread(record.write_bytes, msgspec.json.encode((saved, warnings)))
+        return saved, warnings
 
-    async def _upload_last_save(
-        self, request: TakeSnapshot, cut: SnapshotCut, end: RunEnding
-    ) -> SavedCheckpoint | None:
-        """If the run ended within a save, upload the node's copy of the one before it."""
-        last = await asyncio.to_thread(
-            self._last_save.instead_of, cut, end, self._policy, self._stored_ms
+    async def _upload_last(self, request: TakeSnapshot, end: RunEnding) -> _FinalResult:
+        """No process is left, so nothing needs a pin."""
+
+        def look() -> tuple[DiskScan, bool, list[str]]:
+            scanner = self._open_scanner()
+            scan = (scanner or DiskScanner(self._disk, 0, (), self._clock)).scan(is_urgent=True)
+            is_restorable = scanner is not None and self._disk.has_checkpoint()
+            warnings = () if self._disk.is_home else Restored.read(self._disk.directories).warnings
+            return self._follow(scan), is_restorable, list(warnings)
+
+        scan, is_restorable, warnings = await asyncio.to_thread(look)
+        in_gang = self._command.nodes > 1
+        has_written = any(prefix_of(path) != OUTPUTS_PREFIX for path in scan.files)
+        if not (
+            in_gang or has_written or (is_restorable and self._is_not_as_started(scan, request))
+        ):
+            return None, warnings
+        is_torn = bool(self.policy.unfinished) and not end.is_success
+        has_failed = not end.is_success and end.stopped_ms is None
+        fails_at_once = (
+            has_failed and not request.offered and scan.at_ms < self._created_ms + _SOON_MS
         )
-        if last is not None:
-            # A file that was not copied may have changed since.
-            with suppress(*_ERRORS):
-                saved = await self._upload(request, last)
-                if saved is not None and saved.state is SaveState.COMPLETE:
-                    return saved
-        return None
+        saved = self._describe(request, scan)
+        saved = changed(
+            saved,
+            # The other ranks must not resume beside one that never got its disk.
+            is_torn=is_torn or (in_gang and self._scanner is None),
+            starts_clean=not is_restorable,
+            logs_only=saved.logs_only or (fails_at_once and not self._disk.is_home),
+        )
+        saved = await self._upload(saved, scan, self._disk.reader)
+        if not is_restorable or (end.is_success and not self._disk.is_home):
+            self._uploader.keep_cached(())
+        if is_restorable and is_torn:
+            warnings.append(f"the run ended while it was writing {quoted(self.policy.unfinished)}")
+        if is_restorable and scan.problems:
+            warnings.append(f"not saved: {abbreviated(scan.problems)}")
+        is_offered = saved.manifest == request.offered and not (in_gang or self._disk.is_home)
+        return None if is_offered else saved, warnings
 
-    def _final_cut(self, end: RunEnding) -> SnapshotCut:
-        saves = self._saves.scan()
-        # Nothing continues from the outputs alone of a run that has finished.
-        is_done = end.is_success and not saves.files and not self._policy.in_gang
-        has_outputs = self._has_snapshots(saves) and not is_done
-        return self._cut(saves, self._outputs.scan() if has_outputs else _NO_FILES, end)
+    def _is_not_as_started(self, scan: DiskScan, request: TakeSnapshot) -> bool:
+        """A deletion at the top of a directory changes no entry, only the digest."""
+        has_history = self._disk.is_home or request.offered or self._command.checkpoint
+        return bool(has_history or scan.files or self._stored_digest not in (None, scan.digest))
 
     def _with_notice(self, end: RunEnding) -> RunEnding:
         """Add the stop time from the supervisor's notice file, which the task may have replaced."""
-        control = run_tree(self._notice.parent, self._reader.uid)
+        control = run_tree(self._notice.parent, self._disk.reader.uid)
         with suppress(*_ERRORS, ValueError, LookupError, TypeError, OverflowError, RecursionError):
             status = self._notice.lstat()
             notice = json.loads(
@@ -454,106 +505,45 @@ class Snapshotter:
 
     # -- storing -----------------------------------------------------------------------------------
 
-    async def _upload(
-        self, request: TakeSnapshot, cut: SnapshotCut, *, is_final: bool = False
-    ) -> SavedCheckpoint | None:
-        """Upload a cut if it has changed. A rank always uploads, because its gang waits."""
-        uploader, in_gang = self._uploader, self._policy.in_gang
-        files = await asyncio.to_thread(cut.files)
-        if not is_final:  # The task is still writing these.
-            files = [file for file in files if file.path not in cut.marks.unfinished]
-        if not (files or in_gang):
-            return None
-        started_ns = self._clock.now().boot_ns
-        full = snapshot = await self._pack(cut, files)
-        entries = tuple(await asyncio.to_thread(full.entries))
-        marks = cut.marks
-        usable = tuple(entry for entry in entries if entry.path not in marks.unfinished)
-        must_offer = in_gang or request.is_forced or self._stored.step > request.above_step
-        if entries == self._stored.own and not must_offer and not self._is_confirmed(marks):
-            self._safe = set(files)
-            return None
-        logs_only = await asyncio.to_thread(self._has_same_saves, cut, usable)
-        await uploader.upload(cut.tree, full)
-        if len(usable) < len(entries):
-            snapshot = await self._pack(cut, [f for f in files if f.path not in marks.unfinished])
-            await uploader.upload(cut.tree, snapshot)
-        uploader.keep_cached(snapshot.blobs)
-        newest_ms = await asyncio.to_thread(cut.saved_ms)
-        saved = SavedCheckpoint(
+    def _describe(self, request: TakeSnapshot, scan: DiskScan) -> SavedCheckpoint:
+        """Return the snapshot of the last scan, without its manifest."""
+        policy = self.policy
+        has_saved = policy.saved_ms > self._stored_ms
+        # A program that saves loses the work since its last save, whatever it has logged since.
+        written_ms = policy.saved_ms if policy.write_ms else policy.changed_ms
+        if self._disk.is_home:
+            has_saved = scan.digest != self._stored_digest
+            written_ms = scan.at_ms
+        self._stored_names |= policy.names
+        return SavedCheckpoint(
             step=request.above_step + 1,
-            manifest=snapshot.manifest.sha256,
-            size=await asyncio.to_thread(tree_size, usable),
-            written_ns=cut.saves.boot_ns(min(newest_ms, cut.saves.at_ms)),
-            logs_only=logs_only,
-            valid_from_ns=cut.saves.boot_ns(newest_ms) if cut.has_save() else 0,
-            valid_until_ns=cut.saves.at_ns,
-            state=marks.state,
-            outputs_only=not (cut.saves.files or self._command.has_checkpoint_section),
-            save_period_ms=marks.period_ms,
-            write_ms=self._save_timer.longest_ms,
-            upload_ms=1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS,
+            manifest="",
+            size=scan.disk_bytes if self._disk.is_home else scan.size,
+            written_ns=max(0, scan.at_ns - int((scan.at_ms - written_ms) * NS_PER_MS)),
+            logs_only=not has_saved,
+            instant_ms=self._instant_ms,
+            starts_clean=not self._disk.has_checkpoint(),
+            write_ms=policy.write_ms,
         )
-        if len(usable) < len(entries):
-            saved = changed(saved, full_manifest=full.manifest.sha256, full_size=tree_size(entries))
-        await asyncio.to_thread(self._remember, saved.step, cut, usable)
-        self._safe = set(files)
-        self._behind.clear()
-        return saved
 
-    async def _pack(self, cut: SnapshotCut, files: Sequence[ObservedFile]) -> PackedTree:
-        """Pack the files. Those in use that were too large to copy are read as they are.
+    async def _upload(
+        self,
+        saved: SavedCheckpoint,
+        scan: DiskScan,
+        files: SnapshotReader,
+        *,
+        replace: bool = False,
+    ) -> SavedCheckpoint:
+        started_ns = self._clock.now().boot_ns
+        tree = await self._uploader.upload(scan, files, replace=replace)
+        self._stored_ms = scan.at_ms
+        self._stored_digest = scan.digest
+        if self._scanner is not None:
+            self._scanner.on_stored(scan)
+        upload_ms = 1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS
+        return changed(saved, manifest=tree.manifest.sha256, upload_ms=upload_ms)
 
-        If one changes in place meanwhile, the snapshot is doubtful. That is better than none, but
-        must not replace a snapshot with an exact copy.
-        """
-        exact = {entry.path for entry in self._stored.own} - self._inexact
-        in_use = [
-            f for f in files if (f.is_open or f.path in cut.marks.live) and f.path not in exact
-        ]
-        may_change = {file.path for file in files if file.only_grows} | {f.path for f in in_use}
-        packed = await self._uploader.pack(cut, files, may_change)
-        await asyncio.to_thread(cut.find_inexact, in_use, cut.tree)
-        return packed
-
-    def _is_confirmed(self, marks: SnapshotMarks) -> bool:
-        return self._is_doubtful and marks.state is SaveState.COMPLETE
-
-    def _has_same_saves(self, cut: SnapshotCut, entries: Sequence[FileRef]) -> bool:
-        """Whether only logs and outputs are new. Without any save, those are the progress."""
-        saves = {file.path for file in cut.state_files()}
-        if self._policy.in_gang and not cut.has_save():
-            return True
-        stored = {(entry.path, entry.sha256, entry.symlink) for entry in self._stored.own}
-        compared = (entry for entry in entries if entry.path in saves or not saves)
-        return all((entry.path, entry.sha256, entry.symlink) in stored for entry in compared)
-
-    def _remember(self, step: int, cut: SnapshotCut, entries: tuple[FileRef, ...]) -> None:
-        """Make a snapshot the one that later ones are compared with. Blocks."""
-        own = {entry.path for entry in entries}
-        borrowed = tuple(entry for entry in self._stored.borrowed if entry.path not in own)
-        self._stored = changed(
-            self._stored, step=step, own=entries, borrowed=borrowed, live=tuple(cut.marks.live)
-        )
-        self._policy = changed(self._policy, stored=cut.state_files())
-        self._inexact = cut.inexact
-        self._stored_ms = cut.saves.at_ms
-        self._is_doubtful = cut.marks.state is SaveState.DOUBTFUL
-        with suppress(OSError):  # After a restart, the agent then compares with an older one.
-            self._stored.write(self._directories)
-
-
-def _final_offer(
-    last_save: SavedCheckpoint | None, final: SavedCheckpoint | None
-) -> SavedCheckpoint | None:
-    """Prefer the node's copy of the last save. The run's last files are then passed over."""
-    if last_save is None or final is None:
-        return last_save or final
-    manifest = final.full_manifest or final.manifest
-    return changed(last_save, full_manifest=manifest, full_size=final.full_size or final.size)
-
-
-def _with_remedy(error: Exception) -> str:
-    if isinstance(error, RefusedError):
-        return f"{error} (checkpoint.ignore leaves files out)"
-    return str(error)
+    def _with_remedy(self, error: Exception) -> str:
+        if isinstance(error, RefusedError) and not self._disk.is_home:
+            return f"{error} (checkpoint.ignore leaves files out)"
+        return str(error)

@@ -28,6 +28,7 @@ from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.failure import Diagnosis
 from intertie.model.outputs import output_names
+from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.task import StoredFile
 from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
 from intertie.tree.reader import RefusedError, TreeReader
@@ -76,15 +77,17 @@ class Collector:
         warnings: list[str] = []
         # The snapshot is uploaded and offered first, because the node may not have long to live.
         with self._bulkhead.catch(key, "snapshot", internal_errors.append):
+            snapshotter = self._checkpoints.for_run(request.snapshot)
+            saved, problems = await snapshotter.upload_final(
+                request.snapshot, request.end, is_moving=request.is_moving
+            )
             if request.command.workspace is not None:
-                home = self._checkpoints.for_home(key, request.slot)
-                saved, condition = await home.save_final(request.snapshot)
-                result = changed(result, conditions=(condition,))
-            else:
-                snapshotter = self._checkpoints.for_run(request.snapshot)
-                saved, warnings = await snapshotter.upload_final(
-                    request.snapshot, request.end, is_moving=request.is_moving
+                kind = ConditionKind.HOME_INCOMPLETE if problems else ConditionKind.HOME_SAVED
+                result = changed(
+                    result, conditions=(RunCondition(kind=kind, detail="; ".join(problems)),)
                 )
+            else:
+                warnings = [f"checkpoint: {problem}" for problem in problems]
             result = changed(result, saved=saved)
             if saved is not None:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))

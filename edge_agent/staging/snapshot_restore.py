@@ -9,7 +9,6 @@ from pathlib import Path
 
 import msgspec
 
-from edge_agent.domain.file_history import ObservedFile, restored_file
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.files import FileStager
@@ -36,15 +35,9 @@ class Restored(Value, frozen=True, kw_only=True):
     step: int = 0
     own: tuple[FileRef, ...] = ()
     borrowed: tuple[FileRef, ...] = ()
-    live: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     home_bytes: int = 0
     """The disk usage of a workspace's home, as the supervisor counts it."""
-
-    def history(self, entries: Iterable[FileRef]) -> list[ObservedFile]:
-        """Return the history with which some of its entries start."""
-        live = set(self.live)
-        return [restored_file(entry, is_live=entry.path in live) for entry in entries]
 
     @property
     def borrowed_bytes(self) -> int:

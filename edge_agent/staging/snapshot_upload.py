@@ -1,25 +1,23 @@
 """Pack the files of a snapshot, and upload what its store does not have."""
 
 import asyncio
-import os
-from collections.abc import Container, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Container
 
 from edge_agent.data.checkpoints import prune_job, snapshot_location, upload_snapshot
 from edge_agent.data.transfers import Transfers
-from edge_agent.domain.file_history import ObservedFile
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
+from edge_agent.run_files.disk_scan import DiskScan
 from edge_agent.run_files.snapshot_tree import SnapshotReader
-from edge_agent.staging.snapshot_cut import SnapshotCut
-from intertie.base.interfaces import NS_PER_MS
+from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import MAX_SNAPSHOT_FILES, tree_size
+from intertie.model.manifest import MAX_BYTES
 from intertie.model.task import KeepSnapshots
-from intertie.tree.packer import Listed, PackedTree, Packer, PackMemo, plan_tree
-from intertie.tree.paths import ParentCache
+from intertie.tree.packer import PackedTree, Packer, PackMemo, plan_tree
 from intertie.tree.reader import RefusedError
 from intertie.tree.sources import Bytes
+
+_ATTEMPTS_PER_LEASE = 3
 
 
 class SnapshotUploader:
@@ -36,57 +34,57 @@ class SnapshotUploader:
         self._command = command
         self._blobs = blobs
         self._transfers = transfers
-        self._memo: PackMemo = {}
+        self.memo: PackMemo = {}
+        self._stored_memo: PackMemo = {}
+        self._attempts = 0
         self.fills_cache = True
         self.cpu_s = 0.0
 
-    async def pack(
-        self, cut: SnapshotCut, files: Sequence[ObservedFile], may_change: Container[str]
-    ) -> PackedTree:
-        """Read the files that have changed, and meanwhile send their blobs to the region.
+    def begin(self) -> bool:
+        """Count a periodic attempt. Return whether to release what earlier ones sent."""
+        starts_over = self._attempts % _ATTEMPTS_PER_LEASE == 0
+        self._attempts += 1
+        if starts_over:
+            self.memo = self._stored_memo
+        return starts_over
 
-        It is an error if a file changes meanwhile, unless its path is in `may_change`.
+    async def upload(
+        self, scan: DiskScan, files: SnapshotReader, *, replace: bool = False
+    ) -> PackedTree:
+        """Read the files that have changed, and meanwhile send their blobs.
+
+        It is an error if a file differs from the scan. For `replace`, see `RegionBlobs.reserve`.
         """
-        plan = await asyncio.to_thread(plan_tree, self._listing(cut.tree, files), self._memo)
-        self._memo = plan.memo
-        packer = Packer(cut.tree, self._send, may_change)
-        location = snapshot_location(self._command) if self._command.checkpoint_uri else ""
+        plan = await asyncio.to_thread(plan_tree, scan.listing(), self.memo)
+        self.memo = plan.memo
+        in_s3 = bool(self._command.checkpoint_uri)
+        if not in_s3:  # The plan counts holes.
+            await self._blobs.reserve(
+                min(plan.new_bytes, scan.disk_bytes + MAX_BYTES), replace=replace
+            )
+        packer = Packer(files, self._send)
         try:
-            return await packer.pack(plan, cut.marks.live, location)
+            tree = await packer.pack(plan, snapshot_location(self._command) if in_s3 else "")
         finally:
             self.cpu_s += packer.cpu_s
-
-    def _listing(self, tree: SnapshotReader, files: Sequence[ObservedFile]) -> Iterator[Listed]:
-        if len(files) > MAX_SNAPSHOT_FILES:
-            raise RefusedError(f"there are more than {MAX_SNAPSHOT_FILES} files")
-        disk = self._command.disk
-        if (size := tree_size(file.entry for file in files)) > disk:
-            raise RefusedError(f"the files have {size} bytes; resources.disk allows {disk}")
-        with ParentCache(tree.root) as parents:
-            for file in files:
-                ctime_ns = int(file.changed_ms * NS_PER_MS)
-                if not ctime_ns:  # It was restored, in the order of the snapshot.
-                    with suppress(OSError):
-                        parent, name = parents.open(tree.on_disk(file.entry).path)
-                        ctime_ns = os.lstat(name, dir_fd=parent).st_ctime_ns
-                # Writes through a memory map need not change a time, so open files are read again.
-                yield Listed(file.entry, "" if file.is_open else str(hash(file)), ctime_ns)
+        try:
+            if in_s3:
+                await upload_snapshot(self._transfers, self._command, files, tree)
+            else:  # Blobs are read again only if the region has lost them.
+                await self._blobs.upload(await asyncio.to_thread(tree.sources))
+        except (RefusedError, IntertieError, OSError):
+            self.memo = self._stored_memo = {}  # The next attempt must pin those files too.
+            raise
+        self._stored_memo = self.memo
+        self._attempts = 0
+        self.keep_cached(tree.blobs)
+        return tree
 
     async def _send(self, blob: Bytes) -> None:
         if self.fills_cache:
             self._cache.put(self._owner, blob.sha256, blob.data)
         if not self._command.checkpoint_uri:
             await self._blobs.send_chunk(blob)
-
-    async def upload(self, tree: SnapshotReader, snapshot: PackedTree) -> None:
-        """Complete a snapshot. Digests are verified, so a file that has changed fails the upload.
-
-        The blobs that `pack` has sent are read again only if the region has lost them.
-        """
-        if self._command.checkpoint_uri:
-            await upload_snapshot(self._transfers, self._command, tree, snapshot)
-        else:
-            await self._blobs.upload(await asyncio.to_thread(snapshot.sources))
 
     async def delete_superseded(self, kept: KeepSnapshots) -> None:
         """Delete the task's other snapshots below `checkpoint.uri`."""

@@ -22,8 +22,6 @@ from edge_agent.domain.events import (
     StagingAdvanced,
     StagingFailed,
 )
-from edge_agent.domain.frameworks import missing_last_ckpt
-from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directories import Directories
@@ -72,9 +70,6 @@ _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_F
 _BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.TOO_LARGE})
 _BAD_PATHS = frozenset({errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EMLINK})
 """The content of a task's bundles can cause these errors, so they never count against the node."""
-_LIGHTNING_KEY = b"pytorch-lightning_version"
-_LIGHTNING_HEAD_BYTES = 4096
-"""The key is the third of the pickled dictionary, with which the uncompressed archive begins."""
 _MAX_MATCH_STEPS = 20_000_000
 
 _log = logger(__name__)
@@ -268,7 +263,6 @@ class Stager:
             step=snapshot.step,
             own=tuple(own),
             borrowed=tuple(set(files) - set(own)),
-            live=tuple({path for rank in ranks for path in rank.live} & {f.path for f in files}),
         )
         await self._cache.trim(free_bytes=await asyncio.to_thread(tree_size, files))
         max_bytes = await asyncio.to_thread(_space_for, run, restored, len(trees))
@@ -278,7 +272,6 @@ class Stager:
             warnings = await asyncio.to_thread(writer.replaced_uploads, files)
             restored = changed(restored, warnings=warnings)
         await writer.write(files)
-        restored = await _add_last_ckpt(restored, writer, run.command)
         image = (await asyncio.to_thread(Prepared.read, run.directories)).image
         if run.uid is not None and image is not None and image.has_owners:
             await asyncio.to_thread(share_checkpoint, run.directories, run.uid)
@@ -298,27 +291,6 @@ def _out_of_space(request: Stage, why: str) -> StagingFailed:
     """The snapshot is intact, so the task must neither give it up nor use an older one."""
     message = f"{why} The snapshot was not restored, and is kept"
     return StagingFailed(key=request.key, message=message, evidence=Evidence.STAGING_SPACE)
-
-
-async def _add_last_ckpt(restored: Restored, writer: SnapshotWriter, start: StartRun) -> Restored:
-    """Without `last.ckpt`, Lightning's `ckpt_path="last"` starts from the beginning."""
-
-    def is_from_lightning(entry: FileRef) -> bool:
-        return _LIGHTNING_KEY in writer.reader.read(entry, 0, _LIGHTNING_HEAD_BYTES)
-
-    files = await asyncio.to_thread(without_outputs, (*restored.own, *restored.borrowed), start)
-    source, copies = await asyncio.to_thread(missing_last_ckpt, files, is_from_lightning)
-    if not copies:
-        return restored
-    await writer.write(copies)
-    return changed(
-        restored,
-        borrowed=(*restored.borrowed, *copies),
-        warnings=(
-            *restored.warnings,
-            f"the snapshot had no last.ckpt, so {quoted([source])} was copied to that name",
-        ),
-    )
 
 
 def _own_manifests(snapshot: Snapshot, start: StartRun) -> Sequence[str]:

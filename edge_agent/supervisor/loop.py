@@ -176,7 +176,7 @@ class EventLoop:
         if op in READS:
             self._outbox.put(SendReply(tag, self._read(op, body)))
         elif op == protocol.FREEZE:  # Nothing is stored, so it also works with a full disk.
-            self._server.reply(tag, self._freeze(read_key(body)))
+            self._server.reply(tag, self._freeze(read_key(body), body.get("max_ms")))
         elif op == protocol.THAW:
             self._frozen.thaw(read_key(body))
             self._server.reply(tag, {})
@@ -187,12 +187,15 @@ class EventLoop:
         else:
             self._events.append(parse_change(op, body, tag))
 
-    def _freeze(self, key: PlacementKey) -> Body:
+    def _freeze(self, key: PlacementKey, max_ms: object) -> Body:
         run = self._table.runs.get(key)
-        if run is None or run.state != RUNNING:  # A stopping run needs its whole grace period.
+        # A stopping run needs its whole grace period.
+        if run is None or run.state != RUNNING or not isinstance(max_ms, int):
             return {}
         group = self._children.cgroup(key)
-        state = self._frozen.freeze(key, group, linux.boot_ns()) if group else None
+        state = (
+            self._frozen.freeze(key, group, linux.boot_ns(), max_ms * 1_000_000) if group else None
+        )
         return state._asdict() if state else {}
 
     def _read(self, op: str, body: Body) -> Body:

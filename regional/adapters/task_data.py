@@ -245,8 +245,7 @@ def _snapshots_of(ranks: Sequence[RegionRun]) -> tuple[tuple[str, ...], ...]:
     refs = filter(None, (newest_checkpoint(ranks), passed_over_of(ranks)))
     groups = [snapshot.manifests for ref in refs for snapshot in ref.snapshots]
     if any(rank.is_live for rank in ranks):  # A gang commits when its last rank has offered.
-        known = {"", *chain(*groups)}
+        known = set(chain(*groups))
         offers = filter(None, (rank.placement.offer for rank in ranks))
-        offered = chain(*((offer.manifest, offer.full_manifest) for offer in offers))
-        groups += [(manifest,) for manifest in offered if manifest not in known]
+        groups += [(offer.manifest,) for offer in offers if offer.manifest not in known]
     return tuple(dict.fromkeys(groups))

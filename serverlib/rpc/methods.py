@@ -167,6 +167,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _REGIONAL + "EnrollmentService/Renew": frozenset({Role.NODE, Role.OPERATOR}),
     _REGIONAL + "PayloadService/StorePayload": _PROJECT,
     _REGIONAL + "PayloadService/GetPayload": _PEOPLE | _SCHEDULER,
+    _AGENT + "AgentSessionService/AwaitRanks": frozenset({Role.NODE}),
     _AGENT + "AgentSessionService/Attach": frozenset({Role.NODE}),
     _AGENT + "SiteCacheService/ClaimInput": frozenset({Role.NODE}),
     _AGENT + "SiteCacheService/ReleaseInput": frozenset({Role.NODE}),

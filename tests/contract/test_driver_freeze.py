@@ -14,7 +14,7 @@ from edge_agent.drivers.base import TaskDriver
 from edge_agent.drivers.process import ProcessDriver
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.supervisor import launch
-from edge_agent.supervisor.machine import freezes, linux
+from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.cgroup import CgroupFs, FreezerState
 from edge_agent.supervisor.machine.cgroup_v2 import remove_tree
 from edge_agent.supervisor.machine.containment import machine_mounts
@@ -89,16 +89,16 @@ async def driver(harness: SupervisorHarness) -> AsyncIterator[TaskDriver]:
 async def test_only_that_run_pauses(harness: SupervisorHarness, driver: TaskDriver) -> None:
     run = Writer(harness)
     other = Writer(harness)
-    async with driver.frozen(run.key) as first:
+    async with driver.frozen(run.key, MAX_MS) as first:
         ticks = run.ticks()
-        async with driver.frozen(run.key) as nested:
+        async with driver.frozen(run.key, MAX_MS) as nested:
             assert not nested()
         for _ in range(3):
             await other.continues()
         assert await asyncio.to_thread(first)
         assert run.ticks() == ticks
     await run.continues()
-    async with driver.frozen(run.key) as second:
+    async with driver.frozen(run.key, MAX_MS) as second:
         assert second()
         assert not first()
 
@@ -113,7 +113,7 @@ async def test_a_run_that_forks_is_always_frozen(
     key = translate.to_process(harness.clients[0].start(spec)).key
     harness.clients[0].running(spec.run)
     for _ in range(1_000):
-        async with driver.frozen(key) as is_frozen:
+        async with driver.frozen(key, MAX_MS) as is_frozen:
             assert is_frozen()
 
 
@@ -121,7 +121,7 @@ async def test_cancellation_thaws(harness: SupervisorHarness, driver: TaskDriver
     run = Writer(harness)
 
     async def hold() -> None:
-        async with driver.frozen(run.key):
+        async with driver.frozen(run.key, MAX_MS):
             await asyncio.Event().wait()
 
     started_ns = linux.boot_ns()
@@ -129,16 +129,16 @@ async def test_cancellation_thaws(harness: SupervisorHarness, driver: TaskDriver
     await asyncio.sleep(0)  # The request is sent, and has no reply yet.
     await cancel_and_wait(holding)
     await run.continues()
-    assert linux.boot_ns() - started_ns < freezes.MAX_FREEZE_NS
+    assert linux.boot_ns() - started_ns < MAX_MS * 1_000_000
 
 
 async def test_a_stopping_run_is_not_frozen(harness: SupervisorHarness, driver: TaskDriver) -> None:
     run = Writer(harness)
-    async with driver.frozen(run.key) as is_frozen:
+    async with driver.frozen(run.key, MAX_MS) as is_frozen:
         assert is_frozen()
         run.client.stop(run.spec.run, run.spec.token, notice_ms=600_000)
         assert not is_frozen()
-    async with driver.frozen(run.key) as is_frozen:
+    async with driver.frozen(run.key, MAX_MS) as is_frozen:
         assert not is_frozen()
         await run.continues()
 
@@ -146,19 +146,19 @@ async def test_a_stopping_run_is_not_frozen(harness: SupervisorHarness, driver: 
 @pytest.mark.heavy
 async def test_a_lease_expires_on_time(harness: SupervisorHarness, driver: TaskDriver) -> None:
     started_ns = linux.boot_ns()
-    run = Writer(harness, lease_ns=freezes.MAX_FREEZE_NS // 2)
-    async with driver.frozen(run.key) as is_frozen:
+    run = Writer(harness, lease_ns=MAX_MS * 1_000_000 // 2)
+    async with driver.frozen(run.key, MAX_MS) as is_frozen:
         assert is_frozen()
         ended = run.client.ended(run.spec.run)
         assert not is_frozen()
     assert (ended.by, ended.code) == ("DEADLINE", 7)
-    assert ended.boot_ns - started_ns < freezes.MAX_FREEZE_NS
+    assert ended.boot_ns - started_ns < MAX_MS * 1_000_000
 
 
 @pytest.mark.heavy
 async def test_a_freeze_expires(harness: SupervisorHarness, driver: TaskDriver) -> None:
     run = Writer(harness)
-    async with driver.frozen(run.key) as is_frozen:
+    async with driver.frozen(run.key, MAX_MS) as is_frozen:
         assert is_frozen()
         await run.continues()
         assert not is_frozen()
@@ -176,7 +176,7 @@ async def test_the_death_of_the_agent_thaws(harness: SupervisorHarness) -> None:
     agent.kill()
     await agent.wait()
     await run.continues()
-    assert linux.boot_ns() - started_ns < freezes.MAX_FREEZE_NS
+    assert linux.boot_ns() - started_ns < MAX_MS * 1_000_000
 
 
 @pytest.mark.parametrize("with_watchdog", [False, True])
@@ -184,7 +184,7 @@ async def test_a_crash_of_the_supervisor_leaves_no_frozen_process(
     harness: SupervisorHarness, driver: TaskDriver, with_watchdog: bool
 ) -> None:
     run = Writer(harness)
-    async with driver.frozen(run.key) as is_frozen:
+    async with driver.frozen(run.key, MAX_MS) as is_frozen:
         assert is_frozen()
         if with_watchdog:
             harness.watchdog.send_signal(signal.SIGSTOP)
@@ -203,6 +203,6 @@ async def test_a_crash_of_the_supervisor_leaves_no_frozen_process(
 @pytest.mark.parametrize("cgroup", ["none"])
 async def test_without_a_freezer(harness: SupervisorHarness, driver: TaskDriver) -> None:
     run = Writer(harness)
-    async with driver.frozen(run.key) as is_frozen:
+    async with driver.frozen(run.key, MAX_MS) as is_frozen:
         assert not is_frozen()
         await run.continues()

@@ -32,7 +32,7 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ConditionKind.HOME_NOT_SAVED: "it ended without a final save, so its last changes may be lost",
     ConditionKind.HOME_INCOMPLETE: "not everything was saved",
     ConditionKind.HOME_SAVED: "the home was saved",
-    ConditionKind.CHECKPOINT_BEHIND: "newer files are not yet saved",
+    ConditionKind.CHECKPOINT_BEHIND: "snapshots are less frequent than requested",
 }
 _USE_TEXTS: Mapping[UseKind, str] = {
     UseKind.START: "the start",

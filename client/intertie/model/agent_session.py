@@ -16,7 +16,7 @@ from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.task import CheckpointRef, KeepSnapshots, SaveState, StoredFile
+from intertie.model.task import CheckpointRef, KeepSnapshots, StoredFile
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.model.workspaces import SetIdleTimeout
@@ -149,16 +149,12 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     final: bool = False
     """Whether the snapshot was taken after the processes ended."""
     logs_only: bool = False
-    """Whether only log files changed since the previous snapshot. The fallback is then kept."""
-    valid_from_ms: int = 0
-    valid_until_ms: int = 0
-    """When the directory had this content, on the region's clock. 0 leaves that end open."""
-    state: SaveState = SaveState.COMPLETE
-    full_manifest: str = ""
-    full_size: int = 0
-    """The manifest with all files, if `manifest` leaves out those of an unfinished save."""
-    outputs_only: bool = False
-    save_period_ms: int = 0
+    """Whether the program has only appended, or has failed at once. The fallback is then kept."""
+    instant_ms: int = 0
+    """The instant that the ranks of a running gang have agreed on."""
+    is_torn: bool = False
+    starts_clean: bool = False
+    """Whether the task has no checkpoint, so that this is only its last disk."""
     write_ms: int = 0
     upload_ms: int = 0
     """How long the rank's saves took to write, and to upload. 0 is unknown."""
@@ -223,7 +219,6 @@ class AgentLease(Value, frozen=True, kw_only=True):
     pilot_lease_ms: int = 0
     long_lease_ms: int = 0
     """The lease of the runs that have a `StartRun.long_lease_ms`."""
-    region_time_ms: int = 0
     """The region's UTC time when it handled the heartbeat."""
 
 

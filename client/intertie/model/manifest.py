@@ -34,7 +34,7 @@ the work directory are below these prefixes."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)
-_OPTIONAL_KEYS = frozenset({"bundles", "chunks", "live", "order", "location"})
+_OPTIONAL_KEYS = frozenset({"bundles", "chunks", "order", "location"})
 _MAX_LINK_BYTES = 4095
 
 T = TypeVar("T")
@@ -59,7 +59,6 @@ class Manifest(Value, frozen=True, kw_only=True):
     Attributes:
         files: The entries that are in no bundle.
         chunks: The blobs of each file that has several. Any other file is one blob.
-        live: The logs and databases of a snapshot, which are no part of a save.
         order: The paths that changed last, by change time (ctime), the newest last.
         location: Where the blobs are below a `checkpoint.uri` (`intertie.tree.s3`).
     """
@@ -67,7 +66,6 @@ class Manifest(Value, frozen=True, kw_only=True):
     bundles: tuple[BundleRef, ...] = ()
     files: tuple[FileRef, ...] = ()
     chunks: ChunkLists = msgspec.field(default_factory=dict)
-    live: tuple[str, ...] = ()
     order: tuple[str, ...] = ()
     location: str = ""
 
@@ -139,7 +137,6 @@ def decode_manifest(data: bytes) -> Manifest:
         bundles=_optional(body, "bundles", tuple[BundleRef, ...]),
         files=files,
         chunks=_optional(body, "chunks", dict[str, tuple[str, ...]]),
-        live=_optional(body, "live", tuple[str, ...]),
         order=_optional(body, "order", tuple[str, ...]),
         location=_optional(body, "location", str),
     )

@@ -48,16 +48,6 @@ class Wait(Value, frozen=True, kw_only=True):
     position: int = 0
 
 
-class SaveState(StrEnum):
-    """Whether a snapshot holds a finished save of the program, as far as its node can tell."""
-
-    COMPLETE = "COMPLETE"
-    DOUBTFUL = "DOUBTFUL"
-    """It is restored, and the user is told."""
-    INCOMPLETE = "INCOMPLETE"
-    """It is from the middle of a save."""
-
-
 class Snapshot(Value, frozen=True, kw_only=True):
     """The content of a task's checkpoint directories at one time.
 

@@ -94,6 +94,12 @@ class TreePlan:
     order: tuple[str, ...] = ()
     new_bytes: int = _LISTING_BYTES
 
+    def unpacked(self) -> Iterator[FileRef]:
+        """Yield the entries that packing will read."""
+        for key, entries in self.parts:
+            if key not in self.memo:
+                yield from _expand(entries)
+
 
 def plan_tree(listing: Iterable[Listed], memo: PackMemo | None = None) -> TreePlan:
     """Divide entries, which must come in a repeatable order, into parts. Blocks.
@@ -216,10 +222,8 @@ class Packer:
         self._inode_chunks: dict[tuple[str, int], tuple[str, ...]] = {}
         self.cpu_s = 0.0
 
-    async def pack(
-        self, plan: TreePlan, live: Iterable[str] = (), location: str = ""
-    ) -> PackedTree:
-        """Read, hash and send the new parts of a plan. For the other arguments, see `Manifest`.
+    async def pack(self, plan: TreePlan, location: str = "") -> PackedTree:
+        """Read, hash and send the new parts of a plan. For `location`, see `Manifest`.
 
         Raises:
             RefusedError: A file has changed since it was listed, or the manifest is too long.
@@ -229,7 +233,7 @@ class Packer:
         jobs = (self._part(plan.memo, key, entries) for key, entries in plan.parts)
         async with aclosing(in_order(jobs, WINDOW)) as results:
             parts = [part async for part in results if part is not None]
-        return await self._in_thread(lambda: self._finish(parts, plan.order, live, location))
+        return await self._in_thread(lambda: self._finish(parts, plan.order, location))
 
     def read_small(self, entries: Sequence[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
         """Yield the entries of a bundle with their content. A subclass may omit some. Blocks."""
@@ -305,7 +309,6 @@ class Packer:
         self,
         parts: Sequence[PackedPart],
         order: tuple[str, ...],
-        live: Iterable[str],
         location: str,
     ) -> PackedTree:
         files = {_expand(part.entries)[0]: part.chunks for part in parts if part.chunks}
@@ -313,7 +316,6 @@ class Packer:
             bundles=tuple(part.bundle for part in parts if part.bundle),
             files=tuple(files),
             chunks={file.sha256: chunks for file, chunks in files.items() if len(chunks) > 1},
-            live=tuple(sorted(live)),
             order=order,
             location=location if parts else "",
         )

@@ -176,6 +176,9 @@ class TreeWriter:
             with self._replacing(entry) as (parent, name):
                 if entry.symlink:
                     os.symlink(local_name(entry.symlink), name, dir_fd=parent)
+                    if entry.mtime_ns:
+                        times = (entry.mtime_ns, entry.mtime_ns)
+                        os.utime(name, ns=times, dir_fd=parent, follow_symlinks=False)
                     if self._uid is not None:
                         os.chown(name, self._uid, self._uid, dir_fd=parent, follow_symlinks=False)
                     continue

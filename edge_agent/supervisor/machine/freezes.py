@@ -5,7 +5,7 @@ from typing import Final
 from edge_agent.supervisor.domain.events import PlacementKey
 from edge_agent.supervisor.machine.cgroup import FreezerState, RunCgroup
 
-MAX_FREEZE_NS: Final = 5_000_000_000
+MAX_FREEZE_NS: Final = 600_000_000_000
 
 
 class FrozenRuns:
@@ -15,9 +15,11 @@ class FrozenRuns:
         self._frozen: dict[PlacementKey, tuple[RunCgroup, int]] = {}
         """The cgroup of each run, and when it is thawed at the latest."""
 
-    def freeze(self, key: PlacementKey, group: RunCgroup, now: int) -> FreezerState | None:
+    def freeze(
+        self, key: PlacementKey, group: RunCgroup, now: int, max_ns: int
+    ) -> FreezerState | None:
         """Start to freeze a run, as `RunCgroup.freeze` does. A repetition extends nothing."""
-        self._frozen.setdefault(key, (group, now + MAX_FREEZE_NS))
+        self._frozen.setdefault(key, (group, now + min(max_ns, MAX_FREEZE_NS)))
         return group.freeze()
 
     def thaw(self, key: PlacementKey) -> None:

@@ -125,6 +125,5 @@ class NodeController:
                 lease_ms=lease_ms,
                 pilot_lease_ms=pilot_ms,
                 long_lease_ms=self.run_controller.long_lease_ms(),
-                region_time_ms=self.effects.now.utc_ms,
             )
             self.pool.send(node.id, lease)

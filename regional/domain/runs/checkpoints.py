@@ -12,10 +12,8 @@ from intertie.base.values import changed
 from intertie.model.agent_session import CheckpointOffer
 from intertie.model.manifest import EMPTY_MANIFEST
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import CheckpointRef, SaveState, Snapshot
+from intertie.model.task import CheckpointRef, Snapshot
 from regional.domain.runs.run import RegionRun
-
-_MOST_OF_A_PERIOD = 3 / 4
 
 
 class SnapshotChoice(NamedTuple):
@@ -39,28 +37,8 @@ def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[Checkpoin
 
 
 def are_in_step(offers: Sequence[CheckpointOffer]) -> bool:
-    """Return whether all ranks had the offered files at one instant.
-
-    Otherwise a save fell between two snapshots, and one rank's index may name shards that the
-    snapshot of another rank lacks. The nodes give their periods on the region's clock.
-    """
-    from_ms = max(offer.valid_from_ms for offer in offers)
-    ends_ms = [offer.valid_until_ms for offer in offers if offer.valid_until_ms]
-    return len(offers) == 1 or all(from_ms <= end_ms for end_ms in ends_ms)
-
-
-def _is_a_save_behind(offers: Sequence[CheckpointOffer]) -> bool:
-    """Return whether a rank was stopped before it began a save that another rank has finished."""
-    periodic = [
-        each for each in offers if each.final and each.save_period_ms and each.valid_from_ms
-    ]
-    for early in periodic:
-        for late in periodic:
-            short_ms, long_ms = sorted((early.save_period_ms, late.save_period_ms))
-            gap_ms = late.valid_from_ms - early.valid_from_ms
-            if short_ms >= _MOST_OF_A_PERIOD * long_ms and gap_ms > _MOST_OF_A_PERIOD * short_ms:
-                return True
-    return False
+    """Return whether the running ranks took their snapshots at one instant."""
+    return len({offer.instant_ms for offer in offers if not offer.final}) <= 1
 
 
 def choose_snapshot(
@@ -68,18 +46,16 @@ def choose_snapshot(
 ) -> SnapshotChoice:
     """Combine one snapshot from each rank, and decide whether the task resumes from it.
 
-    The current checkpoint stays if the files are from the middle of a save, if a gang has saved
+    The current checkpoint stays if any rank was in the middle of a save, if a gang has saved
     nothing new, or if a later run of the task wrote it. The last can happen after the region is
     restored from a backup.
     """
     old = run.checkpoint
-    if all(offer.outputs_only for offer in offers) or (old is not None and old.token > run.token):
+    if old is not None and old.token > run.token:
         return SnapshotChoice()
     step = max(offer.step for offer in offers)
     if old is not None and old.token == run.token:
         step = max(step, old.step + 1)
-    states = {offer.state for offer in offers}
-    is_torn = SaveState.INCOMPLETE in states or not are_in_step(offers) or _is_a_save_behind(offers)
     manifests = tuple(offer.manifest for offer in offers)
     new = CheckpointRef(
         step=step,
@@ -88,51 +64,31 @@ def choose_snapshot(
         size=sum(offer.size for offer in offers),
         token=run.token,
         committed_ms=now_ms,
-        is_doubtful=is_torn or SaveState.DOUBTFUL in states,
+        is_doubtful=any(offer.is_torn for offer in offers),
     )
-    full = tuple(offer.full_manifest or offer.manifest for offer in offers)
-    full_size = sum(offer.full_size if offer.full_manifest else offer.size for offer in offers)
-    everything = changed(
-        new, manifest=full[0], other_ranks=full[1:], size=full_size, is_doubtful=True
-    )
-    if is_torn and old is not None:
-        return SnapshotChoice(None, everything if full != old.snapshots[0].manifests else None)
-    passed_over = everything if full != manifests else None
-    if set(manifests) == {EMPTY_MANIFEST} and (len(offers) > 1 or passed_over):
-        return SnapshotChoice(None, passed_over)
+    if old is not None and old.snapshots[0].manifests == manifests and len(offers) > 1:
+        return SnapshotChoice()
+    if new.is_doubtful or all(offer.starts_clean for offer in offers):
+        return SnapshotChoice(None, None if set(manifests) == {EMPTY_MANIFEST} else new)
     if old is None:
-        return SnapshotChoice(new, passed_over)
-    is_same = old.snapshots[0].manifests == manifests and old.is_doubtful <= new.is_doubtful
-    if is_same and (len(offers) > 1 or passed_over):
-        return SnapshotChoice(None, passed_over)
+        return SnapshotChoice(new)
     previous = _restored_snapshot(old, run.placement.resumed_step)
     if is_local_checkpoint(run, region):
-        previous = _fallback(run, old, new, logs_only=all(offer.logs_only for offer in offers))
-    return SnapshotChoice(changed(new, previous=previous), passed_over)
+        previous = _fallback(run, old, logs_only=all(offer.logs_only for offer in offers))
+    return SnapshotChoice(changed(new, previous=previous))
 
 
-def _fallback(
-    run: RegionRun, old: CheckpointRef, new: CheckpointRef, *, logs_only: bool
-) -> Snapshot | None:
+def _fallback(run: RegionRun, old: CheckpointRef, *, logs_only: bool) -> Snapshot:
     """Return the snapshot of `old` that stays as the previous one."""
     older = old.previous
     if older is not None and old.token != run.token and older.step == run.placement.resumed_step:
         return older  # The newer one could not be restored.
-    if older is not None and old.is_doubtful and not older.is_doubtful:
-        return older
-    # A node compares with its last offer, which is not the checkpoint if it was passed over.
-    last = run.passed_over
-    follows_old = last is None or (last.token, last.step) <= (old.token, old.step)
-    if logs_only and follows_old and new.is_doubtful <= old.is_doubtful:
-        return older
-    return old.snapshots[0]
+    return older if older is not None and logs_only else old.snapshots[0]
 
 
 def with_choice(rank: RegionRun, choice: SnapshotChoice) -> RegionRun:
-    """Return the next revision of a rank. What an earlier placement left unfinished stays."""
-    kept = rank.passed_over
-    if kept is not None and kept.token == rank.token:
-        kept = None
+    """Return the next revision of a rank. A new checkpoint replaces a torn snapshot."""
+    kept = None if choice.checkpoint else rank.passed_over
     return rank.revised(
         checkpoint=choice.checkpoint or rank.checkpoint, passed_over=choice.passed_over or kept
     )
@@ -154,7 +110,7 @@ def has_saved_since(ranks: Sequence[RegionRun], since_ms: int) -> bool:
         if offer.manifest not in ref.snapshots[0].manifests:
             return False
         if not offer.logs_only and offer.manifest != EMPTY_MANIFEST:
-            written_ms = max(written_ms, offer.valid_from_ms)
+            written_ms = max(written_ms, rank.placement.started_ms + offer.written_boot_ms)
     return written_ms >= since_ms
 
 

@@ -29,6 +29,7 @@ from intertie.model.agent_session import (
 from intertie.model.requires import SERVICES
 from intertie.model.site_network import SiteNetwork
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
+from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.sessions import AgentSession, AgentSessions
 from regional.server.agent.validation import check_hello, check_message, check_telemetry
 from serverlib.enrollment.listener import peer_address
@@ -47,6 +48,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     Args:
         core: Receives events for the core.
         sessions: The registry of open sessions.
+        barriers: Where the ranks of gangs wait for each other.
         tokens: Derives the keys of gangs.
         jurisdiction: Location of the region. A node's site must be within it.
         hello_timeout_s: Timeout for the first message.
@@ -59,6 +61,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         self,
         core: SessionSink,
         sessions: AgentSessions,
+        barriers: GangBarriers,
         *,
         tokens: Tokens,
         jurisdiction: str,
@@ -70,6 +73,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     ) -> None:
         self._before_report = before_report
         self._core = core
+        self._barriers = barriers
         self._network = session_pb2.SiteNetwork(**asdict(network))
         self._tokens = tokens
         self._has_service_gateway = has_service_gateway
@@ -116,6 +120,11 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
             self._sessions.remove(session)
             self._core.post(NodeDisconnected(session_id=session.number, node=hello.node))
             _log.info("node detached", node=hello.node, reason=str(session.outbox.error or "ended"))
+
+    async def AwaitRanks(
+        self, request: pb.AwaitRanksRequest, context: Context
+    ) -> pb.AwaitRanksResponse:
+        return pb.AwaitRanksResponse(instant_ms=await self._barriers.wait(caller().name, request))
 
     def _add_secrets(self, batch: Sequence[session_pb2.SchedulerMessage]) -> None:
         """Add them here, so that neither the core nor its store holds a secret."""

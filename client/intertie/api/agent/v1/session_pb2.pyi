@@ -235,7 +235,7 @@ class UsageSample(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
-    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "valid_from_ms", "valid_until_ms", "state", "full_manifest", "full_size_bytes", "outputs_only", "save_period_ms", "write_ms", "upload_ms")
+    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "starts_clean", "write_ms", "upload_ms")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
@@ -244,13 +244,9 @@ class CheckpointOffer(_message.Message):
     WRITTEN_BOOT_MS_FIELD_NUMBER: _ClassVar[int]
     FINAL_FIELD_NUMBER: _ClassVar[int]
     LOGS_ONLY_FIELD_NUMBER: _ClassVar[int]
-    VALID_FROM_MS_FIELD_NUMBER: _ClassVar[int]
-    VALID_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
-    STATE_FIELD_NUMBER: _ClassVar[int]
-    FULL_MANIFEST_FIELD_NUMBER: _ClassVar[int]
-    FULL_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    OUTPUTS_ONLY_FIELD_NUMBER: _ClassVar[int]
-    SAVE_PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
+    INSTANT_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_TORN_FIELD_NUMBER: _ClassVar[int]
+    STARTS_CLEAN_FIELD_NUMBER: _ClassVar[int]
     WRITE_MS_FIELD_NUMBER: _ClassVar[int]
     UPLOAD_MS_FIELD_NUMBER: _ClassVar[int]
     task: str
@@ -261,16 +257,12 @@ class CheckpointOffer(_message.Message):
     written_boot_ms: int
     final: bool
     logs_only: bool
-    valid_from_ms: int
-    valid_until_ms: int
-    state: _files_pb2.SaveState
-    full_manifest: str
-    full_size_bytes: int
-    outputs_only: bool
-    save_period_ms: int
+    instant_ms: int
+    is_torn: bool
+    starts_clean: bool
     write_ms: int
     upload_ms: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., valid_from_ms: _Optional[int] = ..., valid_until_ms: _Optional[int] = ..., state: _Optional[_Union[_files_pb2.SaveState, str]] = ..., full_manifest: _Optional[str] = ..., full_size_bytes: _Optional[int] = ..., outputs_only: bool = ..., save_period_ms: _Optional[int] = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ...) -> None: ...
 
 class DeviceError(_message.Message):
     __slots__ = ("id", "device", "code", "message", "fatal")
@@ -364,18 +356,16 @@ class SiteNetwork(_message.Message):
     def __init__(self, proxy: _Optional[str] = ..., no_proxy: _Optional[_Iterable[str]] = ..., trust_proxy_dns: bool = ..., ca_pem: _Optional[str] = ..., mirrors: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class AgentLease(_message.Message):
-    __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "region_time_ms", "long_lease_ms")
+    __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "long_lease_ms")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     PILOT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
-    REGION_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     LONG_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     seq: int
     lease_ms: int
     pilot_lease_ms: int
-    region_time_ms: int
     long_lease_ms: int
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., region_time_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ...) -> None: ...
 
 class StartRun(_message.Message):
     __slots__ = ("task", "run", "token", "index", "rank", "nodes", "is_preparation", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_paths", "checkpoint_ignore", "has_checkpoint_section", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms")

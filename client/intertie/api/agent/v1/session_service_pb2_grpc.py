@@ -40,6 +40,11 @@ class AgentSessionServiceStub(object):
                 request_serializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachResponse.FromString,
                 _registered_method=True)
+        self.AwaitRanks = channel.unary_unary(
+                '/intertie.api.agent.v1.AgentSessionService/AwaitRanks',
+                request_serializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AwaitRanksRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AwaitRanksResponse.FromString,
+                _registered_method=True)
 
 
 class AgentSessionServiceServicer(object):
@@ -53,6 +58,13 @@ class AgentSessionServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AwaitRanks(self, request, context):
+        """Waits until all running ranks of a gang have reached the same step of a snapshot.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AgentSessionServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -60,6 +72,11 @@ def add_AgentSessionServiceServicer_to_server(servicer, server):
                     servicer.Attach,
                     request_deserializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachRequest.FromString,
                     response_serializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachResponse.SerializeToString,
+            ),
+            'AwaitRanks': grpc.unary_unary_rpc_method_handler(
+                    servicer.AwaitRanks,
+                    request_deserializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AwaitRanksRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AwaitRanksResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -90,6 +107,33 @@ class AgentSessionService(object):
             '/intertie.api.agent.v1.AgentSessionService/Attach',
             intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachRequest.SerializeToString,
             intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AwaitRanks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.agent.v1.AgentSessionService/AwaitRanks',
+            intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AwaitRanksRequest.SerializeToString,
+            intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AwaitRanksResponse.FromString,
             options,
             channel_credentials,
             insecure,

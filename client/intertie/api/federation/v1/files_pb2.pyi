@@ -1,23 +1,11 @@
 from intertie.api.federation.v1 import token_pb2 as _token_pb2
 from google.protobuf.internal import containers as _containers
-from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
-
-class SaveState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
-    __slots__ = ()
-    SAVE_STATE_UNSPECIFIED: _ClassVar[SaveState]
-    SAVE_STATE_COMPLETE: _ClassVar[SaveState]
-    SAVE_STATE_DOUBTFUL: _ClassVar[SaveState]
-    SAVE_STATE_INCOMPLETE: _ClassVar[SaveState]
-SAVE_STATE_UNSPECIFIED: SaveState
-SAVE_STATE_COMPLETE: SaveState
-SAVE_STATE_DOUBTFUL: SaveState
-SAVE_STATE_INCOMPLETE: SaveState
 
 class StoredFile(_message.Message):
     __slots__ = ("path", "sha256", "size_bytes", "start", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "chunk_list", "is_saved", "is_undeclared")

@@ -1,0 +1,171 @@
+"""List the disk of a task, or the home of a workspace, as one tree. All calls block."""
+
+import os
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+from edge_agent.run_files.directories import has_entries
+from edge_agent.run_files.disk_rules import exceptions
+from edge_agent.run_files.results import WorkDirectory
+from edge_agent.run_files.snapshot_tree import SnapshotReader, prefix_of, snapshot_places
+from intertie.model.agent_session import StartRun
+from intertie.model.manifest import MAX_SNAPSHOT_FILES
+from intertie.model.spec import FileRef
+from intertie.model.workspaces import MAX_HOME_ENTRIES
+from intertie.tree.paths import open_parent, portable_name
+from intertie.tree.reader import RefusedError, directory_entry, portable_mtime
+
+_MAX_PROBLEMS = 100
+_MAX_HOLE_BYTES = 2 << 40
+"""A manifest also lists the chunks of holes, and has room for about this much."""
+
+
+class DiskEntry(NamedTuple):
+    """An entry and where it is. The descriptor `parent` is valid until the next entry is listed."""
+
+    entry: FileRef
+    status: os.stat_result
+    parent: int
+    name: str
+
+
+@dataclass(slots=True)
+class _Walk:
+    problems: list[str]
+    entries_left: int
+    is_exception: Callable[[str, str], bool]
+    hole_bytes: int = 0
+    inodes: dict[tuple[str, int], str] = field(default_factory=dict)
+
+
+class TaskDisk:
+    """The work, checkpoint and output directories of a run. `reader` reads the listed entries."""
+
+    def __init__(self, command: StartRun, work: WorkDirectory) -> None:
+        self._command = command
+        self._work = work
+        self.directories = work.directories
+        self.is_home = command.workspace is not None
+        places = snapshot_places(work.place)
+        self.reader = SnapshotReader(
+            Path(work.directories.root),
+            work.tree.uid,
+            other_uids=work.tree.other_uids,
+            places={"": places[""]} if self.is_home else places,
+        )
+
+    def has_checkpoint(self) -> bool:
+        """Return whether the task gets its disk back. Any other task starts clean."""
+        command = self._command
+        is_declared = (
+            self.is_home or command.has_checkpoint_section or command.checkpoint is not None
+        )
+        return is_declared or has_entries(self.directories.checkpoint)
+
+    def walk(self, problems: list[str]) -> Iterator[DiskEntry]:
+        """Yield all entries, the shallow ones first. Add to `problems` what cannot be stored.
+
+        Raises:
+            RefusedError: A task has too many entries. A home keeps as many as it can.
+            IntertieError: TOO_LARGE if matching `checkpoint.ignore` takes too long.
+            OSError: The disk cannot be read.
+        """
+        if self.is_home:
+            walk = _Walk(problems, MAX_HOME_ENTRIES, lambda _prefix, _path: False)
+        else:
+            walk = _Walk(problems, MAX_SNAPSHOT_FILES, exceptions(self._command, self._work))
+        os.lstat(self.directories.checkpoint)  # A disk that is gone must not look empty.
+        pending = [(prefix, "") for prefix in self.reader.places]
+        for prefix, directory in pending:
+            for found in self._list(walk, prefix, directory):
+                if found.entry.directory:
+                    pending.append((prefix, f"{found.entry.path.removeprefix(prefix)}/"))
+                yield found
+
+    def _list(self, walk: _Walk, prefix: str, directory: str) -> Iterator[DiskEntry]:
+        on_disk = "".join(self.reader.places[prefix]) + directory
+        with _skipping(walk, directory), open_parent(self.reader.root, on_disk) as (fd, _):
+            with os.scandir(fd) as found:
+                paths = ((directory + portable_name(each.name), each.name) for each in found)
+                kept = (each for each in paths if not walk.is_exception(prefix, each[0]))
+                names = sorted(islice(kept, walk.entries_left + 1))
+            if len(names) > walk.entries_left:
+                if not self.is_home:
+                    raise RefusedError(
+                        f"there are more than {MAX_SNAPSHOT_FILES} files, at {directory!r}"
+                    )
+                _report(walk, f"the home has over {MAX_HOME_ENTRIES} entries, at '~/{directory}'")
+                names.pop()
+            walk.entries_left -= len(names)
+            for path, name in names:
+                entry = None
+                with _skipping(walk, path):
+                    status = os.lstat(name, dir_fd=fd)
+                    entry = self._describe(
+                        walk, prefix, DiskEntry(FileRef(path=prefix + path), status, fd, name)
+                    )
+                if entry is not None:
+                    yield DiskEntry(entry, status, fd, name)
+
+    def _describe(self, walk: _Walk, prefix: str, found: DiskEntry) -> FileRef | None:
+        path, status = found.entry.path, found.status
+        if stat.S_ISSOCK(status.st_mode) or stat.S_ISFIFO(status.st_mode):
+            return None  # These have no content, and their programs create them again.
+        holes = max(0, status.st_size - status.st_blocks * 512)
+        problem = self.reader.problem(path, status)
+        if not prefix and prefix_of(f"{path}/"):
+            problem = f"{path!r} has a reserved name"
+        elif walk.hole_bytes + holes > _MAX_HOLE_BYTES:
+            problem = f"{path!r} is too large"
+        elif not (
+            status.st_mode & stat.S_IRUSR or os.access(found.name, os.R_OK, dir_fd=found.parent)
+        ):
+            problem = f"{path!r} cannot be read"
+        if problem:
+            _report(walk, problem)
+            return None
+        if stat.S_ISDIR(status.st_mode):
+            return directory_entry(path, status)
+        if stat.S_ISLNK(status.st_mode):
+            return FileRef(
+                path=path, symlink=self._link_target(found), mtime_ns=portable_mtime(status)
+            )
+        walk.hole_bytes += holes
+        return FileRef(
+            path=path,
+            size=status.st_size,
+            mode=status.st_mode & 0o777 | stat.S_IRUSR,
+            mtime_ns=portable_mtime(status),
+            hardlink=walk.inodes.setdefault((prefix, status.st_ino), path)
+            if status.st_nlink > 1
+            else "",
+        )
+
+    def _link_target(self, link: DiskEntry) -> str:
+        """Without a sandbox, the next run has another path, so a link into it gets relative."""
+        target = portable_name(os.readlink(link.name, dir_fd=link.parent))
+        root = portable_name(str(self.reader.root))
+        if target.startswith(f"{root}/"):
+            return os.path.relpath(target, Path(root, self.reader.on_disk(link.entry).path).parent)
+        return target
+
+
+@contextmanager
+def _skipping(walk: _Walk, path: str) -> Iterator[None]:
+    """Other errors are the node's, and must not produce a snapshot without these files."""
+    try:
+        yield
+    except (FileNotFoundError, NotADirectoryError):
+        pass  # The program has just removed it, so the next scan differs from this one.
+    except PermissionError:
+        _report(walk, f"{path!r} cannot be read")
+
+
+def _report(walk: _Walk, problem: str) -> None:
+    if len(walk.problems) < _MAX_PROBLEMS:
+        walk.problems.append(problem)

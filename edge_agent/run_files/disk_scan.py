@@ -1,0 +1,196 @@
+"""Scan a task's disk, and look into the files that its program has written. All calls block."""
+
+import hashlib
+import os
+import re
+import threading
+import zlib
+from collections.abc import Container, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import islice
+
+import msgspec
+
+from edge_agent.domain.snapshot import ChangedFile
+from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.disk import DiskEntry, TaskDisk
+from edge_agent.run_files.writers import FileWriters
+from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
+from intertie.base.interfaces import NS_PER_MS, Clock
+from intertie.base.values import changed
+from intertie.model.spec import FileRef
+from intertie.tree.packer import Listed
+from intertie.tree.reader import Pace
+
+MAX_FOLLOWED = 10_000
+"""Beyond this many written files, a scan no longer describes those that a snapshot has."""
+_MAX_HOME_CPU_S = 600
+_BATCH = 2_000
+_TICK_MS = 20
+"""File times advance in ticks of up to 10 ms."""
+_HEAD_BYTES = 4096
+_ARCHIVES = (".ckpt", ".keras", ".npz", ".pt", ".pth", ".safetensors", ".zip")
+_ZIP_TAIL_BYTES = 22 + 65_535
+"""The end-of-central-directory record and its longest comment (APPNOTE.TXT, 4.3.16)."""
+_SAFETENSORS = ".safetensors"
+_MAX_HEADER_BYTES = 16 << 20
+_HEADER_STEP_BYTES = 128 << 10
+_DATA_END = re.compile(
+    rb'"data_offsets"\s{0,32}:\s{0,32}\[[\s\d]{1,64},\s{0,32}(\d{1,20})\s{0,32}\]'
+)
+_MAX_MATCH_BYTES = 256
+
+
+@dataclass(slots=True)
+class DiskScan:
+    """All entries of a disk. They are kept compressed, because a home can have millions.
+
+    Attributes:
+        at_ms: When the scan began (UTC). `at_ns` is the same instant on the boot clock.
+        files: The entries that the program has written, by path.
+        digest: Changes with any entry, except for writes to a volatile file.
+        newest_ns: The latest change time.
+        size: The bytes of the files, without holes.
+        disk_bytes: The space that the entries take, in whole blocks.
+        problems: A message for each entry that cannot be stored.
+    """
+
+    at_ms: float
+    at_ns: int
+    files: dict[str, ChangedFile] = field(default_factory=dict)
+    batches: list[bytes] = field(default_factory=list)
+    digest: bytes = b""
+    newest_ns: int = 0
+    size: int = 0
+    disk_bytes: int = 0
+    problems: list[str] = field(default_factory=list)
+    cpu_s: float = 0.0
+
+    def listing(self) -> Iterator[Listed]:
+        """Yield the entries for the packer, which then reads volatile files every time."""
+        for batch in self.batches:
+            for listed in msgspec.msgpack.decode(zlib.decompress(batch), type=list[Listed]):
+                file = self.files.get(listed.entry.path)
+                yield listed._replace(version="") if file and file.is_volatile else listed
+
+
+class DiskScanner:
+    """Scans one disk repeatedly.
+
+    Args:
+        disk: What to scan.
+        started_ns: Entries with an earlier change time were staged or restored.
+        borrowed: The paths that belong to other ranks, unless this one changes them.
+        clock: The time source.
+    """
+
+    def __init__(
+        self, disk: TaskDisk, started_ns: int, borrowed: Container[str], clock: Clock
+    ) -> None:
+        self._disk = disk
+        self._started_ns = started_ns
+        self._since_ns = started_ns
+        self._borrowed = borrowed
+        self._clock = clock
+        self._files: Mapping[str, ChangedFile] = {}
+        self._lock = threading.Lock()
+        """The thread of a cancelled call may still be scanning."""
+
+    def on_stored(self, scan: DiskScan) -> None:
+        """Note that a snapshot has the files of a scan."""
+        if len(scan.files) > MAX_FOLLOWED:
+            self._since_ns = scan.newest_ns - _TICK_MS * NS_PER_MS
+
+    def scan(self, *, is_urgent: bool = False) -> DiskScan:
+        """Scan the disk. An urgent scan takes no breaks. Raises as `TaskDisk.walk`."""
+        with self._lock, CpuAllowance(is_urgent=is_urgent) as cpu:
+            if self._disk.is_home:
+                cpu.max_s = _MAX_HOME_CPU_S
+            now = self._clock.now()
+            scan = DiskScan(now.utc_ms, now.boot_ns)
+            entries, digest = self._entries(scan, cpu.pace), hashlib.sha256()
+            while batch := list(islice(entries, _BATCH)):
+                data = msgspec.msgpack.encode(batch)
+                digest.update(data)
+                scan.batches.append(zlib.compress(data, level=1))
+            scan.digest = digest.digest()
+            scan.cpu_s = cpu.used_s
+            self._files = scan.files
+            return scan
+
+    def _entries(self, scan: DiskScan, pace: Pace) -> Iterator[Listed]:
+        writers = FileWriters(self._disk.reader)
+        for found in self._disk.walk(scan.problems):
+            pace()
+            entry, status = found.entry, found.status
+            if status.st_ctime_ns < self._started_ns and entry.path in self._borrowed:
+                continue
+            before = self._files.get(entry.path)
+            is_followed = before is not None and (before.is_volatile or before.is_overwritten)
+            if is_followed or status.st_ctime_ns >= self._since_ns:
+                scan.files[entry.path] = _examine(found, before, scan.at_ms, writers, pace)
+            size = 0
+            if entry.hardlink in ("", entry.path):
+                size = min(entry.size, max(status.st_blocks * 512, ENTRY_BYTES))
+            scan.size += size
+            scan.disk_bytes += max(1, -(-size // ENTRY_BYTES)) * ENTRY_BYTES
+            scan.newest_ns = max(scan.newest_ns, status.st_ctime_ns)
+            yield Listed(entry, str(status.st_ino), status.st_ctime_ns)
+
+
+def _examine(
+    found: DiskEntry, before: ChangedFile | None, at_ms: float, writers: FileWriters, pace: Pace
+) -> ChangedFile:
+    entry, status = found.entry, found.status
+    file = ChangedFile(entry=entry, inode=status.st_ino, ctime_ns=status.st_ctime_ns)
+    if before is not None and file.is_same(before) and not before.is_volatile:
+        return before
+    if not entry.is_file:
+        return file
+    if before is not None and before.inode == file.inode:
+        is_rewritten = not before.is_volatile and before.entry.mtime_ns != entry.mtime_ns
+        file = changed(file, is_overwritten=before.is_overwritten or is_rewritten)
+    with suppress(FileNotFoundError):
+        fd = os.open(found.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=found.parent)
+        try:
+            head = os.pread(fd, _HEAD_BYTES, 0)
+            return changed(
+                file,
+                is_open=writers.is_open(fd, found.name),
+                is_fresh=file.changed_ms > at_ms - _TICK_MS,
+                is_text=not head or (b"\n" in head and b"\0" not in head),
+                is_truncated=_is_truncated(fd, entry, head, pace),
+            )
+        finally:
+            os.close(fd)
+    return changed(file, is_fresh=True)
+
+
+def _is_truncated(fd: int, entry: FileRef, head: bytes, pace: Pace) -> bool:
+    """Check a ZIP file (torch.save, NumPy, Keras), a safetensors file or the Trainer's state."""
+    if entry.path.endswith("/trainer_state.json"):
+        return not os.pread(fd, 2, max(0, entry.size - 2)).rstrip().endswith(b"}")
+    if not head:  # The writer has emptied the file, and has not yet flushed its buffer.
+        return entry.path.endswith(_ARCHIVES)
+    if head.startswith(b"PK\x03\x04"):
+        return b"PK\x05\x06" not in os.pread(
+            fd, _ZIP_TAIL_BYTES, max(0, entry.size - _ZIP_TAIL_BYTES)
+        )
+    length = int.from_bytes(head[:8], "little")
+    if not entry.path.endswith(_SAFETENSORS) or head[8:9] != b"{" or length > _MAX_HEADER_BYTES:
+        return False
+    data_start = 8 + length
+    data_bytes = 0
+    text = b""
+    if entry.size < data_start:
+        return True
+    # A JSON parser would hold the GIL for the whole header, and could need 30 times its size.
+    for offset in range(8, data_start, _HEADER_STEP_BYTES):
+        pace()
+        step = os.pread(fd, min(_HEADER_STEP_BYTES, data_start - offset), offset)
+        if b"\0" in step:  # The writer has allocated the file, but has not filled it yet.
+            return True
+        text = text.rstrip()[-_MAX_MATCH_BYTES:] + step
+        data_bytes = max([data_bytes, *map(int, _DATA_END.findall(text))])
+    return not text.rstrip().endswith(b"}") or entry.size < data_start + data_bytes

@@ -1,0 +1,151 @@
+"""Capture the disk of a running task at one instant.
+
+The files are listed and pinned while the task runs. A second scan then pins what has changed since.
+That scan shows one instant if the task was frozen throughout, or if it finds no change at all. The
+ranks of a gang meet between their two scans, so that they share the instant.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import ParamSpec, TypeVar
+
+from edge_agent.domain.events import RunKey
+from edge_agent.domain.snapshot import quoted
+from edge_agent.run_files.disk_scan import DiskScan, DiskScanner
+from edge_agent.run_files.pins import PinnedFiles
+from edge_agent.run_files.writers import FileWriters
+from intertie.api.agent.v1 import session_service_pb2 as pb
+from intertie.base.interfaces import NS_PER_MS, Clock
+from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.spec import FileRef
+from intertie.tree.packer import PackMemo, plan_tree
+from intertie.tree.paths import ParentCache
+from intertie.tree.reader import RefusedError
+
+_IDLE_MS = 2_000
+"""A program that has written nothing for this long is first tried without a pause."""
+_MIN_FREEZE_MS = 5_000
+_MIN_COPY_BYTES_PER_MS = 20_000
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Freeze = Callable[[RunKey, int], AbstractAsyncContextManager[Callable[[], bool]]]
+"""See `TaskDriver.frozen`."""
+Meet = Callable[[pb.SnapshotStep], Awaitable[bool]]
+"""Waits until all ranks have reached a step. Returns False if one has given up."""
+
+
+class DiskCapture:
+    """Captures the disk of one run. `paused_ms` is how long the last attempt froze it."""
+
+    def __init__(
+        self, key: RunKey, scanner: DiskScanner, clock: Clock, freeze: Freeze, meet: Meet
+    ) -> None:
+        self._key = key
+        self._scanner = scanner
+        self._clock = clock
+        self._freeze = freeze
+        self._meet = meet
+        self._has_freezer = True
+        self._has_missed = False
+        self.paused_ms = 0.0
+
+    async def capture(self, first: DiskScan, memo: PackMemo, pins: PinnedFiles) -> DiskScan | None:
+        """Return a scan of one instant, whose files `pins` then holds. None if a rank has given up.
+
+        `first` is a recent scan. The files of the parts in `memo` are not read again.
+
+        Raises:
+            RefusedError: No exact snapshot was possible; the message says why.
+            OSError: The disk cannot be read.
+        """
+        self.paused_ms = 0
+        files = first.files.values()
+        volatile_bytes = sum(file.entry.size for file in files if file.is_volatile)
+        idle_ms = first.at_ms - first.newest_ns / NS_PER_MS
+        is_busy = idle_ms < _IDLE_MS + 10_000 * first.cpu_s or volatile_bytes > CHUNK_BYTES
+        must_freeze = is_busy or self._has_missed
+        await in_thread_to_end(self._pin_new, first, memo, pins, must_freeze and self._has_freezer)
+        if not self._has_freezer:  # The less time between the last two scans, the better.
+            first = await in_thread_to_end(self._scan_and_pin, first, pins)
+        if not await self._meet(pb.SNAPSHOT_STEP_PINNED):
+            return None
+        changed_bytes = sum(file.entry.size for file in files)
+        max_ms = (
+            _MIN_FREEZE_MS + int(10_000 * first.cpu_s) + changed_bytes // _MIN_COPY_BYTES_PER_MS
+        )
+        started_ns = self._clock.now().boot_ns
+        self._has_missed = True
+        frozen = self._freeze(self._key, max_ms) if must_freeze else nullcontext(lambda: False)
+        async with frozen as is_frozen:
+            if must_freeze:
+                self._has_freezer = is_frozen()
+            try:
+                if not await self._meet(pb.SNAPSHOT_STEP_FROZEN):
+                    return None
+                second = await in_thread_to_end(self._finish, first, pins, is_frozen)
+            finally:
+                if must_freeze and self._has_freezer:
+                    self.paused_ms = (self._clock.now().boot_ns - started_ns) / NS_PER_MS
+        self._has_missed = False
+        return second
+
+    def _pin_new(
+        self, scan: DiskScan, memo: PackMemo, pins: PinnedFiles, will_freeze: bool
+    ) -> None:
+        """Pin what the upload will read. The newest files come first, as they may go soon."""
+        plan = plan_tree(scan.listing(), memo)
+        written = [scan.files[entry.path] for entry in plan.unpacked() if entry.path in scan.files]
+        written.sort(key=lambda file: -file.ctime_ns)
+        _pin(pins, scan, (file.entry for file in written if not (will_freeze and file.is_volatile)))
+        _pin(pins, scan, (entry for entry in plan.unpacked() if entry.path not in scan.files))
+
+    def _scan_and_pin(self, first: DiskScan, pins: PinnedFiles) -> DiskScan:
+        second = self._scanner.scan(is_urgent=True)
+        _pin(pins, second, _differences(first, second))
+        return second
+
+    def _finish(
+        self, first: DiskScan, pins: PinnedFiles, is_frozen: Callable[[], bool]
+    ) -> DiskScan:
+        if is_frozen():
+            second = self._scan_and_pin(first, pins)
+            if not is_frozen():
+                raise RefusedError("the files could not be copied within one pause")
+            return second
+        second = self._scanner.scan(is_urgent=True)
+        with ParentCache(pins.root) as parents:
+            files = (each for each in _differences(first, second) if each.size)
+            changing = [each.path for each in files if not pins.equals_disk(parents, each)]
+        if changing or second.digest != first.digest:
+            what = quoted(changing) or "a directory"
+            raise RefusedError(f"{what} keeps changing, and this node cannot pause the task")
+        return second
+
+
+async def in_thread_to_end(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Like `asyncio.to_thread`, but a cancelled caller waits, as it then closes the descriptors."""
+    running = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
+    try:
+        return await asyncio.shield(running)
+    finally:
+        await asyncio.gather(running, return_exceptions=True)
+
+
+def _differences(first: DiskScan, second: DiskScan) -> Iterable[FileRef]:
+    """Yield the entries whose content may not be what it was at the first scan."""
+    for path, file in second.files.items():
+        before = first.files.get(path)
+        if before is None or before.is_volatile or file.is_volatile or not file.is_same(before):
+            yield file.entry
+
+
+def _pin(pins: PinnedFiles, scan: DiskScan, entries: Iterable[FileRef]) -> None:
+    writers, linked = FileWriters(pins), set[str]()
+    with ParentCache(pins.root) as parents:
+        for entry in entries:
+            if entry.size and entry.hardlink not in linked:
+                pins.pin(parents, entry, scan.files.get(entry.path), writers)
+            if entry.hardlink:
+                linked.add(entry.hardlink)
