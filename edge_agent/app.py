@@ -45,6 +45,7 @@ from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from edge_agent.drivers.container import results_directory, work_directory
 from edge_agent.drivers.devices import numa_cpus
 from edge_agent.drivers.process import ProcessDriver
+from edge_agent.drivers.setup_handover import SetupHandover
 from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
 from edge_agent.drivers.stats import StatsReader
 from edge_agent.drivers.supervisor_process import SupervisorProcess, check_supervisor_format
@@ -191,6 +192,7 @@ class Application:
         self._dispatcher: EffectDispatcher | None = None
         self._process: SupervisorProcess | None = None
         self._trees: RunTrees | None = None
+        self._handover: asyncio.Task[None] | None = None
         self._watchdog: asyncio.Task[None] | None = None
         self._hang_check: asyncio.Task[None] | None = None
         self._sampling: asyncio.Task[None] | None = None
@@ -231,7 +233,7 @@ class Application:
         await cancel_and_wait(
             self._watchdog, self._reporting, self._monitoring, self._hang_check, self._sampling
         )
-        await cancel_and_wait(self._disk_checks)
+        await cancel_and_wait(self._disk_checks, self._handover)
         for part in (
             self._proxy,
             self._links,
@@ -304,6 +306,8 @@ class Application:
             devices, self.monitor, self._running_commands, self.supervisor, post
         )
         self._watchdog = asyncio.create_task(watchdog.run())
+        handover = SetupHandover(directories, self._running, self.supervisor, self._bulkhead)
+        self._handover = asyncio.create_task(handover.run())
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(
             settings.metrics_port, settings.metrics_host

@@ -30,6 +30,7 @@ def with_caches(
         CallerError: A path cannot be a mount point. A failed mount would blame the node.
     """
     layers = list(container.layers)
+    parents = list(container.directories)
     warnings = ""
     for number, (path, lower) in enumerate(zip(paths, prepared.caches, strict=False)):
         field = f"run.caches[{number}]"
@@ -44,10 +45,12 @@ def with_caches(
                 warnings += f"warning: {field}: the cache hides the files that are in {target}\n"
         except NotADirectoryError:
             raise invalid(field, f"{path!r} leads through a file or a symbolic link") from None
+        if not Path(target).is_relative_to(INSIDE.root):
+            parents.append(str(Path(target).parent))
         upper = f"{directories.cache_changes}/{number}"
         container.config["mounts"].append(oci.bind(upper, target, writable=True))
         layers.append(OverlayMount(target, lower, upper, is_cache=True))
-    return container._replace(layers=layers), warnings
+    return container._replace(layers=layers, directories=parents), warnings
 
 
 def _conflict(container: ContainerSpec, target: Path) -> str:
@@ -73,11 +76,7 @@ def _create_mount_point(
     mounts = {Path(mount["destination"]) for mount in container.config["mounts"]}
     if not container.image or not mounts.isdisjoint(target.parents):
         return False
-    path = target.relative_to("/")
     in_image = (status_of(container.image, str(each)) for each in (target, *target.parents))
     if any(each and not stat.S_ISDIR(each.st_mode) for each in in_image):
         raise NotADirectoryError
-    layer = Path(directories.restored_layer)
-    layer.mkdir(exist_ok=True)
-    with open_parent(layer, str(path), create=True, uid=uid):
-        return any(names_in(image.locate(container.image, str(target))[1]))
+    return any(names_in(image.locate(container.image, str(target))[1]))

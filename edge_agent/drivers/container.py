@@ -44,7 +44,7 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
-from intertie.tree.paths import portable_name
+from intertie.tree.paths import local_name, portable_name
 
 SHM_BYTES = 1 << 30
 """Size of /dev/shm for a run without a memory limit."""
@@ -111,12 +111,19 @@ def work_directory(
         tree = run_tree(directories.work, uid, INSIDE.work)
         targets = (mount.target for mount in prepared.mounts if not mount.upper)
         mounts = {target.removeprefix(f"{INSIDE.work}/") for target in targets}
-        return WorkDirectory(directories=directories, tree=tree, mounts=mounts)
+        overlays = {
+            f"{mount.target.removeprefix(f'{INSIDE.work}/')}/": (mount.source,)
+            for mount in prepared.mounts
+            if mount.upper
+        }
+        return WorkDirectory(directories=directories, tree=tree, mounts=mounts, overlays=overlays)
     names, original = image.locate(prepared.image.rootfs, cwd)
     layer = Path(directories.sandbox, WRITABLE_LAYER).resolve()
     tree = run_tree(layer.joinpath(*names), uid, cwd)
     in_image = "".join(f"{portable_name(name)}/" for name in names)
-    return WorkDirectory(directories=directories, tree=tree, original=original, in_image=in_image)
+    return WorkDirectory(
+        directories=directories, tree=tree, overlays={"": original}, in_image=in_image
+    )
 
 
 def results_directory(
@@ -212,7 +219,8 @@ def describe_run(
             oci.empty(_HIDDEN),
         ]
     layers = [_input_layer(directories, mount) for mount in prepared.mounts if mount.upper]
-    return container._replace(restored_layer=directories.restored_layer, layers=layers)
+    in_image = work_directory(command, directories, uid).in_image if command.checkpoint else None
+    return container._replace(directories=[local_name(in_image or "")], layers=layers)
 
 
 def _input_layer(directories: RunDirectories, mount: Mount) -> OverlayMount:
@@ -246,8 +254,9 @@ def link_mounts(directories: RunDirectories, prepared: Prepared) -> None:
         path = _host_path(directories, mount.target)
         if path is not None and not path.is_symlink():
             if path.is_dir() and has_entries(str(path)):
-                problem = "the snapshot has changes to an input, which this node cannot apply"
-                raise invalid("data", f"{problem} without a sandbox; set its `mode: copy`")
+                raise invalid(
+                    "data", f"the task has files at {mount.target!r}; set its `mode: copy`"
+                )
             if path.is_dir():
                 path.rmdir()
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -4,11 +4,13 @@ A task inherits nothing from the agent's environment. Each variable set here is 
 that `run.env` overrides, or is rejected at submission (`intertie.model.validate.run`).
 """
 
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 
 from edge_agent.drivers.devices import format_variables, share_variables
 from edge_agent.drivers.peers import peer_variables, processes_per_node
 from edge_agent.run_files.directories import INSIDE, RunDirectories
+from edge_agent.run_files.disk_rules import restores_after_setup
 from edge_agent.run_files.steps import Image, Prepared
 from edge_agent.sandbox.image import ImageError, resolve
 from edge_agent.software.conda import RUN_SCRIPTS
@@ -41,17 +43,27 @@ _SETUP = (
     '"$0" -e -c "$1" || { set -- $?; echo "run.setup failed with exit code $1" >&2; exit $1; }; '
     f'check "${SETUP_CHECK_VARIABLE}" "$INTERTIE_PACKAGES" || exit; '
     f"unset {SETUP_CHECK_VARIABLE}; "
-    'shift; exec "$@"'
 )
 """The setup has its own shell, so that its `exit 0` cannot skip the command."""
 
 
-def task_argv(execution: RunSpec, image: Image | None = None, venv: str = "") -> tuple[str, ...]:
+def handover_script(command: StartRun, directories: RunDirectories) -> str:
+    """Return the task's part of `setup_handover`, given its paths as it sees them."""
+    script = f": > {shlex.quote(directories.setup_ended)}; " if command.execution.setup else ""
+    if restores_after_setup(command):
+        reply = shlex.quote(directories.handover)
+        script += f"until [ -e {reply} ]; do sleep 0.1 2>/dev/null; done; . {reply}; "
+    return script
+
+
+def task_argv(
+    execution: RunSpec, image: Image | None = None, venv: str = "", handover: str = ""
+) -> tuple[str, ...]:
     """Return the program and its arguments. A shell script stops at its first failing command.
 
     As in Docker, the command is appended to the entrypoint, and a task that replaces the image's
     entrypoint does not get the image's command. With a `venv`, the program first creates that
-    environment for pip and runs the setup.
+    environment for pip and runs the setup, and then the script `handover`.
 
     Raises:
         ImageError: Neither the task nor the image names a program.
@@ -64,7 +76,7 @@ def task_argv(execution: RunSpec, image: Image | None = None, venv: str = "") ->
     argv = (*entrypoint_of(execution, image), *command)
     if not argv:
         raise ImageError("the image has no command; set run.command")
-    setup = _SETUP.replace(SETUP_VENV, venv)
+    setup = _SETUP.replace(SETUP_VENV, venv) + handover + 'shift; exec "$@"'
     return (shell_of(image), "-c", setup, shell_of(image), execution.setup, *argv) if venv else argv
 
 

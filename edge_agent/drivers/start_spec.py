@@ -29,6 +29,7 @@ from edge_agent.drivers.container import (
 from edge_agent.drivers.devices import nearby_cpus
 from edge_agent.drivers.environment import (
     expanded_environment,
+    handover_script,
     rendezvous_port,
     search_path,
     shell_of,
@@ -156,11 +157,11 @@ class StartSpecBuilder:
         env = expanded_environment(command, environment_of, secrets)
         if command.allow_submit:
             env["PYTHONPATH"] = f"{env.get('PYTHONPATH', '')}:{paths.client}".removeprefix(":")
-        libraries = exposure.library_directories(command.devices)
-        env = device_access.with_libraries(env, libraries)
+        env = device_access.with_libraries(env, exposure.library_directories(command.devices))
         command = with_expanded_arguments(command, prepared.image, env)
         execution = with_launcher(command, self._bin_directory(container))
-        argv = task_argv(execution, prepared.image, setup_venv_of(command))
+        handover = handover_script(command, paths)
+        argv = task_argv(execution, prepared.image, setup_venv_of(command), handover)
         return StartSpec(
             run=translate.run_name(command.task, command.run),
             token=translate.supervisor_token(command.token),

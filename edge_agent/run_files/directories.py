@@ -138,9 +138,34 @@ class RunDirectories:
         return f"{self.root}/{LOGS}/sandbox"
 
     @property
-    def restored_layer(self) -> str:
-        """Restored files, by their path in the image. The container's start moves them there."""
-        return f"{self.root}/{LOGS}/restored-layer"
+    def upload(self) -> str:
+        """The agent's private record of what the task's user has uploaded."""
+        return f"{self.root}/{LOGS}/upload"
+
+    @property
+    def incoming(self) -> str:
+        """The private directory in which a snapshot waits until it is put in place."""
+        return f"{self.root}/{LOGS}/incoming"
+
+    @property
+    def restore_plan(self) -> str:
+        """The agent's private record of how to put `incoming` in place."""
+        return f"{self.root}/{LOGS}/restore-plan.json"
+
+    @property
+    def started(self) -> str:
+        """An empty file whose change time follows the restore of a snapshot."""
+        return f"{self.root}/{LOGS}/started"
+
+    @property
+    def setup_ended(self) -> str:
+        """An empty file that the task creates after `run.setup`."""
+        return f"{self.control}/setup-ended"
+
+    @property
+    def handover(self) -> str:
+        """The script that a resumed task waits for between its setup and its command."""
+        return f"{self.root}/handover"
 
     @property
     def cache_changes(self) -> str:

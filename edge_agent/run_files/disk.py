@@ -3,19 +3,21 @@
 import os
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
 from edge_agent.run_files.directories import has_entries
-from edge_agent.run_files.disk_rules import exceptions
+from edge_agent.run_files.disk_rules import exceptions, recorded_upload
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.snapshot_tree import SnapshotReader, prefix_of, snapshot_places
+from edge_agent.supervisor.container.layers import follow, is_whiteout, names_in, status_of
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import MAX_SNAPSHOT_FILES
+from intertie.model.manifest import MAX_SNAPSHOT_FILES, DiskNotes
 from intertie.model.spec import FileRef
+from intertie.model.texts import relative_path_error
 from intertie.model.workspaces import MAX_HOME_ENTRIES
 from intertie.tree.paths import open_parent, portable_name
 from intertie.tree.reader import RefusedError, directory_entry, portable_mtime
@@ -40,6 +42,9 @@ class _Walk:
     entries_left: int
     is_exception: Callable[[str, str], bool]
     hole_bytes: int = 0
+    has_other_users: bool = False
+    deleted: list[str] = field(default_factory=list)
+    opaque: set[Path] = field(default_factory=set)
     inodes: dict[tuple[str, int], str] = field(default_factory=dict)
 
 
@@ -51,6 +56,8 @@ class TaskDisk:
         self._work = work
         self.directories = work.directories
         self.is_home = command.workspace is not None
+        self.notes = DiskNotes()
+        """Those of the last complete walk."""
         places = snapshot_places(work.place)
         self.reader = SnapshotReader(
             Path(work.directories.root),
@@ -86,6 +93,12 @@ class TaskDisk:
                 if found.entry.directory:
                     pending.append((prefix, f"{found.entry.path.removeprefix(prefix)}/"))
                 yield found
+        self.notes = DiskNotes(
+            deleted=tuple(path for path in walk.deleted if not relative_path_error(path)),
+            upload=self.notes.upload or recorded_upload(self.directories),
+            has_other_users=walk.has_other_users,
+            is_home=self.is_home,
+        )
 
     def _list(self, walk: _Walk, prefix: str, directory: str) -> Iterator[DiskEntry]:
         on_disk = "".join(self.reader.places[prefix]) + directory
@@ -102,6 +115,7 @@ class TaskDisk:
                 _report(walk, f"the home has over {MAX_HOME_ENTRIES} entries, at '~/{directory}'")
                 names.pop()
             walk.entries_left -= len(names)
+            self._note_hidden(walk, prefix + directory, fd)
             for path, name in names:
                 entry = None
                 with _skipping(walk, path):
@@ -112,10 +126,32 @@ class TaskDisk:
                 if entry is not None:
                     yield DiskEntry(entry, status, fd, name)
 
+    def _note_hidden(self, walk: _Walk, directory: str, fd: int) -> None:
+        """A directory that was deleted and created again hides the layers below, at any depth.
+
+        It has no whiteouts then (Linux, Documentation/filesystems/overlayfs.rst).
+        """
+        lower, below = self._work.lower_layers(directory)
+        if not lower:
+            return
+        is_opaque = Path(directory).parent in walk.opaque
+        for namespace in ("trusted", "user"):
+            with suppress(OSError):
+                is_opaque |= os.getxattr(fd, f"{namespace}.overlay.opaque") == b"y"
+        covered = status_of(lower, below) if below else os.lstat(lower[0])
+        if is_opaque and covered and stat.S_ISDIR(covered.st_mode):
+            walk.opaque.add(Path(directory))
+            hidden = set(names_in(follow(lower, below)[1])).difference(os.listdir(fd))
+            walk.deleted += (directory + portable_name(name) for name in sorted(hidden))
+
     def _describe(self, walk: _Walk, prefix: str, found: DiskEntry) -> FileRef | None:
         path, status = found.entry.path, found.status
         if stat.S_ISSOCK(status.st_mode) or stat.S_ISFIFO(status.st_mode):
             return None  # These have no content, and their programs create them again.
+        if is_whiteout(status):
+            walk.deleted.append(path)
+            return None
+        walk.has_other_users |= status.st_uid in self.reader.other_uids
         holes = max(0, status.st_size - status.st_blocks * 512)
         problem = self.reader.problem(path, status)
         if not prefix and prefix_of(f"{path}/"):

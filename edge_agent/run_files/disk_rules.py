@@ -1,16 +1,23 @@
-"""What belongs to a task's disk, and from when on. All calls block."""
+"""What belongs to a task's disk, and since when (docs/reference/checkpoints.md). Calls block."""
 
-from collections.abc import Callable
+import hashlib
+import os
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.results import WorkDirectory
+from edge_agent.run_files.results import SYSTEM_DIRECTORIES, WorkDirectory
+from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
+from intertie.model.spec import FileRef
 
-_HOME_SETTINGS = frozenset({".aws", ".cache", ".config", ".git-credentials", ".netrc", ".ssh"})
+_HOME_SETTINGS = frozenset(
+    {".aws", ".azure", ".cache", ".config", ".docker", ".env", ".env.local", ".git-credentials"}
+    | {".kaggle", ".kube", ".netrc", ".pypirc", ".ssh"}
+)
 """The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""
 
 
@@ -18,22 +25,59 @@ def exceptions(command: StartRun, work: WorkDirectory) -> Callable[[str, str], b
     """Return a test of whether a prefix and a path below it are no part of the disk."""
     patterns = [each if "/" in each else f"**/{each}" for each in command.checkpoint_ignore]
     ignored = OutputPatterns(patterns, MAX_MATCH_STEPS)
-    caches = (path.removeprefix("~/").removesuffix("/") for path in command.execution.caches)
-    of_work = {*_HOME_SETTINGS, *work.mounts, *caches}
+    paths = {*_HOME_SETTINGS, *work.mounts}
+    if work.in_image is None:
+        items = (*command.data, *command.model_weights)
+        attached = {inputs.path_of(item) for item in items if item.mode != inputs.COPY}
+        paths |= {path for path in attached if f"{path}/" not in work.overlays}
+        paths |= {os.path.normpath(path.removeprefix("~/")) for path in command.execution.caches}
+    elif not work.in_image:
+        paths |= SYSTEM_DIRECTORIES
+    of_work = tuple(f"{path}/" for path in paths)
 
     def is_exception(prefix: str, path: str) -> bool:
-        return (prefix == WORK_PREFIX and path in of_work) or bool(
-            patterns and ignored.selects(path)
-        )
+        if prefix == WORK_PREFIX and f"{path}/".startswith(of_work):
+            return True
+        return bool(patterns) and ignored.selects(path)
 
     return is_exception
 
 
+def restores_after_setup(command: StartRun) -> bool:
+    """Return whether a run's snapshot must wait for `run.setup`. A home is restored before it."""
+    return bool(command.checkpoint and command.execution.setup) and command.workspace is None
+
+
 def started_ns(command: StartRun, directories: RunDirectories) -> int | None:
-    """Return a change time between staging and the program's first write, once there is one."""
-    del command
+    """Return a change time after the setup and the restore, or None until both have ended."""
+    if command.checkpoint is not None:
+        return _ctime_ns(directories.started)
+    if command.execution.setup and command.workspace is None:
+        # The task can fake this file, but it has no snapshot yet that it could lose.
+        return _ctime_ns(directories.setup_ended)
+    return _ctime_ns(directories.staged) or 0
+
+
+def _ctime_ns(path: str) -> int | None:
+    with suppress(FileNotFoundError, PermissionError):
+        return os.lstat(path).st_ctime_ns
+    return None
+
+
+def fingerprint(entry: FileRef) -> str:
+    """Return a short digest of an entry's path and content, and of whether it is a program."""
+    is_program = entry.is_file and bool(entry.mode & 0o100)
+    text = "\0".join((entry.path, entry.sha256, entry.symlink, str(is_program)))
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def record_upload(directories: RunDirectories, entries: Iterable[FileRef]) -> None:
+    """Store `DiskNotes.upload` for the run's snapshots."""
+    Path(directories.upload).write_text(" ".join(sorted(map(fingerprint, entries))))
+
+
+def recorded_upload(directories: RunDirectories) -> tuple[str, ...]:
+    """Return what `record_upload` has stored, if the run has an upload."""
     with suppress(FileNotFoundError):
-        return Path(directories.restored).stat().st_ctime_ns
-    with suppress(FileNotFoundError):
-        return Path(directories.staged).stat().st_ctime_ns
-    return 0
+        return tuple(Path(directories.upload).read_text().split())
+    return ()

@@ -19,6 +19,7 @@ from edge_agent.run_files.writers import FileWriters
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed
+from intertie.model.manifest import DiskNotes
 from intertie.model.spec import FileRef
 from intertie.tree.packer import Listed
 from intertie.tree.reader import Pace
@@ -65,6 +66,7 @@ class DiskScan:
     size: int = 0
     disk_bytes: int = 0
     problems: list[str] = field(default_factory=list)
+    notes: DiskNotes = field(default_factory=DiskNotes)
     cpu_s: float = 0.0
 
     def listing(self) -> Iterator[Listed]:
@@ -114,6 +116,8 @@ class DiskScanner:
                 data = msgspec.msgpack.encode(batch)
                 digest.update(data)
                 scan.batches.append(zlib.compress(data, level=1))
+            scan.notes = self._disk.notes
+            digest.update(msgspec.msgpack.encode(scan.notes.deleted))
             scan.digest = digest.digest()
             scan.cpu_s = cpu.used_s
             self._files = scan.files

@@ -32,7 +32,7 @@ MAX_DIRECTORIES = 2 * MAX_FILES
 _PREFETCH_WINDOW = 4
 
 
-def space_needed(label: str, writer: TreeWriter) -> int:
+def space_needed(label: str, writer: TreeWriter, *, has_holes: bool = False) -> int:
     """Return the bytes that a tree will count against a disk limit, at least. Blocks.
 
     Raises:
@@ -43,7 +43,7 @@ def space_needed(label: str, writer: TreeWriter) -> int:
         message = f"{label}: the paths have {directories} directories, over {MAX_DIRECTORIES}."
         raise error(Reason.TOO_LARGE, message, remedy="Pack the files into an archive.")
     count = directories + sum(not entry.directory for entry in writer.entries)
-    return max(count * ENTRY_BYTES, sum(ref.size for ref in writer.files))
+    return max(count * ENTRY_BYTES, 0 if has_holes else sum(ref.size for ref in writer.files))
 
 
 class FileStager:
@@ -97,7 +97,10 @@ class FileStager:
     ) -> None:
         """Write entries of the trees below `root`, owned by `uid`. Also raises OSError."""
         writer = await asyncio.to_thread(TreeWriter, root, entries, uid)
-        if (size := await asyncio.to_thread(space_needed, self._field, writer)) > max_bytes:
+        writer.bytes_left = max_bytes
+        has_holes = self._owner.is_snapshot
+        size = await asyncio.to_thread(space_needed, self._field, writer, has_holes=has_holes)
+        if size > max_bytes:
             raise error(
                 Reason.TOO_LARGE,
                 f"{self._field}: the files need {format_size(size)}, which is more than the "

@@ -6,16 +6,13 @@ not pass through that parent.
 """
 
 import errno
-import os
 import stat
 from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, RunDirectories
-from edge_agent.run_files.steps import Prepared
 from edge_agent.run_files.trees import ROOT_MODE
 from edge_agent.supervisor.container.id_ranges import block_of
-from edge_agent.supervisor.machine.walk import for_each
 from intertie.tree.reader import TreeReader
 
 
@@ -56,25 +53,3 @@ def allow_host_access(directories: RunDirectories) -> None:
 def shared_mode(mode: int) -> int:
     """Return a mode that gives others the owner's access."""
     return mode | (mode & stat.S_IRWXU) >> 6
-
-
-def share_checkpoint(directories: RunDirectories, uid: int) -> None:
-    """Give all users the owner's access to a restored snapshot, which records no owners.
-
-    The run must not have started. Blocks.
-    """
-    staged_ns = 0
-    with suppress(FileNotFoundError):
-        staged_ns = Path(directories.staged).stat().st_ctime_ns
-
-    def share(parent: int, entry: os.DirEntry[str]) -> None:
-        status = entry.stat(follow_symlinks=False)
-        # A file of another user is a hard link into the cache.
-        if status.st_uid == uid and not entry.is_symlink() and status.st_ctime_ns >= staged_ns:
-            os.chmod(entry.name, shared_mode(stat.S_IMODE(status.st_mode)), dir_fd=parent)
-
-    for directory in (directories.checkpoint, directories.out, directories.work):
-        for_each(directory, share)
-    image = Prepared.read(directories).image
-    if image is not None and image.user.partition(":")[0] in ("", "0", "root"):
-        for_each(directories.restored_layer, share)  # Only root can change its user.

@@ -10,7 +10,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from edge_agent.run_files.cpu_allowance import CpuAllowance
@@ -19,7 +19,7 @@ from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import Masker
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import tree_size
+from intertie.model.manifest import WORK_PREFIX, tree_size
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
@@ -32,11 +32,11 @@ MAX_UNDECLARED_FILES = 10_000
 
 _WHOLE_DIRECTORY = frozenset({"*", "**", "**/*"})
 _GENERATED = frozenset({"__pycache__", ".git"})
-_SYSTEM = frozenset(
+SYSTEM_DIRECTORIES = frozenset(
     {"bin", "dev", "etc", "home", "lib", "lib64", "proc", "root", "run", "sbin", "sys", "tmp"}
-    | {"usr", "var"}
+    | {"intertie", "usr", "var"}
 )
-"""Never results, if an image's working directory is `/`."""
+"""Neither results nor part of the disk, if an image's working directory is `/`."""
 _CACHES = frozenset({".cache", ".git", ".keras", ".local", "site-packages"})
 _MODEL_SUFFIXES = (".ckpt", ".gguf", ".h5", ".keras", ".onnx", ".pt", ".pth", ".safetensors")
 _READ_BYTES = 1 << 20
@@ -45,13 +45,14 @@ _REMEDY = "declare them in `outputs`, or write them to $INTERTIE_OUTPUT_DIR"
 
 
 def mark_staged(directories: RunDirectories) -> None:
-    """Record a change time that is later than that of every input, and not later than the start.
+    """Record a change time that is later than that of every input, and not later than the start."""
+    if has_entries(directories.work):
+        mark_time(directories.staged)
 
-    Change times have the resolution of a kernel tick, so this waits for the next one.
-    """
-    if not has_entries(directories.work):
-        return
-    marker = Path(directories.staged)
+
+def mark_time(path: str) -> None:
+    """Touch a file. Change times have the resolution of a kernel tick, so wait for the next one."""
+    marker = Path(path)
     marker.touch()
     first_ns = marker.stat().st_ctime_ns
     for _ in range(_MAX_TICKS):
@@ -68,16 +69,23 @@ class WorkDirectory:
     Attributes:
         directories: The run's directories.
         tree: The directory. For one in an image, its part of the container's writable layer.
-        original: The same directory in the layers of the image.
         in_image: For one in an image, its path there, such as `app/`; empty for `/`.
         mounts: The paths at which inputs are mounted or linked, except those with an overlay.
+        overlays: The read-only layers below its directories, by a prefix such as `data/set/`.
     """
 
     directories: RunDirectories
     tree: TreeReader
-    original: Layers = ()
     in_image: str | None = None
     mounts: Collection[str] = ()
+    overlays: Mapping[str, Layers] = field(default_factory=dict)
+
+    def lower_layers(self, path: str) -> tuple[Layers, str]:
+        """Return the read-only layers that a snapshot's path covers, and its local path in them."""
+        for prefix, layers in self.overlays.items():
+            if path.startswith(WORK_PREFIX + prefix):
+                return layers, local_name(path.removeprefix(WORK_PREFIX + prefix))
+        return (), ""
 
     @property
     def place(self) -> tuple[str, str]:
@@ -204,7 +212,11 @@ class WorkDirectory:
 
         def select(path: str, _is_directory: bool) -> bool:
             top = path.partition("/")[0]
-            if top.startswith(".") or top in too_many or (is_image_root and top in _SYSTEM):
+            if (
+                top.startswith(".")
+                or top in too_many
+                or (is_image_root and top in SYSTEM_DIRECTORIES)
+            ):
                 return False
             return path.rpartition("/")[2] not in _GENERATED
 
@@ -240,7 +252,7 @@ class WorkDirectory:
                 if status is None or status.st_ctime_ns < staged_ns:
                     return False
                 # A change of owner or mode also copies a file of the image to the writable layer.
-                old = status_of(self.original, local_name(path))
+                old = status_of(self.overlays.get("", ()), local_name(path))
                 return not old or (old.st_size, old.st_mtime) != (status.st_size, status.st_mtime)
 
             def select_new(path: str, is_directory: bool) -> bool:

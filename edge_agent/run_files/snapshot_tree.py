@@ -4,15 +4,12 @@ The checkpoint directory is at the top. The output directory is below `OUTPUTS_P
 work directory is below `WORK_PREFIX`.
 """
 
-import posixpath
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
-from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.tree.paths import ParentCache
 from intertie.tree.reader import TreeReader
@@ -29,13 +26,6 @@ def moved(entry: FileRef, old: str, new: str) -> FileRef:
         return entry
     hardlink = entry.hardlink and new + entry.hardlink.removeprefix(old)
     return changed(entry, path=new + entry.path.removeprefix(old), hardlink=hardlink)
-
-
-def without_outputs(files: Sequence[FileRef], start: StartRun) -> list[FileRef]:
-    """Return the files of the checkpoint directory and of `checkpoint.paths`."""
-    paths = [posixpath.normpath(WORK_PREFIX + path) for path in start.checkpoint_paths]
-    saved = OutputPatterns(paths, MAX_MATCH_STEPS)
-    return [f for f in files if not prefix_of(f.path) or saved.matching(f.path)]
 
 
 def snapshot_places(work: tuple[str, str]) -> dict[str, tuple[str, str]]:

@@ -76,8 +76,7 @@ class RunTrees:
                 for path in tree.task_owned():
                     os.chown(path, uid, uid, follow_symlinks=False)
             if self._has_quotas and not project_quota.why_unavailable(tree.root):
-                os.mkdir(tree.restored_layer, PRIVATE)  # rename(2) works only within a project.
-                project_quota.assign((*tree.task_owned(), tree.restored_layer))
+                project_quota.assign(tree.task_owned())
             # The rename is atomic, so a crash cannot leave an incomplete tree under this name.
             os.rename(tree.root, directories.root)
         return directories

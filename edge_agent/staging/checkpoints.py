@@ -44,6 +44,7 @@ from edge_agent.run_files.snapshot_tree import (
     prefix_of,
 )
 from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.staging.disk_swap import remove_borrowed
 from edge_agent.staging.snapshot_capture import DiskCapture, Freeze
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.staging.snapshot_upload import SnapshotUploader
@@ -204,6 +205,10 @@ class Snapshotter:
         self._stored_ms = 0.0
         self._stored_digest: bytes | None = None
         self._stored_names: set[str] = set()
+
+    def remove_borrowed(self) -> None:
+        """Remove what an ended rank has received and not changed, as it is no result. Blocks."""
+        remove_borrowed(self._command, self._disk)
 
     def close(self) -> None:
         """Stop watching."""

@@ -92,6 +92,8 @@ class Collector:
             if saved is not None:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))
         with self._bulkhead.catch(key, "outputs", internal_errors.append):
+            if request.command.nodes > 1:
+                await asyncio.to_thread(self._checkpoints.for_run(request.snapshot).remove_borrowed)
             found = await self._link_results(request, directories, tree.uid)
             if request.command.outputs or not os.path.lexists(directories.no_outputs):
                 outputs = await self._export(tree, request)

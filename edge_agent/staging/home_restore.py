@@ -30,12 +30,13 @@ async def restore_home(run: StagingContext, ranks: Sequence[Manifest], files: Fi
     entries_left = MAX_HOME_ENTRIES
     for manifest in reversed(ranks):
         writer = TreeWriter(root, (), run.uid)
+        writer.bytes_left = 4 * run.command.disk // len(ranks)
         on_written = files.meter(sum(manifest.blobs.values()))
         for batch in _batches(manifest):
             contents = TreeContents()
             entries = await contents.add(batch, files.read)
             await asyncio.to_thread(writer.continue_with, entries)
-            bytes_left -= await asyncio.to_thread(space_needed, "home", writer)
+            bytes_left -= await asyncio.to_thread(space_needed, "home", writer, has_holes=True)
             entries_left -= len(entries)
             if min(bytes_left, entries_left) < 0:
                 remedy = "Raise resources.disk."

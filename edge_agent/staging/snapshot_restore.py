@@ -1,9 +1,8 @@
-"""Write the files of a snapshot back into the directories that they came from."""
+"""Decide which entries a run gets from a snapshot (docs/reference/checkpoints.md). Calls block."""
 
-import asyncio
+import heapq
 import os
-from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,29 +10,36 @@ import msgspec
 
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.files import FileStager
+from edge_agent.run_files.disk_rules import exceptions, fingerprint
 from edge_agent.run_files.results import WorkDirectory
-from edge_agent.run_files.snapshot_tree import SnapshotReader, prefix_of, snapshot_places
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.run_files.snapshot_tree import moved, prefix_of
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.values import Value
-from intertie.errors import IntertieError
-from intertie.model.manifest import WORK_PREFIX, count_directories, tree_size
+from intertie.errors import IntertieError, Reason, error
+from intertie.model import inputs
+from intertie.model.agent_session import StartRun
+from intertie.model.manifest import (
+    OUTPUTS_PREFIX,
+    WORK_PREFIX,
+    Manifest,
+    count_directories,
+    merge_trees,
+    tree_size,
+)
+from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
-from intertie.tree.paths import local_name, open_parent
-from intertie.tree.writer import restore_order
+
+_MAX_SHARD_STEPS = 20_000_000
 
 
 class Restored(Value, frozen=True, kw_only=True):
-    """The snapshot that a run restored or last stored. It survives a restart of the agent.
+    """The snapshot that a run restored. It survives a restart of the agent.
 
-    `borrowed` are files of other ranks. They stay out of this rank's snapshots unless it changes
-    them, or its stale copies would hide the owner's newer versions. An added `last.ckpt` is
-    borrowed for the same reason.
+    `borrowed` are files of other ranks. They stay out of this rank's snapshots and outputs unless
+    it changes them, or its stale copies would hide the owner's newer versions.
     """
 
     step: int = 0
-    own: tuple[FileRef, ...] = ()
     borrowed: tuple[FileRef, ...] = ()
     warnings: tuple[str, ...] = ()
     home_bytes: int = 0
@@ -46,92 +52,169 @@ class Restored(Value, frozen=True, kw_only=True):
         return tree_size(self.borrowed) + entries * ENTRY_BYTES
 
     def write(self, directories: RunDirectories) -> None:
-        """Store it where the task cannot change it. Blocks."""
-        partial = Path(f"{directories.restored}.part")
-        partial.write_bytes(msgspec.json.encode(self))
-        partial.replace(directories.restored)
+        """Store it where the task cannot change it."""
+        store(directories.restored, self)
 
     @staticmethod
     def read(directories: RunDirectories) -> "Restored":
-        """Load it; empty if nothing was restored. Blocks."""
+        """Load it; empty if nothing was restored."""
         try:
             return msgspec.json.decode(Path(directories.restored).read_bytes(), type=Restored)
         except (OSError, msgspec.DecodeError):
             return Restored()
 
 
-class SnapshotWriter:
-    """Writes up to `max_bytes` for a run that has not started. `reader` reads them back."""
+class RestorePlan(Value, frozen=True, kw_only=True):
+    """How to turn the fresh disk, which has the upload and the setup's files, into a snapshot.
 
-    def __init__(self, work: WorkDirectory, stager: FileStager, max_bytes: int) -> None:
-        self._work = work
-        self._stager = stager
-        self._max_bytes = max_bytes
-        root = Path(work.directories.root)
-        place = work.place
-        if work.in_image is not None:  # The start of the container moves them to its own layer.
-            place = f"{Path(work.directories.restored_layer).relative_to(root)}/", work.in_image
-        self.reader = SnapshotReader(root, places=snapshot_places(place))
+    Attributes:
+        files: The entries to put there, in the order of their change times.
+        deleted: See `DiskNotes`.
+        kept: Paths of the fresh disk that stay, with everything below them.
+        uploaded: The paths of `files` that are as they were uploaded, and so are no results.
+        unless_fresh: Paths of `files` from other ranks. If the fresh disk has one, every rank has
+            started with it, and this one has deleted it.
+    """
 
-    async def write(self, files: Sequence[FileRef]) -> None:
-        """Write entries of a snapshot. Raises as `FileStager.write`."""
-        left_bytes = self._max_bytes
-        work = [self.reader.on_disk(f) for f in files if prefix_of(f.path) == WORK_PREFIX]
-        created = await asyncio.to_thread(_missing_paths, self.reader.root, work)
-        try:
-            for root, entries in await asyncio.to_thread(self._by_directory, files):
-                await self._stager.write(root, entries, self._work.tree.uid, left_bytes)
-                left_bytes -= tree_size(entries)
-        except IntertieError:
-            # The caller may try another snapshot, which must not be mixed with this one.
-            await asyncio.to_thread(self._clear, created)
-            raise
-
-    def replaced_uploads(self, files: Sequence[FileRef]) -> tuple[str, ...]:
-        """Return a warning if the snapshot has its own version of uploaded files. Blocks."""
-        replaced = []
-        for entry in files:
-            if entry.is_file and prefix_of(entry.path) == WORK_PREFIX:
-                path = self.reader.on_disk(entry).path
-                with suppress(OSError), open_parent(self.reader.root, path) as (parent, name):
-                    os.lstat(name, dir_fd=parent)
-                    replaced.append(entry.path)
-        return (f"the snapshot replaced the uploaded {quoted(replaced)}",) if replaced else ()
-
-    def _by_directory(self, files: Sequence[FileRef]) -> list[tuple[Path, list[FileRef]]]:
-        """The work directory comes last, because `_clear` cannot bring back replaced uploads."""
-        trees = defaultdict[Path, list[FileRef]](list)
-        for entry in sorted(files, key=lambda entry: prefix_of(entry.path) == WORK_PREFIX):
-            root, located = self.reader.locate(entry)
-            trees[root].append(located)
-        for root in trees:
-            root.mkdir(exist_ok=True)
-        return list(trees.items())
-
-    def restore_order(self, order: Sequence[str]) -> None:
-        """Apply `Manifest.order` to the written files. Blocks."""
-        paths = [self.reader.on_disk(FileRef(path=path)).path for path in order]
-        restore_order(self.reader.root, paths)
-
-    def _clear(self, created: Iterable[Path]) -> None:
-        for path in created:
-            remove_tree(str(path))
-        directories = self._work.directories
-        for directory in (directories.checkpoint, directories.out, directories.restored_layer):
-            for path in Path(directory).glob("*"):
-                remove_tree(str(path))
+    files: tuple[FileRef, ...] = ()
+    deleted: tuple[str, ...] = ()
+    kept: tuple[str, ...] = ()
+    uploaded: tuple[str, ...] = ()
+    unless_fresh: tuple[str, ...] = ()
 
 
-def _missing_paths(root: Path, files: Iterable[FileRef]) -> set[Path]:
-    """Return the outermost paths that writing the files would create. Blocks."""
-    missing = set()
-    for file in files:
-        path = root
-        for name in local_name(file.path).split("/"):
-            path /= name
-            if path.is_symlink():
-                break
-            if not path.exists():
-                missing.add(path)
-                break
-    return missing
+def store(path: str, record: Restored | RestorePlan) -> None:
+    """Replace a record atomically."""
+    partial = Path(f"{path}.part")
+    partial.write_bytes(msgspec.json.encode(record))
+    partial.replace(path)
+
+
+def is_within(path: str, roots: set[str]) -> bool:
+    """Return whether a path or one of its parents is among `roots`."""
+    while roots and path and path not in roots:
+        path = os.path.dirname(path)  # noqa: PTH120 - a Path costs more than the call
+    return path in roots
+
+
+def upload_of(start: StartRun, files: Sequence[FileRef]) -> list[FileRef]:
+    """Return the uploaded `files` as a snapshot names them, and each input as a link to its URI."""
+    items = (*start.data, *start.model_weights)
+    links = [FileRef(path=inputs.path_of(item), symlink=item.uri) for item in items]
+    return [moved(entry, "", WORK_PREFIX) for entry in (*files, *links)]
+
+
+def plan_restore(
+    start: StartRun,
+    work: WorkDirectory,
+    upload: Sequence[FileRef],
+    ranks: Sequence[Manifest],
+    owned: int,
+) -> tuple[RestorePlan, Restored]:
+    """Select the entries for one rank.
+
+    Args:
+        start: The run.
+        work: Its working directory.
+        upload: From `upload_of`.
+        ranks: The manifests, with all entries in `files`. The rank's own comes first, and then
+            those that it takes over because the gang has shrunk.
+        owned: How many those are. A rank that is new in its gang has none.
+
+    Raises:
+        IntertieError: SPEC_CONTRADICTION if this node cannot change an input as the snapshot does.
+    """
+    old_upload = set(ranks[0].disk.upload)
+    written = [[f for f in rank.files if fingerprint(f) not in old_upload] for rank in ranks]
+    own_disk = ranks[0].files if owned else ()
+    own = _merge_own(written[:owned], start)
+    others = [without_shards(tree, start) for tree in written[owned:]]
+    own_directories = [entry for entry in own_disk if entry.directory]
+    files = merge_trees([own_directories, own, *others, own_disk])
+    kept, warnings = set[str](), list[str]()
+    if start.checkpoint is not None and start.checkpoint.is_inherited:
+        files, kept, warnings = _with_new_upload(files, upload, old_upload)
+    deleted = [path for path in ranks[0].disk.deleted if owned and not is_within(path, kept)]
+    _check_inputs(work, [*deleted, *(entry.path for entry in files)])
+    is_exception = exceptions(start, work)
+
+    def is_on_disk(path: str) -> bool:
+        return not is_exception(prefix_of(path), path.removeprefix(prefix_of(path)))
+
+    files = [entry for entry in files if is_on_disk(entry.path)]
+    # A new rank has no work directory to get back, and neither has a task that starts from a home.
+    if not owned or ranks[0].disk.is_home:
+        kept.add(WORK_PREFIX.removesuffix("/"))
+    uploaded_ns = {fingerprint(entry): entry.mtime_ns or 2**63 for entry in upload}
+    known = {entry.path for entry in (*own_disk, *upload)}
+    plan = RestorePlan(
+        files=_in_order(files, ranks),
+        deleted=tuple(filter(is_on_disk, deleted)),
+        kept=tuple(kept),
+        uploaded=tuple(f.path for f in files if f.mtime_ns <= uploaded_ns.get(fingerprint(f), -1)),
+        unless_fresh=tuple(entry.path for entry in files if entry.path not in known),
+    )
+    own_versions = set(map(fingerprint, (*own, *own_disk, *upload)))
+    borrowed = tuple(entry for entry in files if fingerprint(entry) not in own_versions)
+    return plan, Restored(borrowed=borrowed, warnings=tuple(warnings))
+
+
+def _with_new_upload(
+    files: Sequence[FileRef], upload: Sequence[FileRef], old_upload: set[str]
+) -> tuple[list[FileRef], set[str], list[str]]:
+    """Return the entries that are still restored, the paths that the upload sets, and warnings."""
+    removed = old_upload.difference(map(fingerprint, upload))
+    added = [entry for entry in upload if fingerprint(entry) not in old_upload]
+    kept = {entry.path for entry in added if not entry.directory}
+    files = [entry for entry in files if fingerprint(entry) not in removed]
+    merged = [entry for entry in merge_trees([added, files]) if entry.path not in kept]
+    remaining = set(map(fingerprint, (*merged, *added)))
+    lost = [entry.path for entry in files if entry.is_file and fingerprint(entry) not in remaining]
+    warnings = [f"the new upload replaced the snapshot's {quoted(lost)}"] if lost else []
+    return merged, kept, warnings
+
+
+def _check_inputs(work: WorkDirectory, paths: Sequence[str]) -> None:
+    read_only = tuple(f"{WORK_PREFIX}{path}/" for path in work.mounts)
+    if changes := [path for path in paths if path.startswith(read_only)]:
+        raise error(
+            Reason.SPEC_CONTRADICTION,
+            f"data: the snapshot changes {quoted(changes)}, but that input is read-only here.",
+            remedy="Set its `mode: copy`.",
+        )
+
+
+def _in_order(files: Sequence[FileRef], ranks: Sequence[Manifest]) -> tuple[FileRef, ...]:
+    """A manifest orders only its newest entries. Otherwise the modification time decides."""
+    older = {entry.path: entry for entry in files}
+    newest = [[older.pop(path) for path in rank.order if path in older] for rank in ranks]
+    return (
+        *sorted(older.values(), key=lambda entry: entry.mtime_ns),
+        *heapq.merge(*newest, key=lambda entry: entry.mtime_ns),
+    )
+
+
+def _merge_own(trees: list[list[FileRef]], start: StartRun) -> list[FileRef]:
+    """Where the outputs of a removed rank conflict, they move to `rank-N/`, as in a download."""
+    merged = merge_trees(trees)
+    kept = {(entry.path, entry.sha256) for entry in merged}
+    patterns = [f"{OUTPUTS_PREFIX}*", *(WORK_PREFIX + pattern for pattern in start.outputs)]
+    outputs = OutputPatterns(patterns, MAX_MATCH_STEPS)
+    renamed = []
+    for number, tree in enumerate(trees[1:], 1):
+        directory = f"{OUTPUTS_PREFIX}rank-{start.rank + number * start.nodes}/"
+        lost = (entry for entry in tree if entry.is_file and (entry.path, entry.sha256) not in kept)
+        renamed += [moved(f, prefix_of(f.path), directory) for f in lost if outputs.selects(f.path)]
+    return merge_trees([merged, renamed]) if renamed else merged
+
+
+def without_shards(files: Sequence[FileRef], start: StartRun) -> Sequence[FileRef]:
+    """Return the files of a rank that other ranks may need.
+
+    Names do not tell: `torch.distributed.checkpoint` puts shared tensors into any rank's file.
+    """
+    if start.checkpoint_shards:
+        shards = OutputPatterns(start.checkpoint_shards, _MAX_SHARD_STEPS)
+        with suppress(IntertieError):  # Matching takes too long, and more files are also correct.
+            return [f for f in files if not shards.selects(f.path.removeprefix(prefix_of(f.path)))]
+    return files

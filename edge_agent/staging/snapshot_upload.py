@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Container
 
+import msgspec
+
 from edge_agent.data.checkpoints import prune_job, snapshot_location, upload_snapshot
 from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.blobs import RegionBlobs
@@ -57,6 +59,8 @@ class SnapshotUploader:
         """
         plan = await asyncio.to_thread(plan_tree, scan.listing(), self.memo)
         self.memo = plan.memo
+        plan.disk = scan.notes
+        plan.new_bytes += len(msgspec.json.encode(scan.notes))
         in_s3 = bool(self._command.checkpoint_uri)
         if not in_s3:  # The plan counts holes.
             await self._blobs.reserve(

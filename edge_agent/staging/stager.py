@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 from edge_agent.data.checkpoints import SnapshotStager
 from edge_agent.data.transfers import Transfers
@@ -24,26 +25,36 @@ from edge_agent.domain.events import (
 )
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
-from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.directories import PRIVATE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.disk_rules import record_upload, restores_after_setup
 from edge_agent.run_files.files import FileStager
-from edge_agent.run_files.image_users import share_checkpoint
+from edge_agent.run_files.image_users import shared_mode
 from edge_agent.run_files.progress import (
     ProgressReporter,
     ProgressSink,
     TransferWatch,
     current_watch,
 )
-from edge_agent.run_files.results import FindWork, mark_staged
+from edge_agent.run_files.results import FindWork, mark_staged, mark_time
 from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.snapshot_tree import moved, prefix_of, without_outputs
 from edge_agent.run_files.steps import DriverMismatchError, Prepared, StagingContext
-from edge_agent.run_files.trees import RunTrees
+from edge_agent.run_files.trees import RunTrees, remove_tree
+from edge_agent.staging.disk_swap import DiskSwap
 from edge_agent.staging.home_restore import restore_home
 from edge_agent.staging.overlap import Overlap, StagingSteps
-from edge_agent.staging.snapshot_restore import Restored, SnapshotWriter
+from edge_agent.staging.snapshot_capture import in_thread_to_end
+from edge_agent.staging.snapshot_restore import (
+    Restored,
+    RestorePlan,
+    plan_restore,
+    store,
+    upload_of,
+    without_shards,
+)
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.staging.uploads import write_uploads
+from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from edge_agent.supervisor.machine.quota import scan
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.logs import logger
@@ -53,24 +64,21 @@ from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.manifest import (
     MAX_SNAPSHOT_FILES,
-    OUTPUTS_PREFIX,
-    WORK_PREFIX,
     Manifest,
-    merge_trees,
     tree_size,
 )
-from intertie.model.outputs import OutputPatterns
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
 from intertie.model.workspaces import HOME_COPY_VARIABLE
+from intertie.rules.failure.remedies import more_disk_remedy
+from intertie.tree.reader import RefusedError
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
-_BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.TOO_LARGE})
+_BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.SPEC_CONTRADICTION, Reason.TOO_LARGE})
 _BAD_PATHS = frozenset({errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EMLINK})
 """The content of a task's bundles can cause these errors, so they never count against the node."""
-_MAX_MATCH_STEPS = 20_000_000
 
 _log = logger(__name__)
 
@@ -172,8 +180,9 @@ class Stager:
             secrets=secrets,
             pin_image=lambda digest: post(ImageResolved(key=request.key, digest=digest)),
         )
-        await self._write_files(context)
-        # A restore must come last, because it can replace files of the work directory.
+        if start.checkpoint is not None:
+            await asyncio.to_thread(_undo_restore, directories)
+        files = await self._write_files(context)
         prefetch = partial(self.prefetch_snapshot, replace(context, progress=lambda _: None))
         overlap = Overlap(context)
         try:
@@ -197,17 +206,18 @@ class Stager:
             return failed
         if prepared != Prepared():
             await asyncio.to_thread(prepared.write, directories)
+        upload = await asyncio.to_thread(self._record_upload, context, files)
         await asyncio.to_thread(mark_staged, directories)
         if start.checkpoint is None:
             return Staged(key=request.key, resumed_step=0)
         try:
-            restored = await self._restore(context, start.checkpoint)
+            restored = await self._restore(context, start.checkpoint, upload)
         except OSError as exc:
             if exc.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             return _out_of_space(request, "checkpoint: the node's disk filled up.")
         except IntertieError as exc:
-            if exc.reason is Reason.TOO_LARGE:
+            if exc.reason in _BAD_FILES:
                 raise
             if exc.reason is Reason.CACHE_FULL:
                 return _out_of_space(request, exc.message)
@@ -215,15 +225,41 @@ class Stager:
             why = mask_text(exc.message, secrets.values())
             message = f"the checkpoint could not be restored; {why}"
             return StagingFailed(key=request.key, message=message, evidence=Evidence.CHECKPOINT)
-        await asyncio.to_thread(restored.write, directories)
+        await in_thread_to_end(self._finish_restore, context, restored)
         return Staged(key=request.key, resumed_step=restored.step)
 
-    async def _restore(self, run: StagingContext, ref: CheckpointRef) -> Restored:
-        """Restore the newest snapshot that is complete. Raise NOT_FOUND if there is none."""
+    def _record_upload(self, run: StagingContext, files: Sequence[FileRef]) -> list[FileRef]:
+        """Return what the user has put on the disk, and remember it for snapshots. Blocks."""
+        upload = upload_of(run.command, files)
+        if (
+            not upload
+            or self._find_work(run.command, run.directories, run.uid).in_image is not None
+        ):
+            return []
+        record_upload(run.directories, upload)
+        return upload
+
+    def _finish_restore(self, run: StagingContext, restored: Restored) -> None:
+        """Put a downloaded snapshot in place, unless it must wait for the setup. Blocks."""
+        restored.write(run.directories)
+        if not Path(run.directories.restore_plan).exists():  # A home is written in place.
+            mark_time(run.directories.started)
+        elif not restores_after_setup(run.command):
+            try:
+                DiskSwap(
+                    run.command, self._find_work(run.command, run.directories, run.uid)
+                ).apply()
+            except RefusedError as exc:
+                raise error(Reason.TOO_LARGE, f"checkpoint: {exc}.") from None
+
+    async def _restore(
+        self, run: StagingContext, ref: CheckpointRef, upload: Sequence[FileRef]
+    ) -> Restored:
+        """Download the newest snapshot that is complete. Raise NOT_FOUND if there is none."""
         warnings: list[str] = []
         for snapshot in ref.restorable(run.command.nodes):
             try:
-                restored = await self._restore_snapshot(run, snapshot)
+                restored = await self._restore_snapshot(run, snapshot, upload)
             except IntertieError as exc:
                 if exc.reason not in _DAMAGED:
                     raise
@@ -235,48 +271,75 @@ class Stager:
                 return changed(restored, warnings=(*warnings, *restored.warnings))
         raise error(Reason.NOT_FOUND, " ".join(warnings))
 
-    async def _restore_snapshot(self, run: StagingContext, snapshot: Snapshot) -> Restored:
+    async def _restore_snapshot(
+        self, run: StagingContext, snapshot: Snapshot, upload: Sequence[FileRef]
+    ) -> Restored:
         start = run.command
         async with aclosing(self._snapshot_stager(run)) as files:
             ranks = await files.manifests(_manifests_to_restore(snapshot, start))
             digests = {digest for rank in ranks for digest in rank.blobs}
             self._cache.discard({ChunkOwner(start.task, is_snapshot=True)}, keep=digests)
             if start.workspace is None and HOME_COPY_VARIABLE not in start.execution.env:
-                return await self._write_snapshot(run, snapshot, ranks, files)
+                return await self._download(run, snapshot, ranks, files, upload)
             await restore_home(run, ranks, files)
         if start.workspace is None:  # Any task can set the variable: no extra disk space.
             return Restored(step=snapshot.step)
         home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
         return Restored(step=snapshot.step, home_bytes=home_bytes)
 
-    async def _write_snapshot(
-        self, run: StagingContext, snapshot: Snapshot, ranks: Sequence[Manifest], stager: FileStager
+    async def _download(
+        self,
+        run: StagingContext,
+        snapshot: Snapshot,
+        ranks: Sequence[Manifest],
+        stager: FileStager,
+        upload: Sequence[FileRef],
     ) -> Restored:
-        trees = [await stager.add(rank, MAX_SNAPSHOT_FILES) for rank in ranks]
-        own_trees = trees[: len(_own_manifests(snapshot, run.command))]
-        own = await asyncio.to_thread(_merge_own, own_trees, run.command)
-        files = own
-        if len(trees) > 1 or not own:
-            shared = await asyncio.to_thread(_shared_files, trees, run.command)
-            files = await asyncio.to_thread(merge_trees, [own, *shared])
-        restored = Restored(
-            step=snapshot.step,
-            own=tuple(own),
-            borrowed=tuple(set(files) - set(own)),
-        )
-        await self._cache.trim(free_bytes=await asyncio.to_thread(tree_size, files))
-        max_bytes = await asyncio.to_thread(_space_for, run, restored, len(trees))
-        work = await asyncio.to_thread(self._find_work, run.command, run.directories, run.uid)
-        writer = SnapshotWriter(work, stager, max_bytes)
-        if run.command.checkpoint is not None and run.command.checkpoint.is_inherited:
-            warnings = await asyncio.to_thread(writer.replaced_uploads, files)
-            restored = changed(restored, warnings=warnings)
-        await writer.write(files)
-        image = (await asyncio.to_thread(Prepared.read, run.directories)).image
-        if run.uid is not None and image is not None and image.has_owners:
-            await asyncio.to_thread(share_checkpoint, run.directories, run.uid)
-        await asyncio.to_thread(writer.restore_order, ranks[0].order)
-        return restored
+        """Write a snapshot to the run's private `incoming` directory, and store its plan."""
+        start = run.command
+        ranks = [changed(r, files=tuple(await stager.add(r, MAX_SNAPSHOT_FILES))) for r in ranks]
+        work = await asyncio.to_thread(self._find_work, start, run.directories, run.uid)
+        owned = len(_own_manifests(snapshot, start))
+        plan, restored = await asyncio.to_thread(plan_restore, start, work, upload, ranks, owned)
+        if any(rank.disk.has_other_users for rank in ranks):
+            plan = await asyncio.to_thread(_for_all_users, plan, run.directories)
+        # Only the snapshot's own size leaves holes out.
+        size = min(snapshot.size, await asyncio.to_thread(tree_size, plan.files))
+        incoming = Path(run.directories.incoming)
+        await asyncio.to_thread(remove_tree, str(incoming))  # Another snapshot was damaged.
+        await asyncio.to_thread(incoming.mkdir, PRIVATE)
+        await self._cache.trim(free_bytes=size)
+        max_bytes = await asyncio.to_thread(_space_for, run, restored, size, len(ranks))
+        # Directories get their modes later, because files cannot leave a read-only one.
+        entries = [changed(f, mtime_ns=0) if f.directory else f for f in plan.files]
+        try:
+            await stager.write(incoming, entries, run.uid, max_bytes)
+        except IntertieError as exc:
+            if exc.reason is not Reason.TOO_LARGE:
+                raise
+            remedy = more_disk_remedy(
+                start.task, max(start.disk, size + len(entries) * ENTRY_BYTES)
+            )
+            raise error(exc.reason, f"{exc.message} The snapshot is kept.", remedy=remedy) from None
+        await asyncio.to_thread(store, run.directories.restore_plan, plan)
+        return changed(restored, step=snapshot.step)
+
+
+def _undo_restore(directories: RunDirectories) -> None:
+    """A restarted agent stages the run again, and needs a fresh disk for that. Blocks."""
+    if Path(directories.restore_plan).exists():
+        disk = (directories.work, directories.out, directories.checkpoint)
+        entries = [str(path) for directory in disk for path in Path(directory).iterdir()]
+        for path in (directories.started, directories.sandbox, *entries):
+            remove_tree(path)
+
+
+def _for_all_users(plan: RestorePlan, directories: RunDirectories) -> RestorePlan:
+    """Give an image's users the owner's access, because a snapshot records no owners. Blocks."""
+    image = Prepared.read(directories).image
+    if image is None or image.user.partition(":")[0] not in ("", "0", "root"):
+        return plan  # Only root can change its user.
+    return changed(plan, files=tuple(changed(f, mode=shared_mode(f.mode)) for f in plan.files))
 
 
 def _step_evidence(exc: IntertieError) -> Evidence:
@@ -310,57 +373,22 @@ def _blobs_to_restore(
 ) -> dict[str, int]:
     """Return the sizes of the blobs that a rank needs, by digest. Blocks."""
     own = len(_own_manifests(snapshot, start))
-    trees = [list(rank.files) for rank in ranks]
-    trees[own:] = _shared_files(trees[own:], start)
     sizes: dict[str, int] = {}
-    for rank, files in zip(ranks, trees, strict=True):
+    for number, rank in enumerate(ranks):
+        files = rank.files if number < own else without_shards(rank.files, start)
         sizes |= changed(rank, files=tuple(files)).blobs
     return sizes
 
 
-def _merge_own(trees: list[list[FileRef]], start: StartRun) -> list[FileRef]:
-    """Where the outputs of a removed rank conflict, they move to `rank-N/`, as in a download."""
-    merged = merge_trees(trees)
-    kept = {(entry.path, entry.sha256) for entry in merged}
-    renamed = []
-    for number, tree in enumerate(trees[1:], 1):
-        saves = set(without_outputs(tree, start))
-        for entry in tree:
-            if entry.is_file and entry not in saves and (entry.path, entry.sha256) not in kept:
-                prefix = prefix_of(entry.path)
-                rank = start.rank + number * start.nodes
-                renamed.append(moved(entry, prefix, f"{OUTPUTS_PREFIX}rank-{rank}/"))
-    return merge_trees([merged, renamed]) if renamed else merged
-
-
-def _shared_files(trees: list[list[FileRef]], start: StartRun) -> list[list[FileRef]]:
-    """Return the files of each rank that other ranks may need. Blocks.
-
-    Names do not tell: `torch.distributed.checkpoint` puts shared tensors into any rank's file.
-    """
-    trees = [without_outputs(tree, start) for tree in trees]
-    if not start.checkpoint_shards:
-        return trees
-    shards = OutputPatterns(start.checkpoint_shards, _MAX_MATCH_STEPS)
-    try:
-        return [
-            [f for f in tree if not shards.selects(f.path.removeprefix(WORK_PREFIX))]
-            for tree in trees
-        ]
-    except IntertieError:  # Matching takes too long, and restoring more files is always correct.
-        _log.warning("checkpoint.shards has too many globs for this snapshot", task=start.task)
-        return trees
-
-
-def _space_for(run: StagingContext, restored: Restored, ranks: int) -> int:
-    """Return the most bytes that a restore may write. Blocks.
+def _space_for(run: StagingContext, restored: Restored, size: int, ranks: int) -> int:
+    """Return the most bytes that a restore of about `size` bytes may write. Blocks.
 
     Raises:
         IntertieError: CACHE_FULL if the node cannot hold the files. Filling its disk would also
             harm its other runs.
     """
     borrowed = min(restored.borrowed_bytes, run.command.disk * ranks)
-    needed = borrowed + min(tree_size(restored.own), run.command.disk)
+    needed = min(size, borrowed + run.command.disk)
     if (free := shutil.disk_usage(run.directories.root).free) < needed:
         message = (
             f"checkpoint: the node's disk has {format_size(free)} free, and the files need "

@@ -26,11 +26,11 @@ _FIELD = "run.files"
 
 async def write_uploads(
     chunks: ChunkCache, directories: DirectoryCache, region: RegionBlobs, run: StagingContext
-) -> None:
-    """Write the uploaded work directory and the plain files. Raises as `FileStager.write`."""
+) -> list[FileRef]:
+    """Write the upload, and return its entries. Raises as `FileStager.write`."""
     refs = run.command.execution.files
     if not refs:
-        return
+        return []
     work = Path(run.directories.work)
     files = FileStager(chunks, region, run, _FIELD)
     large = [ref for ref in refs if ref.size > CHUNK_BYTES and not is_bundle(ref)]
@@ -43,6 +43,7 @@ async def write_uploads(
             await _write_large(directories, region, run, writer, ref)
             on_written(ref.size)
         await asyncio.to_thread(writer.finish)
+    return [*entries, *large]
 
 
 async def _write_large(

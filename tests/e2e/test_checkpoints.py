@@ -280,23 +280,6 @@ async def test_hard_links_to_a_path_that_all_ranks_write_are_restored(user: User
     assert second.state is TaskState.SUCCEEDED, second.message
 
 
-@pytest.mark.heavy
-async def test_an_added_last_ckpt_follows_the_newest_save_and_needs_no_disk(user: User) -> None:
-    script = r"""
-    [ -e last.ckpt ] && sed -n 2p last.ckpt && sleep 1.2  # The node measures the directory.
-    rm -f epoch=*; file=epoch=$INTERTIE_RUN.ckpt
-    printf "PK\3\4\n$INTERTIE_RUN pytorch-lightning_version\n" > $file
-    head -c 12M /dev/zero >> $file; printf "PK\5\6" >> $file; exit 1
-    """
-    spec = user.spec(CD + script)
-    task = await user.create(changed(spec, resources=changed(spec.resources, disk=20 << 20)))
-    for previous in ("1", "2"):
-        await user.wait(task)
-        await user.client.retry_task(str(task.name))
-        assert (await output(user, task))[0] == previous
-    assert "'epoch=2.ckpt' was copied" in (await user.wait(task)).message
-
-
 PAUSE_IN_SAVE = """
 import itertools, os, time, torch
 calls, save = itertools.count(1), torch.save
@@ -314,7 +297,7 @@ torch.save = slow_save
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("framework", "step", "message"),
-    [("lightning", 10, "had no last.ckpt"), ("trainer", 0, "checkpoint: 'checkpoint-10/")],
+    [("lightning", 0, ""), ("trainer", 0, "checkpoint: 'checkpoint-10/")],
 )
 async def test_a_framework_is_evicted_between_the_files_of_its_first_save(
     cluster: RealCluster, user: User, framework: str, step: int, message: str

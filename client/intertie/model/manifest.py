@@ -34,7 +34,7 @@ the work directory are below these prefixes."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)
-_OPTIONAL_KEYS = frozenset({"bundles", "chunks", "order", "location"})
+_OPTIONAL_KEYS = frozenset({"bundles", "chunks", "disk", "order", "location"})
 _MAX_LINK_BYTES = 4095
 
 T = TypeVar("T")
@@ -53,12 +53,29 @@ class BundleRef(Value, frozen=True, kw_only=True):
     size: int
 
 
+class DiskNotes(Value, frozen=True, kw_only=True):
+    """What a restore needs to know about a snapshot, beyond its entries.
+
+    Attributes:
+        deleted: The paths of an image or of a writable input that the task has deleted.
+        upload: A short digest of each entry that the task's user had uploaded.
+        has_other_users: Whether other users of the image than the task's own had files.
+        is_home: Whether it is a workspace's home, which has no work directory.
+    """
+
+    deleted: tuple[str, ...] = ()
+    upload: tuple[str, ...] = ()
+    has_other_users: bool = False
+    is_home: bool = False
+
+
 class Manifest(Value, frozen=True, kw_only=True):
     """The parts of a tree.
 
     Attributes:
         files: The entries that are in no bundle.
         chunks: The blobs of each file that has several. Any other file is one blob.
+        disk: Only a snapshot has these.
         order: The paths that changed last, by change time (ctime), the newest last.
         location: Where the blobs are below a `checkpoint.uri` (`intertie.tree.s3`).
     """
@@ -66,6 +83,7 @@ class Manifest(Value, frozen=True, kw_only=True):
     bundles: tuple[BundleRef, ...] = ()
     files: tuple[FileRef, ...] = ()
     chunks: ChunkLists = msgspec.field(default_factory=dict)
+    disk: DiskNotes = DiskNotes()
     order: tuple[str, ...] = ()
     location: str = ""
 
@@ -101,6 +119,8 @@ def encode_manifest(manifest: Manifest) -> bytes:
         for ref in sorted(manifest.files, key=lambda ref: ref.path)
     ]
     others = msgspec.to_builtins(changed(manifest, files=()))
+    if manifest.disk == DiskNotes():  # Equal trees must have equal digests.
+        others.pop("disk", None)
     body = {**others, "files": files, "version": VERSION}
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
@@ -137,6 +157,7 @@ def decode_manifest(data: bytes) -> Manifest:
         bundles=_optional(body, "bundles", tuple[BundleRef, ...]),
         files=files,
         chunks=_optional(body, "chunks", dict[str, tuple[str, ...]]),
+        disk=_optional(body, "disk", DiskNotes),
         order=_optional(body, "order", tuple[str, ...]),
         location=_optional(body, "location", str),
     )
@@ -145,9 +166,15 @@ def decode_manifest(data: bytes) -> Manifest:
         for sha256, size in ((bundle.index, bundle.index_size), (bundle.sha256, bundle.size)):
             if not (_SHA256.fullmatch(sha256) and 0 <= size <= CHUNK_BYTES):
                 raise invalid("manifest.bundles", f"needs digests, and sizes up to {CHUNK_BYTES}")
+    _check_paths(manifest)
+    return manifest
+
+
+def _check_paths(manifest: Manifest) -> None:
     if len(manifest.order) > MAX_ORDERED or any(map(relative_path_error, manifest.order)):
         raise invalid("manifest.order", f"must be at most {MAX_ORDERED} relative paths")
-    return manifest
+    if any(map(relative_path_error, manifest.disk.deleted)):
+        raise invalid("manifest.disk.deleted", "must be relative paths")
 
 
 def _optional(body: dict[str, object], key: str, kind: type[T]) -> T:

@@ -17,7 +17,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES, ZERO_CHUNK, chunk_ranges, digest_of_chunks
 from intertie.model.manifest import MAX_FILES, BundleRef, Manifest, bundle_offsets, decode_manifest
 from intertie.model.spec import FileRef
-from intertie.tree.writer import TreeWriter, write_sparse
+from intertie.tree.writer import TreeWriter
 
 READ_AHEAD = 12
 """The blobs that unpacking holds. Parallel streams end together, so the next ones must start while
@@ -165,7 +165,7 @@ class TreeContents:
                 if len(blobs) > 1:
                     with writer.create(files[0]) as file:
                         for blob in blobs:
-                            await asyncio.to_thread(write_sparse, file, await anext(contents))
+                            await asyncio.to_thread(writer.append, file, await anext(contents))
                             on_written(blob.size)
                 else:
                     data = await anext(contents) if blobs else b""

@@ -31,6 +31,7 @@ from intertie.model.manifest import (
     MAX_FILES,
     MAX_ORDERED,
     BundleRef,
+    DiskNotes,
     Manifest,
     bundle_offsets,
     encode_manifest,
@@ -92,6 +93,7 @@ class TreePlan:
     memo: PackMemo = field(default_factory=dict)
     parts: list[tuple[bytes, bytes]] = field(default_factory=list)
     order: tuple[str, ...] = ()
+    disk: DiskNotes = field(default_factory=DiskNotes)
     new_bytes: int = _LISTING_BYTES
 
     def unpacked(self) -> Iterator[FileRef]:
@@ -233,7 +235,7 @@ class Packer:
         jobs = (self._part(plan.memo, key, entries) for key, entries in plan.parts)
         async with aclosing(in_order(jobs, WINDOW)) as results:
             parts = [part async for part in results if part is not None]
-        return await self._in_thread(lambda: self._finish(parts, plan.order, location))
+        return await self._in_thread(lambda: self._finish(parts, plan, location))
 
     def read_small(self, entries: Sequence[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
         """Yield the entries of a bundle with their content. A subclass may omit some. Blocks."""
@@ -308,7 +310,7 @@ class Packer:
     def _finish(
         self,
         parts: Sequence[PackedPart],
-        order: tuple[str, ...],
+        plan: TreePlan,
         location: str,
     ) -> PackedTree:
         files = {_expand(part.entries)[0]: part.chunks for part in parts if part.chunks}
@@ -316,7 +318,8 @@ class Packer:
             bundles=tuple(part.bundle for part in parts if part.bundle),
             files=tuple(files),
             chunks={file.sha256: chunks for file, chunks in files.items() if len(chunks) > 1},
-            order=order,
+            order=plan.order,
+            disk=plan.disk,
             location=location if parts else "",
         )
         encoded = Bytes(encode_manifest(manifest))

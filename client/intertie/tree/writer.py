@@ -2,6 +2,7 @@
 
 import fcntl
 import hashlib
+import math
 import os
 import secrets
 import shutil
@@ -27,8 +28,9 @@ _DISTINCT_TIMES = 32
 _MAX_TICK_MS = 10
 
 
-def write_sparse(file: BinaryIO, data: bytes) -> None:
-    """Append to a file, and leave a hole for each block of zeros."""
+def write_sparse(file: BinaryIO, data: bytes) -> int:
+    """Append to a file, with a hole for each block of zeros. Return the bytes outside the holes."""
+    occupied = len(data)
     base = file.tell()
     start = 0
     for offset in range(0, len(data), len(_ZERO_BLOCK)):
@@ -37,9 +39,11 @@ def write_sparse(file: BinaryIO, data: bytes) -> None:
                 file.seek(base + start)
                 file.write(memoryview(data)[start:offset])
             start = offset + len(_ZERO_BLOCK)
+            occupied -= len(_ZERO_BLOCK)
     file.seek(base + start)
     if not file.write(memoryview(data)[start:]):
         file.truncate()
+    return occupied
 
 
 class TreeWriter:
@@ -61,6 +65,8 @@ class TreeWriter:
     def __init__(self, root: Path, entries: Sequence[FileRef], uid: int | None = None) -> None:
         self._root = root
         self._uid = uid
+        self.bytes_left = math.inf
+        """What `append` and `put` may still write, without holes. They then raise TOO_LARGE."""
         self._originals: dict[tuple[str, str], str] = {}
         self._others: list[FileRef] = []
         self.continue_with(entries)
@@ -124,13 +130,14 @@ class TreeWriter:
             fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)
         except FileExistsError:
             with self.create(entry) as file:
-                write_sparse(file, data)
+                self.append(file, data)
             return
         try:
             if _ZERO_BLOCK in data:
                 with os.fdopen(fd, "wb", closefd=False) as file:
-                    write_sparse(file, data)
+                    self.append(file, data)
             else:
+                self._count(len(data))
                 while data:
                     data = data[os.write(fd, data) :]
             self._set_attributes(fd, entry)
@@ -139,6 +146,15 @@ class TreeWriter:
             raise
         finally:
             os.close(fd)
+
+    def append(self, file: BinaryIO, data: bytes) -> None:
+        """Append to a file from `create`."""
+        self._count(write_sparse(file, data))
+
+    def _count(self, size: int) -> None:
+        self.bytes_left -= size
+        if self.bytes_left < 0:
+            raise error(Reason.TOO_LARGE, "The files do not fit.", remedy="Raise resources.disk.")
 
     def parents(self) -> ParentCache:
         """Return the context that `put` needs."""

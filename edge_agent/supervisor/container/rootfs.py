@@ -3,10 +3,10 @@
 import itertools
 import os
 import stat
+from collections.abc import Iterable
 
 from edge_agent.supervisor.container.id_ranges import ImageIdMap
-from edge_agent.supervisor.container.layers import Layers, child
-from edge_agent.supervisor.container.restored_files import move_into_layer
+from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux, project_quota
 from edge_agent.supervisor.machine.walk import chown_tree, for_each
@@ -38,19 +38,10 @@ def build(spec: ContainerSpec, owner: int) -> None:
         _add_files(spec, "rootfs")
         chown_tree("rootfs", owner, owner)
         return
-    os.mkdir(spec.writable_layer)
-    # These directories replace links of the image, which could divert a mount that hides files.
-    for mount in spec.config["mounts"]:
-        if mount["type"] != "bind":
-            os.makedirs(spec.writable_layer + mount["destination"], exist_ok=True)
     status = os.stat(spec.image[0])
     users = ImageIdMap(spec.config["linux"]["uidMappings"], status.st_uid)
     groups = ImageIdMap(spec.config["linux"]["gidMappings"], status.st_gid)
-    _add_files(spec, spec.writable_layer)
-    os.lchown(spec.writable_layer, users.root, groups.root)
-    _copy_attributes(spec.image, spec.writable_layer, users, groups)
-    if os.path.isdir(spec.restored_layer):
-        move_into_layer(spec, owner, users, groups)
+    _fill_layer(spec, owner, users, groups)
     mount_layers("rootfs", spec.image, spec.writable_layer, spec.state_dir, users, groups)
 
 
@@ -89,19 +80,43 @@ def mount_layers(
         _mount_overlay(name, (owned,), upper, f"{work}-2", _WHOLE_FILES)
 
 
-def _copy_attributes(image: Layers, layer: str, users: ImageIdMap, groups: ImageIdMap) -> None:
-    """Give what we added to the layer the owner and mode of what it covers in the image."""
-    for name in os.listdir(layer):
-        added = f"{layer}/{name}"
-        status = os.lstat(added)
-        original, covered = child(image, name)
-        if covered is None or stat.S_IFMT(covered.st_mode) != stat.S_IFMT(status.st_mode):
-            chown_tree(added, users.root, groups.root)
-            continue
-        os.lchown(added, users.translate(covered.st_uid), groups.translate(covered.st_gid))
-        os.chmod(added, stat.S_IMODE(covered.st_mode))
-        if stat.S_ISDIR(covered.st_mode):
-            _copy_attributes(original, added, users, groups)
+def _fill_layer(spec: ContainerSpec, owner: int, users: ImageIdMap, groups: ImageIdMap) -> None:
+    """Add the sandbox's entries to the writable layer, with the owners and modes of the image.
+
+    They replace what a snapshot has at their paths, so none of its links is followed. The mount
+    points also hide links of the image, which could divert a mount that hides files.
+    """
+    layer = spec.writable_layer
+    os.makedirs(layer, exist_ok=True)
+    os.lchown(layer, users.root, groups.root)
+    files = {*spec.files, *spec.links}
+    mounts = (each["destination"] for each in spec.config["mounts"] if each["type"] != "bind")
+    of_root = _with_parents((*files, *mounts))
+    paths = sorted(of_root | _with_parents(spec.directories))
+    for number, path in enumerate(paths):
+        found = status_of((layer,), path)
+        is_usable = found is not None and stat.S_ISDIR(found.st_mode) and path not in files
+        if not is_usable and os.path.lexists(layer + path):
+            os.rename(layer + path, f"{spec.state_dir}/replaced-{number}")
+        if path not in files:
+            os.makedirs(layer + path, exist_ok=True)
+    _add_files(spec, layer)
+    for path in paths:
+        covered = status_of(spec.image or (), path)
+        if covered and stat.S_IFMT(covered.st_mode) == stat.S_IFMT(os.lstat(layer + path).st_mode):
+            os.lchown(
+                layer + path, users.translate(covered.st_uid), groups.translate(covered.st_gid)
+            )
+            os.chmod(layer + path, stat.S_IMODE(covered.st_mode))
+        elif path in of_root:
+            os.lchown(layer + path, users.root, groups.root)
+        else:
+            os.lchown(layer + path, owner, owner)
+
+
+def _with_parents(paths: Iterable[str]) -> set[str]:
+    names = ((f"/{name}" for name in path.split("/") if name) for path in paths)
+    return {parent for each in names for parent in itertools.accumulate(each)}
 
 
 def _mount_with_new_owners(

@@ -56,8 +56,8 @@ class ContainerSpec(NamedTuple):
     """The slirp4netns command without its descriptors and target, or empty."""
     firewall: list[str]
     """The command that installs the egress rules in the container's network namespace."""
-    restored_layer: str = ""
-    """A tree to move into the image's writable layer, if it exists."""
+    directories: Sequence[str] = ()
+    """Directories of the image's writable layer. Those that the image lacks belong to the task."""
     layers: Sequence[OverlayMount] = ()
     servers: Sequence[MountServer] = ()
     """The entries of both arrive as plain lists."""

@@ -95,6 +95,12 @@ class ProjectQuota:
         """Let another empty directory count against the quota."""
         _set_project(directory, self._project)
 
+    def add_file(self, path: str) -> None:
+        """Let a regular file count against the quota."""
+        with _opened(path, flags=0) as fd:
+            flags, before, _, after = _attributes(fd)
+            fcntl.ioctl(fd, _FS_IOC_FSSETXATTR, _FSXATTR.pack(flags, before, self._project, after))
+
     def set_limit(self, max_bytes: int | None) -> None:
         """Limit the bytes and the number of files, or remove the limit."""
         _set_limit(self._parent, self._project, max_bytes + SLACK_BYTES if max_bytes else 0)

@@ -118,7 +118,8 @@ class ImportingRuns:
         elif event.is_too_large:
             request = StopIntent(
                 outcome=Outcome.FAILED,
-                reason=f"the checkpoint at {_source(run)} is larger than resources.disk",
+                reason=f"the checkpoint at {_source(run)} is larger than resources.disk, and is "
+                "kept; run intertie task retry with --set resources.disk=SIZE",
                 cause=Party.TASK,
                 failure_class=FailureClass.USER,
             )

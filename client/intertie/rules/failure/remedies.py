@@ -40,3 +40,9 @@ NODE_FAULT = (
 def remedy(failure: FailureClass | None) -> str:
     """Return the suggested fix for a failure class. None means that the run was lost."""
     return _BY_CLASS[failure]
+
+
+def more_disk_remedy(task: str, size: int) -> str:
+    """Return how to resume a task whose disk has `size` bytes, with space for it to double."""
+    gibibytes = 1 + (2 * size >> 30)
+    return f"Run intertie task retry {task.rpartition('/')[2]} --set resources.disk={gibibytes}GiB"

@@ -1,0 +1,117 @@
+"""Put a snapshot in place between `run.setup` and the command.
+
+The setup's wrapper creates `setup_ended`, and waits for `handover`, which is a script for it. All
+state is in files, so a restarted agent continues. A task that fakes either file harms only its own
+run, because no snapshot of it counts before the agent's private `started` exists.
+"""
+
+import asyncio
+import os
+import shlex
+import signal
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from edge_agent.domain.events import RunKey
+from edge_agent.domain.run import NodeRun
+from edge_agent.drivers import translate
+from edge_agent.drivers.container import work_directory
+from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.disk_rules import restores_after_setup
+from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.staging.disk_swap import DiskSwap
+from edge_agent.staging.snapshot_capture import in_thread_to_end
+from edge_agent.supervisor.container.sockets import init_pid
+from edge_agent.supervisor.machine import procfs
+from intertie.errors import IntertieError
+from intertie.model.agent_session import StartRun
+from intertie.tree.reader import RefusedError
+
+_POLL_S = 0.25
+
+
+class SetupHandover:
+    """Restores the snapshots of the `running` runs whose setup has ended."""
+
+    def __init__(
+        self,
+        directories: Directories,
+        running: Callable[[], Sequence[tuple[NodeRun, StartRun]]],
+        supervisor: SupervisorSession,
+        bulkhead: Bulkhead,
+    ) -> None:
+        self._directories = directories
+        self._running = running
+        self._supervisor = supervisor
+        self._bulkhead = bulkhead
+        self._active: set[RunKey] = set()
+
+    async def run(self) -> None:
+        """Serve the runs until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                await asyncio.sleep(_POLL_S)
+                for run, command in self._running():
+                    if restores_after_setup(command) and run.key not in self._active:
+                        paths = self._directories.for_run(run.key)
+                        if all(map(os.path.lexists, (paths.restore_plan, paths.setup_ended))):
+                            self._active.add(run.key)
+                            tasks.create_task(self._serve(run, command))
+
+    async def _serve(self, run: NodeRun, command: StartRun) -> None:
+        # Without an answer of the supervisor, the next poll tries again. An ended run has no files.
+        with self._bulkhead.catch(run.key, "staging"), suppress(IntertieError, FileNotFoundError):
+            paused = await self._pause(run.key, command)
+            await in_thread_to_end(self._hand_over, run, command, paused)
+        self._active.remove(run.key)
+
+    async def _pause(self, key: RunKey, command: StartRun) -> list[procfs.Proc]:
+        """Stop all processes. Unlike a freeze, this needs no cgroup and outlasts the agent."""
+        fields = translate.run_fields(key, command.run)
+        seen, paused = set[int](), []
+        while new := set((await self._supervisor.call("processes", fields))["pids"]) - seen:
+            seen |= new
+            for process in filter(None, map(procfs.read_proc, new)):
+                procfs.send(process, signal.SIGSTOP)
+                paused.append(process)
+        return paused
+
+    def _hand_over(self, run: NodeRun, command: StartRun, paused: Sequence[procfs.Proc]) -> None:
+        directories = self._directories.for_run(run.key)
+        script = ""
+        try:
+            if not Path(directories.started).exists():
+                work = work_directory(command, directories, self._directories.uid(run.slot))
+                init = init_pid(directories.sandbox) if work.overlays else None
+                before = _deleted_files(paused)
+                DiskSwap(command, work, init).apply()
+                for name in sorted(_deleted_files(paused) - before):
+                    script += _print(
+                        f"warning: a process of run.setup has {name!a} open, which the snapshot "
+                        "has replaced; start it in run.command, or use checkpoint.ignore"
+                    )
+        except (OSError, RefusedError, IntertieError) as exc:
+            script = _print(f"the snapshot was not restored, and is kept: {exc}") + "exit 1\n"
+        partial = Path(f"{directories.restore_plan}.reply")
+        partial.write_text(script, errors="replace")
+        partial.chmod(0o644)
+        with suppress(IsADirectoryError):  # The task has faked it.
+            partial.replace(directories.handover)
+        for process in paused:
+            procfs.send(process, signal.SIGCONT)
+        Path(directories.restore_plan).unlink()
+
+
+def _print(message: str) -> str:
+    return f"printf '%s\\n' {shlex.quote(message)} >&2\n"
+
+
+def _deleted_files(processes: Sequence[procfs.Proc]) -> set[str]:
+    """Return the names of the deleted files that processes have open."""
+    names = set[str]()
+    for process in processes:
+        with suppress(OSError):
+            names.update(link.readlink().name for link in Path(f"/proc/{process.pid}/fd").iterdir())
+    return {name.removesuffix(" (deleted)") for name in names if name.endswith(" (deleted)")}
