@@ -361,3 +361,51 @@ async def test_the_recipe_for_a_script_with_its_own_directory_survives_a_reclaim
     assert (tmp_path / "result/out/ckpt.pt").read_bytes() == (
         tmp_path / "last/work/out/ckpt.pt"
     ).read_bytes()
+
+
+@pytest.mark.heavy
+async def test_a_received_file_follows_its_writer_through_three_moves(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    for name in ("input", "model", "code"):
+        (tmp_path / name).write_text("uploaded")
+    script = """
+    grep -r . | sort
+    case $INTERTIE_NODE_RANK$INTERTIE_RUN in
+        01) echo 1 | tee model old > "$INTERTIE_OUTPUT_DIR/rows";;
+        11) rm input unpacked; echo 1 > shard;;
+        02) rm old;;
+        03) echo 3 > model;;
+        04) echo 4 >> "$INTERTIE_OUTPUT_DIR/rows"; exit;;
+        14) exit;;
+    esac
+    echo ready$INTERTIE_RUN; sleep 600
+    """
+    spec = user.spec(script)
+    run = changed(spec.run, workdir=".", setup="echo setup > unpacked")
+    spec = changed(spec, run=run, gang=Gang(nodes=2), checkpoint=CheckpointSpec())
+    task = await user.create(spec, base=tmp_path)
+    for number in (1, 2, 3):
+        for rank in (0, 1):
+            await user.wait_for_log(task, b"ready%d" % number, rank=rank)
+        await evict(cluster, task)
+    both = {"code:uploaded", "model:3", "shard:1"}
+    assert set(await output(user, task)) == both | {"input:uploaded", "unpacked:setup"}
+    assert set(await output(user, task, rank=1)) == both
+    await user.client.download_outputs(str(task.name), tmp_path / "out")
+    assert [path.read_text() for path in tmp_path.rglob("rows")] == ["1\n4\n"]
+    assert not list((tmp_path / "out").rglob("code"))
+
+
+@pytest.mark.heavy
+async def test_a_retry_with_more_disk_has_the_saves_that_filled_it(user: User) -> None:
+    script = (
+        "ls; [ -e 1 ] && exit; for n in 1 2 3; do head -c 3M /dev/urandom > $n; done; sleep 600"
+    )
+    spec = user.spec(CD + script)
+    task = await user.create(changed(spec, resources=changed(spec.resources, disk=8 << 20)))
+    await user.wait(task)
+    await user.client.retry_task(str(task.name))
+    assert f"task retry {task.id} --set resources.disk=1GiB" in (await user.wait(task)).message
+    await user.client.retry_task(str(task.name), limits=RetryLimits(disk=1 << 30))
+    assert await output(user, task) == ["1", "2", "3"]

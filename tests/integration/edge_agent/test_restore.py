@@ -1,0 +1,164 @@
+"""A resumed run gets exactly the disk that it had, whatever its setup does."""
+
+import asyncio
+import os
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from edge_agent.staging.disk_swap import DiskSwap
+from intertie.base.values import changed
+from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
+from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
+from intertie.model.task import FIRST_EPOCH, CheckpointRef
+from intertie.model.token import Token
+from intertie.sdk.calls.packing import pack
+from tests.support import unprivileged
+from tests.support.edge_agent_harness import Agent, Site
+from tests.support.registry import busybox_layer, entry, layer, running_registry
+from tests.support.waiting import eventually
+
+FILES = {name: name for name in ("todo/a", "todo/b", "again/sub/old", "gone/x", "kind/x", "code")}
+SETUP = "mkdir repo; echo 1 > repo/code; echo 1 > temporary; "
+WORK = """
+mkdir done repo/runs; mv todo/a done; rm -r again gone kind temporary; mkdir -p again/sub
+echo file > kind; echo more >> code; echo 1 > repo/runs/save; ln repo/runs/save hard
+ln -s nowhere link; dd if=/dev/null of=sparse bs=1M seek=9; chmod 600 hard; chmod 555 done
+for n in 9 23 10; do mkdir epoch_$n; touch -t 2001010101 epoch_$n; sleep 0.02; done
+"""
+DESCRIBE = """
+find * | sort | xargs stat -c '%N %F %a %y'; stat -c %h hard; du sparse
+cat code kind hard; ls -dct epoch_*
+"""
+
+
+def job(site: Site, script: str, setup: str = "", image: str = "", **changes: Any) -> StartRun:
+    command = site.command(script, shell=True, has_checkpoint_section=True, **changes)
+    return changed(command, execution=changed(command.execution, setup=setup, image=image))
+
+
+async def finish(site: Site, command: StartRun) -> tuple[str, CheckpointRef]:
+    site.region.send("n1", command)
+    end = await site.region.ended(command)
+    assert end.exit_code == 0, (end.evidence, await site.output(command, "stderr"))
+    checkpoint = site.region.record(command).checkpoint
+    assert checkpoint is not None
+    return (await site.output(command)).decode(), checkpoint
+
+
+async def upload(site: Site, files: Mapping[str, str]) -> tuple[FileRef, ...]:
+    put = site.region.blobs.put
+    return tuple(
+        [FileRef(path=p, sha256=await put(t.encode()), size=len(t)) for p, t in files.items()]
+    )
+
+
+async def check_two_moves(site: Site, setup: str, enter: str = "", **changes: Any) -> None:
+    first = enter + ("" if setup else SETUP) + WORK + DESCRIBE
+    setup = setup and enter + setup
+    before, saved = await finish(site, job(site, first, setup, **changes))
+    for _ in range(2):
+        command = job(site, enter + DESCRIBE, setup, checkpoint=saved, **changes)
+        after, saved = await finish(site, command)
+        assert after == before
+
+
+@pytest.mark.parametrize("setup", ["", SETUP], ids=["plain", "setup"])
+async def test_the_work_directory_is_exact(site: Site, agent: Agent, setup: str) -> None:
+    await check_two_moves(site, setup, files=await upload(site, FILES))
+
+
+@pytest.mark.heavy
+async def test_the_work_directory_is_exact_without_a_sandbox(site: Site) -> None:
+    await site.agent(sandbox__mode="off").up()
+    await site.region.attached("n1")
+    await check_two_moves(site, SETUP, files=await upload(site, FILES))
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can choose an agent's user")
+@pytest.mark.parametrize("is_root", [True, False], ids=["root", "rootless"])
+async def test_images_and_inputs_are_exact(site: Site, tmp_path: Path, is_root: bool) -> None:
+    for name in FILES:
+        (tmp_path / "d" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "d" / name).write_text(name)
+    item = DataItem(name="d", uri="file:d", path="d")
+    packed = pack(TaskSpec(run=RunSpec(command=("true",)), data=(item,)), tmp_path)
+    for ref, source in packed.blobs.items():
+        content = source.read_bytes() if isinstance(source, Path) else source.read(0, ref.size)
+        await site.region.blobs.put(content)
+    data = packed.spec.data
+    with running_registry(site.root / "registry") as registry:
+        files = layer(*(entry(f"app/{name}", b"image") for name in FILES))
+        digest = registry.push("app:1", busybox_layer(), files, WorkingDir="/app")
+        agent = site.agent(sandbox__mode="required", sandbox__allow_egress=[registry.address])
+        if not is_root:
+            identity = shutil.copytree(agent.settings["identity_dir"], agent.state / "identity")
+            agent.settings["identity_dir"] = str(identity)
+            for path in (agent.state, *agent.state.rglob("*")):
+                os.chown(path, unprivileged.NOBODY, unprivileged.NOBODY)
+        agent.spawn(() if is_root else unprivileged.COMMAND)
+        await site.region.attached("n1")
+        for setup in ("", SETUP):
+            await check_two_moves(site, setup, image=f"{registry.address}/app@{digest}")
+            await check_two_moves(site, setup, "cd d; ", data=data)
+
+
+async def test_a_setup_cannot_divert_the_restore(site: Site, agent: Agent, tmp_path: Path) -> None:
+    (tmp_path / "save").write_text("host")
+    script = "mkdir runs; echo 1 > runs/save; echo 2 > file; echo old | tee .netrc a.tmp log"
+    ignore = {"checkpoint_ignore": ("*.tmp",)}
+    _, saved = await finish(site, job(site, script, **ignore))
+    setup = (
+        f"ln -s {tmp_path} runs; ln -s {tmp_path}/save file; echo new | tee .netrc > a.tmp; "
+        "exec > log; (until [ -e go ]; do sleep 0.05; done; touch alive) &"
+    )
+    script = "touch go; until [ -e alive ]; do sleep 0.05; done; cat runs/save file .netrc a.tmp"
+    command = job(site, script, setup, checkpoint=saved, **ignore)
+    assert (await finish(site, command))[0].split() == ["1", "2", "new", "new"]
+    assert b"run.setup has 'log' open" in await site.output(command, "stderr")
+    assert (tmp_path / "save").read_text() == "host"
+
+    fake = 'cd "$INTERTIE_WORK_DIR/.."; touch work/new handover logs/started || true; exit 1'
+    command = job(site, "true", fake, checkpoint=saved)
+    site.region.send("n1", command)
+    await site.region.ended(command)
+    assert all(offer.starts_clean for offer in site.region.record(command).offers)
+
+
+@pytest.mark.heavy
+async def test_a_restarted_agent_finishes_the_restore(site: Site, agent: Agent) -> None:
+    files = await upload(site, FILES)
+    before, saved = await finish(site, job(site, WORK + DESCRIBE, SETUP, files=files))
+    command = job(site, DESCRIBE, SETUP, files=files, checkpoint=saved)
+    with patch.object(DiskSwap, "_set_times", side_effect=asyncio.CancelledError) as crash:
+        site.region.send("n1", command)
+        await eventually(lambda: crash.called)
+        await agent.down()
+    await agent.up()
+    assert (await site.output(command)).decode() == before
+
+
+async def test_resume_from_applies_the_changes_of_the_upload(site: Site, agent: Agent) -> None:
+    same = {"consumed": "1", "state": "1"}
+    old = await upload(site, {**same, "code": "1", "dropped": "1", "both": "1"})
+    _, saved = await finish(site, job(site, "rm consumed; echo run | tee state both", files=old))
+    new = await upload(site, {**same, "code": "2", "lib/added": "2", "both": "2"})
+    inherited = changed(saved, token=Token(FIRST_EPOCH, 0))
+    text, _ = await finish(site, job(site, "grep -r . | sort", files=new, checkpoint=inherited))
+    assert text.split() == ["both:2", "code:2", "lib/added:2", "state:run"]
+
+
+async def test_only_occupied_space_counts(site: Site, agent: Agent) -> None:
+    script = "for n in 1 2 3; do echo > $n; truncate -s 7M $n; done; yes | head -c 2M > save"
+    _, saved = await finish(site, job(site, script))
+    small = job(site, "true", checkpoint=saved, disk=2 << 20)
+    site.region.send("n1", small)
+    message = (await site.region.ended(small)).evidence[Evidence.STAGING_USER]
+    assert "--set resources.disk=1GiB" in message
+    await finish(site, job(site, "test -s save", checkpoint=saved, disk=3 << 20))
