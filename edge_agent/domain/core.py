@@ -240,6 +240,7 @@ class AgentCore:
     def _on_message(self, message: FromRegionToAgent) -> None:  # noqa: C901 - one case per message
         match message:
             case AgentLease():
+                sent_ns = self.lease.sent_ns(message.seq)
                 if self.lease.on_heartbeat_ack(message.seq, message.lease_ms):
                     self._processes.on_lease_extended()
                 if sent_ns is not None:

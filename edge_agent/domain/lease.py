@@ -86,6 +86,10 @@ class Lease:
         while len(self._sent) > MAX_UNANSWERED:
             del self._sent[min(self._sent)]
 
+    def sent_ns(self, seq: int) -> int | None:
+        """Return the send time of a heartbeat that is not acknowledged yet."""
+        return self._sent.get(seq)
+
     def on_heartbeat_ack(self, seq: int, lease_ms: int) -> bool:
         """Apply the acknowledgement of a heartbeat. Return True if it extended the lease."""
         sent_ns = self._sent.pop(seq, None)

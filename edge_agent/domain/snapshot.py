@@ -179,6 +179,7 @@ class SnapshotPolicy:
         limit_ms = max(_TORN_INTERVALS * self._interval_ms, 2 * self.write_ms, _MIN_TORN_MS)
         if max(beside, default=0) > self._torn_ms + limit_ms:
             self._abandoned = found
+            self._torn_ms = math.inf
             self.unfinished = set()
 
 

@@ -40,6 +40,7 @@ _DATA_END = re.compile(
     rb'"data_offsets"\s{0,32}:\s{0,32}\[[\s\d]{1,64},\s{0,32}(\d{1,20})\s{0,32}\]'
 )
 _MAX_MATCH_BYTES = 256
+_decode_batch = msgspec.msgpack.Decoder(list[Listed]).decode
 
 
 @dataclass(slots=True)
@@ -70,7 +71,7 @@ class DiskScan:
     def listing(self) -> Iterator[Listed]:
         """Yield the entries for the packer, which then reads volatile files every time."""
         for batch in self.batches:
-            for listed in msgspec.msgpack.decode(zlib.decompress(batch), type=list[Listed]):
+            for listed in _decode_batch(zlib.decompress(batch)):
                 file = self.files.get(listed.entry.path)
                 yield listed._replace(version="") if file and file.is_volatile else listed
 
@@ -160,7 +161,8 @@ def _examine(
                 is_open=writers.is_open(fd, found.name),
                 is_fresh=file.changed_ms > at_ms - _TICK_MS,
                 is_text=not head or (b"\n" in head and b"\0" not in head),
-                is_truncated=_is_truncated(fd, entry, head, pace),
+                is_truncated=entry.hardlink in ("", entry.path)
+                and _is_truncated(fd, entry, head, pace),
             )
         finally:
             os.close(fd)

@@ -31,6 +31,9 @@ wait
 """
 
 
+MAX_MS = 5_000
+
+
 class Writer:
     """A run with a daemon that keeps appending to a file."""
 

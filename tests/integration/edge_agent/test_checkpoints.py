@@ -4,15 +4,18 @@ import sqlite3
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
-from edge_agent.domain import snapshot
-from edge_agent.staging import snapshot_cut, snapshot_timing
+from edge_agent.drivers.process import ProcessDriver
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.directories import RunDirectories
+from edge_agent.run_files.pins import Spool
+from edge_agent.supervisor.logs import LogReader
 from intertie.model.agent_session import AgentRunUpdate, StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind, find_condition
-from intertie.model.task import SaveState
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.stored_trees import read_tree
 from tests.support.waiting import eventually
@@ -43,6 +46,11 @@ def writer(steps: int) -> str:
     return WRITER.replace("STEPS", str(steps))
 
 
+@pytest.fixture(autouse=True)
+def frequent_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("edge_agent.staging.checkpoints._THAWED_FACTOR", 1)
+
+
 async def test_checkpoints_are_committed_while_task_runs(site: Site, agent: Agent) -> None:
     command = site.python(writer(10_000), checkpoint_interval_ms=300, checkpoint_settle_ms=150)
     site.region.send("n1", command)
@@ -68,7 +76,7 @@ async def test_final_checkpoint_is_offered_before_end(site: Site, agent: Agent) 
     assert end.exit_code == 143
     record = site.region.record(command)
     assert record.checkpoint is not None
-    assert b"1000000/state" in await site.region.blobs.get(record.checkpoint.manifest, 1 << 20)
+    assert "1000000/state" in await read_tree(site.region.blobs.get, record.checkpoint.manifest)
     assert 0 < record.offers[-1].written_boot_ms <= end.boot_ms
     kinds = [
         type(m).__name__ for m in site.region.received if getattr(m, "task", "") == command.task
@@ -90,7 +98,7 @@ async def test_files_deleted_during_scan_do_not_break_snapshots(site: Site, agen
     await site.region.ended(command)
     checkpoint = site.region.record(command).checkpoint
     assert checkpoint is not None
-    assert b"1000000/state" in await site.region.blobs.get(checkpoint.manifest, 1 << 20)
+    assert "1000000/state" in await read_tree(site.region.blobs.get, checkpoint.manifest)
 
 
 async def test_offer_without_verdict_is_resent(site: Site, agent: Agent) -> None:
@@ -130,7 +138,7 @@ async def test_a_busy_database_is_saved_with_the_outputs_that_it_counts(
     with closing(sqlite3.connect(tmp_path / "study")) as database:
         assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
         (count,) = database.execute("select count(*) from t").fetchone()
-    assert 0 < count <= len((tmp_path / "rows").read_text().split())
+    assert len((tmp_path / "rows").read_text().split()) in (count, count + 1)
     await site.region.ended(command)
 
 
@@ -143,7 +151,7 @@ def reported(site: Site, kind: ConditionKind) -> str:
 STAGES = """
 import os, time
 def wait(name):
-    while not os.path.exists(os.environ["INTERTIE_WORK_DIR"] + "/" + name):
+    while not os.path.exists(os.environ["TMPDIR"] + "/" + name):
         time.sleep(0.02)
 os.chdir(os.environ["INTERTIE_CHECKPOINT_DIR"])
 open("config", "w").write("{}")
@@ -160,65 +168,72 @@ async def start_with_a_save(site: Site, agent: Agent, then: str, interval_ms: in
     site.region.send("n1", command)
     for step, name in enumerate(["save", "change"], 1):
         await site.region.committed(command, step)
-        agent.directory(command).joinpath("work", name).touch()
+        agent.directory(command).joinpath("scratch", name).touch()
     return command
 
 
-async def test_the_first_save_does_not_wait_for_the_interval_and_a_slow_one_is_reported(
-    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch
+async def test_the_first_save_does_not_wait_for_the_interval_and_a_cut_one_is_torn(
+    site: Site, agent: Agent
 ) -> None:
-    monkeypatch.setattr(snapshot_timing, "_BEHIND_MS", 100)
-    slow = 'file = open("model", "wb", 0); file.write(b"half"); time.sleep(600)'
-    command = await start_with_a_save(site, agent, slow, 3_600_000)
-    await eventually(
-        lambda: "'model' is incomplete" in reported(site, ConditionKind.CHECKPOINT_BEHIND)
-    )
-    site.region.stop_run("n1", command)
-    await site.region.ended(command)
-    last = site.region.record(command).offers[-1]
-    assert (last.state, last.full_size) == (SaveState.INCOMPLETE, len("{}half"))
+    dies = 'open("model", "wb", 0).write(b"PK\\3\\4"); os.kill(os.getpid(), 9)'
+    command = await start_with_a_save(site, agent, dies, 3_600_000)
+    end = await site.region.ended(command)
+    assert site.region.record(command).offers[-1].is_torn
+    assert "while it was writing 'model'" in end.evidence[Evidence.OUTPUT_WARNING]
 
 
-async def test_a_large_file_that_changes_in_place_is_reported_and_its_snapshot_stays(
-    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("lack", ["no space", "cannot pause"])
+async def test_without_an_exact_snapshot_the_last_one_stays_and_the_user_is_told(
+    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch, lack: str
 ) -> None:
-    monkeypatch.setattr(snapshot_cut, "MAX_COPIED_BYTES", 1 << 20)
-    monkeypatch.setattr(snapshot, "MAX_PAUSE_MS", 100)
+    monkeypatch.setattr(ProcessDriver, "_freeze", AsyncMock(return_value=None))
+    monkeypatch.setattr(Spool, "has_space", lambda _, size: lack != "no space" or size < 1 << 20)
     busy = (
-        'fd = os.open("model", os.O_RDWR)\nwhile os.pwrite(fd, os.urandom(8), 0): time.sleep(0.001)'
+        'fd = os.open("model", os.O_RDWR)\nwhile os.pwrite(fd, os.urandom(8), 0): time.sleep(1e-4)'
     )
     command = await start_with_a_save(site, agent, busy, 100)
-    await eventually(
-        lambda: "checkpoint.ignore" in reported(site, ConditionKind.CHECKPOINT_FAILING)
-    )
-    assert {offer.step for offer in site.region.record(command).offers} == {1, 2}
+    await eventually(lambda: lack in reported(site, ConditionKind.CHECKPOINT_FAILING))
     site.region.stop_run("n1", command)
     await site.region.ended(command)
 
 
-DELETES_FIRST = """
-for step in (1, 2, 3):
-    open(f"step-{step}", "wb").write(os.urandom(9 << 20))
-    time.sleep(2)
-    if step > 1:
-        os.remove(f"step-{step}")
-os.kill(os.getpid(), 9)
+SAVES = """
+os.chdir(os.environ["INTERTIE_CHECKPOINT_DIR"])
+for n in itertools.count(1):
+    data = bytes([n % 255 + 1]) * (9 << 20)
+    {}
+    print("saved", n, flush=True)
+    time.sleep(0.4)
 """
 
 
-@pytest.mark.heavy
-async def test_a_save_that_was_deleted_just_before_the_kill_is_restored(
-    site: Site, agent: Agent
+@pytest.mark.parametrize(
+    "save",
+    [
+        "open(str(n), 'wb').write(data); n > 1 and os.remove(str(n - 1))",
+        "open('new', 'wb').write(data); os.rename('new', 'last')",
+        "open('last', 'wb').write(data)",
+    ],
+    ids=["rotates", "renames", "overwrites"],
+)
+async def test_a_snapshot_completes_although_its_upload_outlasts_three_saves(
+    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch, save: str
 ) -> None:
-    command = await start_with_a_save(site, agent, DELETES_FIRST, 3_600_000)
-    await site.region.ended(command)
-    last = site.region.record(command).offers[-1]
-    assert b"step-3" in await site.region.blobs.get(last.manifest, 1 << 20)
+    command = site.python(
+        SAVES.format(save), checkpoint_interval_ms=60_000, checkpoint_settle_ms=50
+    )
+    log = LogReader(RunDirectories(str(agent.directory(command))).log("stdout"))
 
+    async def wait_for_saves(*_: object, replace: bool) -> None:
+        end = log.end() + 3 * len("saved 1\n")
+        await eventually(lambda: is_stopped or log.end() >= end)
 
-async def test_hidden_settings_that_are_not_saved_are_named(site: Site, agent: Agent) -> None:
-    code = "import os; os.makedirs('.config/a'); os.makedirs('.ssh/b'); raise SystemExit(1)"
-    command = site.python(code, checkpoint_paths=(".",), checkpoint_ignore=(".ssh",))
+    is_stopped = False
+    monkeypatch.setattr(RegionBlobs, "reserve", wait_for_saves)
     site.region.send("n1", command)
-    end = await site.region.ended(command)
-    assert "credentials: '.config' (" in end.evidence[Evidence.OUTPUT_WARNING]
+    ref = await site.region.committed(command, 1)
+    is_stopped = True
+    site.region.stop_run("n1", command)
+    (content,) = (await read_tree(site.region.blobs.get, ref.manifest)).values()
+    assert content == content[:1] * (9 << 20)
+    await site.region.ended(command)

@@ -124,7 +124,6 @@ class Kernel:
             manifest=f"{step:064x}",
             size=1,
             written_ns=written_ns,
-            valid_from_ns=written_ns,
         )
 
     def _last_running_ns(self, process: TaskProcess) -> int:

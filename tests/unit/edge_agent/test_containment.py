@@ -6,12 +6,14 @@ import stat
 import struct
 from contextlib import closing, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.translate import to_start_rejected
-from edge_agent.run_files import cpu_allowance, observer
+from edge_agent.run_files import cpu_allowance, disk_scan
+from edge_agent.run_files.disk import TaskDisk
 from edge_agent.run_files.outputs import Outputs, select_outputs
 from edge_agent.run_files.privileges import strip_privileges
 from edge_agent.run_files.snapshot_tree import SnapshotReader
@@ -60,21 +62,20 @@ def write_safetensors(path: Path, tensors: int, missing_bytes: int = 0) -> None:
     path.write_bytes(content[: len(content) - missing_bytes])
 
 
-def scan(root: Path) -> list[bool | None]:
-    tree = SnapshotReader(root)
-    files = (
-        observer.Observer(lambda pace: tree.scan(pace=pace), tree, (), (), SystemClock())
-        .scan()
-        .files
-    )
-    return [file.intact for file in files]
+def scan(root: Path) -> list[bool]:
+    """Return whether each file is intact."""
+    work = Mock(directories=Mock(root=root, checkpoint=root), tree=TreeReader(root))
+    disk = TaskDisk(Mock(), work)
+    disk.reader = SnapshotReader(root)
+    files = disk_scan.DiskScanner(disk, 0, (), SystemClock()).scan().files
+    return [not file.is_truncated for file in files.values()]
 
 
 @pytest.mark.parametrize("step_bytes", [7, 1 << 17])
 def test_a_cut_safetensors_file_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step_bytes: int
 ) -> None:
-    monkeypatch.setattr(observer, "_HEADER_STEP_BYTES", step_bytes)
+    monkeypatch.setattr(disk_scan, "_HEADER_STEP_BYTES", step_bytes)
     for missing in (0, 1, 60):
         write_safetensors(tmp_path / f"{missing}.safetensors", 50, missing)
     assert scan(tmp_path) == [True, False, False]
@@ -99,6 +100,8 @@ def test_a_tree_that_needs_too_much_cpu_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cpu_allowance, "MAX_CPU_S", -1)
+    monkeypatch.setattr(disk_scan, "_MAX_HOME_CPU_S", -1)
+    (tmp_path / "file").touch()
     with pytest.raises(RefusedError, match="CPU time"):
         scan(tmp_path)
     with pytest.raises(RefusedError, match="CPU time"):

@@ -9,20 +9,20 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 
 from edge_agent.domain.events import (
-    HeartbeatSent,
     RunKey,
     SavedCheckpoint,
     SnapshotTaken,
     TakeSnapshot,
 )
 from edge_agent.run_files.directories import RunDirectories
+from edge_agent.run_files.disk import TaskDisk
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.staging import checkpoints, snapshot_upload
 from edge_agent.staging.checkpoints import Snapshotter
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
-from intertie.model.agent_session import OUT_OF_STEP, AgentLease, CheckpointOffer, CheckpointVerdict
+from intertie.model.agent_session import OUT_OF_STEP, CheckpointOffer, CheckpointVerdict
 from intertie.tree import packer
 from intertie.tree.reader import TreeReader
 from serverlib.runtime.effects import Tick
@@ -56,9 +56,7 @@ def test_only_large_snapshots_are_delayed(agent: CoreHarness, size: int, expecte
 def test_a_snapshot_that_was_out_of_step_is_repeated_at_once(agent: CoreHarness) -> None:
     command = agent.start(checkpoint_interval_ms=600_000, nodes=2)
     agent.connect_supervisor(agent.process(command, running=True))
-    first = SavedCheckpoint(
-        step=1, manifest="ab" * 32, size=1, written_ns=0, valid_from_ns=5, valid_until_ns=7
-    )
+    first = SavedCheckpoint(step=1, manifest="ab" * 32, size=1, written_ns=0)
     agent.handle(SnapshotTaken(key=key_of(command), saved=first))
     verdict = CheckpointVerdict(task=command.task, token=command.token, step=1, committed=False)
     agent.receive(changed(verdict, reason=OUT_OF_STEP))
@@ -66,28 +64,8 @@ def test_a_snapshot_that_was_out_of_step_is_repeated_at_once(agent: CoreHarness)
     assert any(isinstance(effect, TakeSnapshot) for effect in agent.handle(Tick()))
     agent.handle(SnapshotTaken(key=key_of(command), saved=changed(first, step=2, logs_only=True)))
     offer = [each for each in agent.sent if isinstance(each, CheckpointOffer)][-1]
-    # Unchanged files are in step whatever the node's clock says, but the region has not seen them.
-    assert (offer.step, offer.valid_from_ms, offer.logs_only) == (2, 0, False)
-
-
-@pytest.mark.parametrize("skew_ms", [-3_600_000, 0, 3_600_000])
-def test_an_offer_has_its_period_on_the_clock_of_the_region(
-    agent: CoreHarness, skew_ms: int
-) -> None:
-    command = agent.start(checkpoint_interval_ms=600_000, nodes=2)
-    agent.connect_supervisor(agent.process(command, running=True))
-    sent = agent.clock.now()
-    region_ms = sent.utc_ms + skew_ms
-    agent.handle(HeartbeatSent(seq=9, sent_ns=sent.boot_ns))
-    agent.clock.advance(0.5)
-    agent.receive(AgentLease(seq=9, lease_ms=0, region_time_ms=region_ms))
-    agent.clock.advance(1)
-    saved = SavedCheckpoint(step=1, manifest="ab" * 32, size=1, written_ns=0)
-    saved = changed(saved, valid_from_ns=sent.boot_ns, valid_until_ns=agent.clock.now().boot_ns)
-    agent.handle(SnapshotTaken(key=key_of(command), saved=saved))
-    offer = [each for each in agent.sent if isinstance(each, CheckpointOffer)][-1]
-    # The round trip is uncertain, so it shortens the period.
-    assert (offer.valid_from_ms, offer.valid_until_ms) == (region_ms, region_ms + 1_000)
+    # The region has not committed the first one.
+    assert (offer.step, offer.logs_only) == (2, False)
 
 
 def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapshotter:
@@ -96,7 +74,16 @@ def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapsh
     blobs = AsyncMock(upload=Mock(side_effect=OSError))
     uploader = snapshot_upload.SnapshotUploader(request.command, blobs, Mock(), Mock())
     frozen = Mock(return_value=nullcontext(lambda: True))
-    return Snapshotter(request, work, uploader, SystemClock(), MagicMock(), frozen, Mock())
+    return Snapshotter(
+        request,
+        TaskDisk(request.command, work),
+        uploader,
+        SystemClock(),
+        MagicMock(),
+        frozen,
+        Mock(),
+        Mock(),
+    )
 
 
 async def test_useless_hashing_is_followed_by_a_rest(
@@ -121,7 +108,9 @@ async def test_useless_hashing_is_followed_by_a_rest(
     snapshotter = snapshotter_of(request, directories)
     uploading = asyncio.create_task(snapshotter.upload_next(request))
     try:
-        await eventually(lambda: 140 in rests_s)  # 7 s are a tenth of half a core for 140 s.
+        await eventually(
+            lambda: any(140 <= each < 150 for each in rests_s)
+        )  # 7 s are a tenth of half a core for 140 s.
     finally:
         snapshotter.close()
         await cancel_and_wait(uploading)
@@ -131,7 +120,7 @@ async def test_a_directory_with_too_many_files_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reasons: list[str] = []
-    monkeypatch.setattr(checkpoints, "MAX_FILES", 2)
+    monkeypatch.setattr("edge_agent.run_files.disk.MAX_SNAPSHOT_FILES", 2)
     monkeypatch.setattr(checkpoints, "POLL_S", 0.001)
     monkeypatch.setattr(checkpoints, "report_blocked", reasons.append)
     directories = RunDirectories(str(tmp_path))

@@ -42,14 +42,13 @@ def body(**changes: Any) -> bytes:
 @given(MANIFESTS)
 def test_manifest_round_trips_sorted_by_path(manifest: Manifest) -> None:
     again = decode_manifest(encode_manifest(manifest))
-    assert again.live == manifest.live
     assert again.files == tuple(sorted(manifest.files, key=lambda ref: ref.path))
     assert again.size == sum(ref.size for ref in manifest.files)
 
 
 @given(MANIFESTS)
 def test_encoding_is_independent_of_file_order(manifest: Manifest) -> None:
-    turned = Manifest(live=manifest.live, files=manifest.files[::-1])
+    turned = Manifest(files=manifest.files[::-1])
     assert encode_manifest(manifest) == encode_manifest(turned)
 
 

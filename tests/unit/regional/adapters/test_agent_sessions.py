@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
+from unittest.mock import Mock
 
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.base.clock import SystemClock
@@ -67,6 +68,7 @@ async def test_node_is_disconnected_even_if_its_stream_is_cancelled_twice() -> N
     servicer: Any = AgentSessionServicer(
         sink,
         sessions,
+        Mock(),
         jurisdiction="DE",
         network=SiteNetwork(),
         tokens=Tokens(bytes(32)),

@@ -6,9 +6,8 @@ import pytest
 
 from intertie.model.agent_session import CheckpointOffer, StartRun
 from intertie.model.evidence import Evidence
-from intertie.model.manifest import EMPTY_MANIFEST
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
-from intertie.model.task import SaveState, StoredFile
+from intertie.model.task import StoredFile
 from regional.domain.runs.run import RegionRun
 from tests.support.regional import Region, present, sent
 
@@ -51,63 +50,37 @@ class Job:
         return self.region.run(self.task)
 
 
-@pytest.mark.parametrize(
-    ("rank_0", "is_torn"),
-    [
-        ({"state": SaveState.INCOMPLETE}, True),
-        ({"valid_from_ms": 4_800, "valid_until_ms": 4_900}, True),
-        ({"valid_from_ms": 4_000}, True),
-        ({"valid_from_ms": 4_500}, False),
-        ({"valid_from_ms": 4_000, "save_period_ms": 0}, False),
-        ({"valid_from_ms": 1_000, "save_period_ms": 5_000}, False),
-    ],
-)
-def test_one_unfinished_rank_keeps_all_at_the_last_save(
-    region: Region, rank_0: dict[str, Any], is_torn: bool
-) -> None:
+@pytest.mark.parametrize("is_torn", [False, True])
+def test_one_torn_rank_keeps_all_at_the_last_snapshot(region: Region, is_torn: bool) -> None:
     job = Job(region)
     before = job.offer()
-    run = job.offer(rank_0, final=True, valid_from_ms=5_000, save_period_ms=1_000)
+    run = job.offer({"is_torn": is_torn}, final=True)
     assert (run.checkpoint == before.checkpoint) == is_torn
     assert (run.passed_over is not None) == is_torn
     assert (run.placement.checkpointed_ms == before.placement.checkpointed_ms) == is_torn
 
 
-def test_an_unfinished_first_save_is_used_as_doubtful(region: Region) -> None:
-    run = Job(region).offer({"state": SaveState.INCOMPLETE})
-    assert present(run.checkpoint).is_doubtful
-    assert run.passed_over is None
+def test_a_torn_first_snapshot_is_not_restored(region: Region) -> None:
+    assert Job(region).offer({"is_torn": True}, final=True).checkpoint is None
 
 
-def test_files_that_are_left_out_are_kept_until_the_save_is_complete(region: Region) -> None:
+def test_snapshots_without_a_save_keep_the_previous_one(region: Region) -> None:
     job = Job(region)
-    unfinished = {"full_manifest": FULL, "full_size": 15}
-    run = job.offer(unfinished, manifest=EMPTY_MANIFEST)
-    assert (run.checkpoint, present(run.passed_over).manifest) == (None, FULL)
-    run = job.offer(unfinished)
-    assert (present(run.checkpoint).size, present(run.passed_over).size) == (20, 25)
-    assert job.offer().passed_over is None
-
-
-@pytest.mark.parametrize("logs_only", [False, True])
-def test_doubtful_snapshots_keep_the_last_complete_one(region: Region, logs_only: bool) -> None:
-    job = Job(region)
-    complete = present(job.offer().checkpoint).snapshots[0]
-    for _ in range(3):
-        ref = present(job.offer({"state": SaveState.DOUBTFUL}, logs_only=logs_only).checkpoint)
-        assert (ref.step, ref.previous) == (job.step, complete)
+    job.offer()
+    previous = present(job.offer().checkpoint).previous
+    assert present(job.offer(logs_only=True).checkpoint).previous == previous
 
 
 def test_outputs_alone_are_no_checkpoint(region: Region) -> None:
     job = Job(region)
-    assert job.offer(outputs_only=True).checkpoint is None
-    assert job.offer({"outputs_only": True}).checkpoint is not None
+    assert job.offer(starts_clean=True).checkpoint is None
+    assert job.offer({"starts_clean": True}).checkpoint is not None
 
 
 def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     job = Job(region, nodes=1)
     job.offer()
-    job.offer(state=SaveState.INCOMPLETE, final=True)
+    job.offer(is_torn=True, final=True)
     files = (
         StoredFile(path="mlflow.db", sha256=FULL, size=1),
         StoredFile(path="restored", sha256=FULL, size=1, is_saved=True),
@@ -116,6 +89,6 @@ def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     job.start(
         region.report_ended(*job.starts.popitem(), exit_code=None, evidence=lost, outputs=files)
     )
-    assert present(job.offer().passed_over).step == 2
+    assert present(region.run(job.task).passed_over).step == 2
     region.report_ended(*job.starts.popitem())
     assert region.run(job.task).message.endswith("not kept: 'mlflow.db'")

@@ -283,14 +283,13 @@ def test_small_runs_do_not_starve_a_gang(pool: Region) -> None:
 
 
 @pytest.mark.parametrize(("saved_ms", "reason"), [(100, ""), (101, OUT_OF_STEP)])
-def test_snapshots_on_different_sides_of_a_save_are_not_combined(
+def test_snapshots_of_different_instants_are_not_combined(
     pool: Region, saved_ms: int, reason: str
 ) -> None:
     task, out = pool.assign(gang(2))
     for node, start in started(out).items():
         pool.report_running(node, start)
         offer = CheckpointOffer(task=task, token=start.token, step=1, manifest="ab" * 32, size=1)
-        from_ms, until_ms = (50, 100) if start.rank else (saved_ms, 200)
-        out = pool.from_node(node, changed(offer, valid_from_ms=from_ms, valid_until_ms=until_ms))
+        out = pool.from_node(node, changed(offer, instant_ms=100 if start.rank else saved_ms))
     assert [verdict.reason for verdict in sent(out, CheckpointVerdict)] == [reason, reason]
     assert (pool.run(task).checkpoint is None) == bool(reason)

@@ -1,0 +1,78 @@
+"""Change a disk at random, one system call at a time, and print its state after each.
+
+The argument is a seed. Without one, only print the state. A state has each entry's type, mode,
+links, size, time and content.
+"""
+
+import hashlib
+import mmap
+import os
+import random
+import stat
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+ROOTS = [Path(os.environ[f"INTERTIE_{name}_DIR"]) for name in ("WORK", "CHECKPOINT", "OUTPUT")]
+OFFSETS = (0, 3, 2 << 20, 9 << 20)
+"""Writes are only here and at the end, so that a state needs few reads. The rest are holes."""
+NAMES = ("a", "b", "c", "step-1", "step-2", "step-1/a", "step-1/b", "step-2/a", "upload")
+
+
+def describe(path):
+    status = path.lstat()
+    if stat.S_ISLNK(status.st_mode):
+        return str(path.readlink())
+    if stat.S_ISDIR(status.st_mode):
+        return status.st_mode, status.st_mtime_ns
+    with path.open("rb", buffering=0) as file:
+        offsets = (*OFFSETS, max(0, status.st_size - 512))
+        content = [os.pread(file.fileno(), 512, offset) for offset in offsets]
+    is_sparse = status.st_blocks * 512 < 1 << 20
+    return status.st_mode, status.st_nlink, status.st_size, status.st_mtime_ns, is_sparse, content
+
+
+def print_state():
+    state = [
+        [(str(path.relative_to(root)), describe(path)) for path in sorted(root.rglob("*"))]
+        for root in ROOTS
+    ]
+    print(hashlib.sha256(repr(state).encode()).hexdigest()[:12], flush=True)
+
+
+def step(rng, files, maps):
+    root = rng.choice(ROOTS)
+    path, other = (root / rng.choice(NAMES) for _ in range(2))
+    flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | rng.choice((0, os.O_APPEND))
+
+    def store():
+        mapped = rng.choice(maps)
+        if mapped.size():
+            mapped[0] = rng.randrange(256)
+
+    actions = [
+        lambda: files.append(os.open(path, flags, 0o644)),
+        lambda: os.close(files.pop(0)),
+        *[lambda: os.pwrite(rng.choice(files), rng.randbytes(9), rng.choice(OFFSETS))] * 4,
+        lambda: os.ftruncate(rng.choice(files), 0),
+        lambda: os.fchmod(rng.choice(files), rng.choice((0o600, 0o755))),
+        lambda: maps.append(mmap.mmap(rng.choice(files), 1)),
+        lambda: maps.pop(0).close(),
+        store,
+        lambda: path.rename(other),
+        lambda: os.link(path, other, follow_symlinks=False) if not path.is_symlink() else None,
+        lambda: path.symlink_to("nowhere"),
+        *[path.unlink] * 2,
+        path.mkdir,
+        path.rmdir,
+    ]
+    with suppress(OSError, IndexError, ValueError):
+        rng.choice(actions)()
+
+
+print_state()
+if sys.argv[1:]:
+    state = random.Random(sys.argv[1]), [], []
+    while not Path(os.environ["TMPDIR"], "end").exists():
+        step(*state)
+        print_state()
