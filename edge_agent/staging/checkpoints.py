@@ -546,4 +546,4 @@ class Snapshotter:
     def _with_remedy(self, error: Exception) -> str:
         if isinstance(error, RefusedError) and not self._disk.is_home:
             return f"{error} (checkpoint.ignore leaves files out)"
-        return str(error)
+        return str(error) or type(error).__name__

@@ -198,6 +198,7 @@ async def test_without_an_exact_snapshot_the_last_one_stays_and_the_user_is_told
 
 
 SAVES = """
+import itertools, os, time
 os.chdir(os.environ["INTERTIE_CHECKPOINT_DIR"])
 for n in itertools.count(1):
     data = bytes([n % 255 + 1]) * (9 << 20)

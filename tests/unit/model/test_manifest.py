@@ -26,7 +26,6 @@ REFS = st.builds(
 )
 MANIFESTS = st.builds(
     Manifest,
-    live=st.sampled_from([(), ("train.log",)]),
     files=st.lists(REFS, max_size=5, unique_by=lambda ref: ref.path).map(tuple),
 )
 

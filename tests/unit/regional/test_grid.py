@@ -151,7 +151,7 @@ def test_a_move_stops_only_a_run_that_has_just_saved(
         manifest="a" * 64,
         size=1,
         logs_only=logs_only,
-        written_boot_ms=region.now.utc_ms - age_ms - region.run(task).placement.started_ms,
+        written_boot_ms=region.now.utc_ms - age_ms - region.run(move.task).placement.started_ms,
     )
     region.from_node("n1", offer)
     assert bool(sent(region.from_federation(move), StopRun)) == stops
