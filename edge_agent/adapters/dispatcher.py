@@ -8,6 +8,7 @@ from typing import assert_never
 from weakref import WeakValueDictionary
 
 from edge_agent.adapters.health import DeviceHealth
+from edge_agent.adapters.quiet_stops import QuietStops
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.data.transfers import FINISH_MS, Transfers
 from edge_agent.domain.events import (
@@ -88,6 +89,7 @@ class EffectDispatcher:
         self._stager = stager
         self._secrets = secrets
         self._checkpoints = checkpoints
+        self._stops = QuietStops(driver, checkpoints.is_saving)
         self._remote = transfers
         self._collector = collector
         self._health = health
@@ -117,7 +119,7 @@ class EffectDispatcher:
                 with self._bulkhead.catch(effect.key, "start"):
                     self._start(effect)
             case StopProcess():
-                self._driver.stop(effect)
+                self._stops.stop(effect)
                 self._remote.limit(effect.key, effect.notice_ms + FINISH_MS)
             case ScheduleProcessStop():
                 self._driver.schedule_stop(effect)
@@ -152,6 +154,7 @@ class EffectDispatcher:
         if not self._is_stopped:
             self._is_stopped = True
             self._crashes.close()
+        self._stops.close()
         self._checkpoints.close()
         self._secrets.close()
         await self._health.stop()

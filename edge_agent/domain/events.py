@@ -407,6 +407,8 @@ class StopProcess(Value, frozen=True, kw_only=True):
     n: int
     reason: str
     notice_ms: int
+    may_wait: bool = False
+    """Whether the task continues elsewhere, so that SIGTERM waits for the end of a save."""
 
 
 class ScheduleProcessStop(Value, frozen=True):

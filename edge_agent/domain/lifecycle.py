@@ -107,8 +107,11 @@ class RunLifecycle:
 
     def stop_process(self, run: NodeRun, stop: Stop) -> None:
         """Ask the task driver to stop a run. A shorter notice speeds up a stop in progress."""
+        moves = stop.outcome in (Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED)
         self._step.emit(
-            StopProcess(key=run.key, n=run.n, reason=stop.reason, notice_ms=stop.notice_ms)
+            StopProcess(
+                key=run.key, n=run.n, reason=stop.reason, notice_ms=stop.notice_ms, may_wait=moves
+            )
         )
 
     def schedule_stop(self, run: NodeRun) -> None:

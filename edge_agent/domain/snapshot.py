@@ -118,6 +118,15 @@ class SnapshotPolicy:
             self.unfinished or any(map(self._is_being_saved, self._opened_ms))
         )
 
+    @property
+    def is_saving(self) -> bool:
+        """Whether a save is in progress. A program that never rests is not always saving."""
+        is_usual = self._at_ms - self._quiet_ms < 2 * self.write_ms
+        is_writing = is_usual or any(map(self._is_being_saved, self._opened_ms))
+        return bool(self.unfinished) or (
+            is_writing and self._at_ms - self.saved_ms < self._settle_ms
+        )
+
     def on_scan(self, at_ms: float, files: Mapping[str, ChangedFile]) -> None:
         """Take the changed entries of a scan that began at `at_ms`, by path."""
         self._at_ms = at_ms

@@ -163,6 +163,8 @@ def task_environment(
         "PET_NPROC_PER_NODE": str(workers),
         "PET_MASTER_ADDR": master,
         "PET_MASTER_PORT": master_port,
+        # torchrun would kill its workers 30 s after SIGTERM. The supervisor ends the notice.
+        "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": "86400",
         **env,
         **_library_path(env, prepared),
         **_data_variables(env, directories.work),

@@ -143,6 +143,10 @@ class CheckpointUploader:
         if snapshotter := self._runs.get(RunKey(message.task, message.token)):
             snapshotter.kept = message
 
+    def is_saving(self, key: RunKey) -> bool:
+        """Return whether a run that has not been signalled was in a save at its last scan."""
+        return key in self._runs and self._runs[key].is_saving()
+
     def release(self, key: RunKey) -> None:
         """Stop observing a run."""
         if snapshotter := self._runs.pop(key, None):
@@ -209,6 +213,11 @@ class Snapshotter:
         """Stop watching."""
         if self._watching is not None:
             self._watching.cancel()
+
+    def is_saving(self) -> bool:
+        """See `CheckpointUploader.is_saving`."""
+        is_watched = self._watching is not None and not self._watching.done()
+        return is_watched and self.policy.is_saving and not os.path.lexists(self._notice)
 
     # -- watching ----------------------------------------------------------------------------------
 

@@ -175,7 +175,7 @@ class Lender:
         left_ms = max(0, reclaim.deadline_ms - self.timing.kill_ms)
         victims = self._excess_guests(self.lent())
         stopped = len(victims)
-        intent = _reclaim_intent(request.reason, min(self.policy.notice, left_ms))
+        intent = _reclaim_intent(request.reason, left_ms)
         for run in victims:
             self.stops.stop_within(run, intent, 0 if request.immediate else left_ms)
         self._save_reclaim(changed(reclaim, guests=stopped, guests_left=stopped))

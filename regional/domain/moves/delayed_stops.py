@@ -17,6 +17,7 @@ from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome, RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
+from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import DelayedStop, RegionRun, StopIntent, key_of
@@ -80,11 +81,12 @@ class DelayedStops:
         lead_ms = max(save_ms or within_ms, self.min_notice_ms)
         delay_ms = within_ms - lead_ms - _NODE_LAG_MS
         is_useful = delay_ms > 0 and has_slow_staging(run.variant_spec, run.checkpoint)
+        if intent.notice_ms < 0 and within_ms > self.min_notice_ms:
+            write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
+            intent = changed(intent, notice_ms=grace_ms(write_ms, within_ms))
         if not is_useful or not self._may_wait(ranks):
             self.controller.stop(run, intent)
             return
-        if intent.notice_ms < 0:
-            intent = changed(intent, notice_ms=lead_ms)
         for rank in ranks:
             age_ms = placement_age_ms(rank, now)
             stop = DelayedStop(

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from edge_agent.domain.events import RunKey
 from edge_agent.drivers.process import ProcessDriver
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.directories import RunDirectories
@@ -16,6 +17,7 @@ from edge_agent.supervisor.logs import LogReader
 from intertie.model.agent_session import AgentRunUpdate, StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.states import Outcome, RunState
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.stored_trees import read_tree
 from tests.support.waiting import eventually
@@ -238,3 +240,25 @@ async def test_a_snapshot_completes_although_its_upload_outlasts_three_saves(
     (content,) = (await read_tree(site.region.blobs.get, ref.manifest)).values()
     assert content == content[:1] * (9 << 20)
     await site.region.ended(command)
+
+
+@pytest.mark.parametrize("ends_in_time", [True, False])
+async def test_a_reclaim_waits_for_the_end_of_a_save_but_not_past_its_deadline(
+    site: Site, agent: Agent, ends_in_time: bool
+) -> None:
+    slow = (
+        'file = open("model", "wb", 0); file.write(b"PK\\3\\4"); wait("end")\n'
+        'file.write(b"PK\\5\\6"); file.close(); time.sleep(600)'
+    )
+    command = await start_with_a_save(site, agent, slow, 3_600_000)
+    assert agent.live._dispatcher is not None
+    checkpoints = agent.live._dispatcher._checkpoints
+    policy = checkpoints._runs[RunKey(command.task, command.token)].policy
+    await eventually(lambda: policy.unfinished)
+    notice_ms = 600_000 if ends_in_time else 2_000
+    site.region.stop_run("n1", command, outcome=Outcome.RECLAIMED, notice_ms=notice_ms)
+    await site.region.reported(command, RunState.STOPPING)
+    if ends_in_time:
+        agent.directory(command).joinpath("scratch", "end").touch()
+    await site.region.ended(command)
+    assert site.region.record(command).offers[-1].is_torn != ends_in_time
