@@ -74,6 +74,7 @@ _SYSCTL = {
     "net.ipv6.conf.default.disable_ipv6": "1",  # slirp4netns forwards only IPv4
 }
 _INIT_DIRECTORY, _INIT = "/dev/.init", "trap '' TERM; read"
+_HELPER_VARIABLES = {"PATH": SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
 _MIN_LIMITS = HelperLimits()
 
 _log = logger(__name__)
@@ -522,8 +523,7 @@ class Sandbox:
                 run=limits.run,
                 mounts=self._helper_binds(mounts, has_image=bool(rootfs)),
             )
-            defaults = {"PATH": SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
-            defaults |= {} if rootfs else python_variables()
+            defaults = _HELPER_VARIABLES | ({} if rootfs else python_variables())
             command = ContainerCommand(argv, {**defaults, **self.variables(), **(env or {})}, cwd)
             return await self._run(command, spec, uid, limits, stdin, on_line)
         finally:
@@ -542,10 +542,11 @@ class Sandbox:
         cwd: str = "/",
         stdin: bytes = b"",
         on_line: Callable[[str], None] | None = None,
+        uid: int | None = None,
     ) -> HelperResult:
-        """Run a helper on the host, as the agent's user and with only `env`. See `run_helper`."""
+        """Run a helper on the host with only `env`, as `uid` or the agent. See `run_helper`."""
         command = ContainerCommand(argv, {**python_variables(), **(env or {})}, cwd)
-        return await self._run(command, None, None, limits, stdin, on_line)
+        return await self._run(command, None, uid, limits, stdin, on_line)
 
     async def _run(
         self,

@@ -3,7 +3,7 @@
 Installing a package can run the task's code. The build therefore runs in the sandbox, and only the
 same user and project use its result. It may write to that user's package cache, whose files the
 environment shares through hard links (ADR 37). The agent follows no link that a build has made. A
-node without a sandbox builds only if its tasks have the agent's user anyway.
+node without a sandbox builds as the task's user.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from edge_agent.domain.runtimes import ANY_MARKER
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
+from edge_agent.run_files.privileges import change_owner
 from edge_agent.run_files.steps import Image, Mount, StagingContext
 from edge_agent.run_files.tree_scan import kernel_limit, scan_tree
 from edge_agent.run_files.trees import remove_tree
@@ -233,10 +234,24 @@ class PythonBuilder:
             # A package that is copied is in both directories, so each may reach the limit.
             with kernel_limit(kept, entry, 2 * max_bytes), _cache_moved(kept, entry):
                 await self.plan(run, changed(build.request, source=str(source), home=str(home)))
-                report = await self._install_within_limits(job, used)
+                async with self._owned_by_build(run, entry):
+                    report = await self._install_within_limits(job, used)
         changed(report, code_digest=build.code_digest).write(entry)
         for path in (home, entry.with_name("source")):
             await asyncio.to_thread(remove_tree, str(path))
+
+    @asynccontextmanager
+    async def _owned_by_build(self, run: StagingContext, entry: Path) -> AsyncIterator[None]:
+        """Without a sandbox, lend an entry to the run's user ID, which other users get later."""
+        helper = self._sandbox.helper_uid
+        if not self._sandbox.unavailable or helper is None or run.uid is None:
+            yield
+            return
+        try:
+            await asyncio.to_thread(change_owner, entry, helper, run.uid)
+            yield
+        finally:
+            await asyncio.to_thread(change_owner, entry, run.uid, helper)
 
     async def _install_within_limits(self, job: _Job, used: int) -> BuildReport:
         run = job.build.run
@@ -432,6 +447,8 @@ class PythonBuilder:
             "UV_CACHE_DIR": f"{job.cache}/uv",
             "UV_LINK_MODE": "hardlink" if has_links else "copy",
         }
+        if self._sandbox.unavailable and job.build.run.uid is not None:
+            env["UV_COMPILE_BYTECODE"] = "1"  # The task will not own its environment.
         return await self._run(job, install, env, json.dumps(request))
 
     def _commands(self, job: _Job) -> list[tuple[list[str], dict[str, str]]]:
@@ -476,7 +493,7 @@ class PythonBuilder:
         limits = changed(build_limits(build.run), disk_bytes=max_bytes)
         policy = await self._egress_policy(build)
         try:
-            if self._sandbox.unavailable and self._sandbox.helper_uid is None:
+            if self._sandbox.unavailable:
                 on_host = _host_paths(mounts)
                 return await self._sandbox.run_process(
                     [on_host(each) for each in argv],
@@ -485,6 +502,7 @@ class PythonBuilder:
                     cwd=on_host(INSIDE.work),
                     stdin=on_host(stdin).encode(),
                     on_line=job.progress.on_line,
+                    uid=build.run.uid,
                 )
             return await self._sandbox.run_helper(
                 argv,
