@@ -21,7 +21,7 @@ from edge_agent.adapters.region.inputs import list_input_files
 from edge_agent.adapters.region.links import LinkListeners
 from edge_agent.adapters.region.logs import LogReads
 from edge_agent.adapters.region.run_api import RunApiSockets
-from edge_agent.adapters.region.saves import save_now
+from edge_agent.adapters.region.saves import await_ranks, save_now
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
@@ -523,7 +523,7 @@ class Application:
             self._bulkhead,
             work_directory,
             driver.frozen,
-            lambda request: connection.session_stub().AwaitRanks(request),
+            partial(await_ranks, connection),
             commit_loop.post,
         )
         self.session.on_keep_snapshots = checkpoints.on_keep_snapshots

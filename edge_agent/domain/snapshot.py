@@ -7,6 +7,7 @@ not data. Instants are UTC milliseconds.
 import math
 import re
 from collections.abc import Iterable, Mapping
+from enum import Enum, auto
 
 from edge_agent.domain.frameworks import unfinished_saves
 from intertie.base.values import Value
@@ -24,6 +25,15 @@ _TEMPORARY = re.compile(
     r"(^|[._-])(te?mp|part(ial)?|incomplete)([._-]|\d|$)|^\.?tmp", re.IGNORECASE
 )
 """A program renames such a file when it is complete, and does not load it before."""
+
+
+class SnapshotStep(Enum):
+    """The steps at which the ranks of a gang wait for each other (AwaitRanks)."""
+
+    READY = auto()
+    PINNED = auto()
+    FROZEN = auto()
+    CAPTURED = auto()
 
 
 class RunEnding(Value, frozen=True, kw_only=True):

@@ -11,7 +11,6 @@ from dataclasses import asdict, dataclass
 from itertools import count
 from pathlib import Path
 
-import grpc
 import msgspec
 
 from edge_agent.data.transfers import Transfers
@@ -27,6 +26,7 @@ from edge_agent.domain.events import (
 from edge_agent.domain.snapshot import (
     RunEnding,
     SnapshotPolicy,
+    SnapshotStep,
     quoted,
 )
 from edge_agent.run_files.blobs import RegionBlobs
@@ -48,7 +48,6 @@ from edge_agent.staging.snapshot_capture import DiskCapture, Freeze
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.staging.snapshot_upload import SnapshotUploader
 from edge_agent.supervisor.machine.process import NOTICE_FILE
-from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
@@ -72,11 +71,11 @@ _REPORT_AFTER = 3
 _MIN_REPORTED_MS = 30_000
 _EARLY_SNAPSHOTS = 3
 _SOON_MS = 300_000
-_MEET_S = 3.0
 _HOME_RETRIES_S = (0, 5, 15, 45, 120)
 _ERRORS = (RefusedError, IntertieError, OSError)
 
-AwaitRanks = Callable[[pb.AwaitRanksRequest], Awaitable[pb.AwaitRanksResponse]]
+AwaitRanks = Callable[[RunKey, SnapshotStep, bool], Awaitable[int]]
+"""See `edge_agent.adapters.region.saves.await_ranks`."""
 _FinalResult = tuple[SavedCheckpoint | None, list[str]]
 
 _log = logger(__name__)
@@ -341,7 +340,7 @@ class Snapshotter:
                 deadline.at_ms = min(deadline.at_ms, scan.at_ms + max_wait_ms)
                 deadline.has_passed = scan.at_ms >= deadline.at_ms
                 is_good = policy.is_quiet or (deadline.has_passed and not policy.unfinished)
-                if is_good and await self._meet(pb.SNAPSHOT_STEP_READY, is_wanted=is_wanted):
+                if is_good and await self._meet(SnapshotStep.READY, is_wanted=is_wanted):
                     return scan
                 if (
                     policy.unfinished
@@ -373,7 +372,7 @@ class Snapshotter:
             is_good = self.policy.is_quiet or (deadline.has_passed and not self.policy.unfinished)
             if not is_good or os.path.lexists(self._notice):
                 return None
-            return scan if await self._meet(pb.SNAPSHOT_STEP_CAPTURED) else None
+            return scan if await self._meet(SnapshotStep.CAPTURED) else None
 
     def _limit_pauses(self, paused_ms: float) -> None:
         interval_ms = int(paused_ms * _THAWED_FACTOR)
@@ -388,25 +387,11 @@ class Snapshotter:
             )
         self._post(SnapshotBehind(key=self._key, detail=detail))
 
-    async def _meet(self, step: pb.SnapshotStep, *, is_wanted: bool = True) -> bool:
-        """Wait for the other ranks. A frozen task must not wait long, and a moment passes."""
+    async def _meet(self, step: SnapshotStep, *, is_wanted: bool = True) -> bool:
         if self._command.nodes == 1:
             return True
-        request = pb.AwaitRanksRequest(
-            task=self._key.task, run=self._key.token.epoch.n, step=step, is_wanted=is_wanted
-        )
-        is_brief = step in (pb.SNAPSHOT_STEP_READY, pb.SNAPSHOT_STEP_FROZEN)
-        while True:
-            try:
-                async with asyncio.timeout(_MEET_S if is_brief else None):
-                    self._instant_ms = (await self._await_ranks(request)).instant_ms
-            except TimeoutError:
-                return False
-            except grpc.aio.AioRpcError as failure:
-                if is_brief or failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
-                    return False
-            else:
-                return bool(self._instant_ms)
+        self._instant_ms = await self._await_ranks(self._key, step, is_wanted)
+        return bool(self._instant_ms)
 
     async def _delete_superseded(self, request: TakeSnapshot) -> None:
         """Deleting never overlaps an upload, whose objects no manifest would protect yet."""

@@ -11,11 +11,10 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import ParamSpec, TypeVar
 
 from edge_agent.domain.events import RunKey
-from edge_agent.domain.snapshot import quoted
+from edge_agent.domain.snapshot import SnapshotStep, quoted
 from edge_agent.run_files.disk_scan import DiskScan, DiskScanner
 from edge_agent.run_files.pins import PinnedFiles
 from edge_agent.run_files.writers import FileWriters
-from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import FileRef
@@ -32,7 +31,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 Freeze = Callable[[RunKey, int], AbstractAsyncContextManager[Callable[[], bool]]]
 """See `TaskDriver.frozen`."""
-Meet = Callable[[pb.SnapshotStep], Awaitable[bool]]
+Meet = Callable[[SnapshotStep], Awaitable[bool]]
 """Waits until all ranks have reached a step. Returns False if one has given up."""
 
 
@@ -69,7 +68,7 @@ class DiskCapture:
         await in_thread_to_end(self._pin_new, first, memo, pins, must_freeze and self._has_freezer)
         if not self._has_freezer:  # The less time between the last two scans, the better.
             first = await in_thread_to_end(self._scan_and_pin, first, pins)
-        if not await self._meet(pb.SNAPSHOT_STEP_PINNED):
+        if not await self._meet(SnapshotStep.PINNED):
             return None
         changed_bytes = sum(file.entry.size for file in files)
         max_ms = (
@@ -82,7 +81,7 @@ class DiskCapture:
             if must_freeze:
                 self._has_freezer = is_frozen()
             try:
-                if not await self._meet(pb.SNAPSHOT_STEP_FROZEN):
+                if not await self._meet(SnapshotStep.FROZEN):
                     return None
                 second = await in_thread_to_end(self._finish, first, pins, is_frozen)
             finally:

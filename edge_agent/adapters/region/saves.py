@@ -1,12 +1,17 @@
-"""The node's end of `task checkpoint --save`: force a snapshot, and wait for its verdict."""
+"""The node's end of `task checkpoint --save`, and of the barrier for a gang's snapshots."""
 
 import asyncio
 from collections.abc import Callable
 
+import grpc
+
+from edge_agent.adapters.region.connection import RegionConnection
 from edge_agent.domain.checkpointing import SnapshotSchedule
 from edge_agent.domain.core import AgentCore
 from edge_agent.domain.events import EventSink, RunKey, SnapshotWanted
 from edge_agent.domain.run import Phase
+from edge_agent.domain.snapshot import SnapshotStep
+from intertie.api.agent.v1.session_service_pb2 import AwaitRanksRequest
 from intertie.api.federation.v1.debug_service_pb2 import DebugResponse, SaveStatus
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.model.agent_session import OUT_OF_STEP, UNCHANGED
@@ -14,6 +19,8 @@ from intertie.model.debug import not_running_error
 from serverlib.rpc.tunnels import Responses
 
 _POLL_S = 0.2
+_MEET_S = 3.0
+"""A frozen task must not wait long, and a good moment passes."""
 
 
 async def save_now(
@@ -51,3 +58,22 @@ async def save_now(
             reported_ns = schedule.allowed_ns
             yield DebugResponse(save=SaveStatus(delay_ms=delay_ms))
     yield DebugResponse(exit_code=0)
+
+
+async def await_ranks(
+    connection: RegionConnection, key: RunKey, step: SnapshotStep, is_wanted: bool
+) -> int:
+    """Wait for the other ranks. Return their common instant, or 0 if all must begin again."""
+    request = AwaitRanksRequest(
+        task=key.task, run=key.token.epoch.n, step=f"SNAPSHOT_STEP_{step.name}", is_wanted=is_wanted
+    )
+    is_brief = step in (SnapshotStep.READY, SnapshotStep.FROZEN)
+    while True:
+        try:
+            async with asyncio.timeout(_MEET_S if is_brief else None):
+                return int((await connection.session_stub().AwaitRanks(request)).instant_ms)
+        except TimeoutError:
+            return 0
+        except grpc.aio.AioRpcError as failure:
+            if is_brief or failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+                return 0
