@@ -7,6 +7,7 @@ not data. Instants are UTC milliseconds.
 import math
 import re
 from collections.abc import Iterable, Mapping
+from enum import Enum, auto
 
 from edge_agent.domain.frameworks import unfinished_saves
 from intertie.base.values import Value
@@ -24,6 +25,15 @@ _TEMPORARY = re.compile(
     r"(^|[._-])(te?mp|part(ial)?|incomplete)([._-]|\d|$)|^\.?tmp", re.IGNORECASE
 )
 """A program renames such a file when it is complete, and does not load it before."""
+
+
+class SnapshotStep(Enum):
+    """The steps at which the ranks of a gang wait for each other (AwaitRanks)."""
+
+    READY = auto()
+    PINNED = auto()
+    FROZEN = auto()
+    CAPTURED = auto()
 
 
 class RunEnding(Value, frozen=True, kw_only=True):
@@ -118,6 +128,15 @@ class SnapshotPolicy:
             self.unfinished or any(map(self._is_being_saved, self._opened_ms))
         )
 
+    @property
+    def is_saving(self) -> bool:
+        """Whether a save is in progress. A program that never rests is not always saving."""
+        is_usual = self._at_ms - self._quiet_ms < 2 * self.write_ms
+        is_writing = is_usual or any(map(self._is_being_saved, self._opened_ms))
+        return bool(self.unfinished) or (
+            is_writing and self._at_ms - self.saved_ms < self._settle_ms
+        )
+
     def on_scan(self, at_ms: float, files: Mapping[str, ChangedFile]) -> None:
         """Take the changed entries of a scan that began at `at_ms`, by path."""
         self._at_ms = at_ms
@@ -179,6 +198,7 @@ class SnapshotPolicy:
         limit_ms = max(_TORN_INTERVALS * self._interval_ms, 2 * self.write_ms, _MIN_TORN_MS)
         if max(beside, default=0) > self._torn_ms + limit_ms:
             self._abandoned = found
+            self._torn_ms = math.inf
             self.unfinished = set()
 
 
