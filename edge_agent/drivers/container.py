@@ -44,6 +44,7 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
+from intertie.model.manifest import WORK_PREFIX
 from intertie.tree.paths import local_name, portable_name
 
 SHM_BYTES = 1 << 30
@@ -107,23 +108,21 @@ def work_directory(
     """Return where the host has what a staged run writes to its working directory. Blocks."""
     prepared = Prepared.read(directories)
     cwd = working_directory(command, prepared.image)
-    if prepared.image is None or Path(cwd).is_relative_to(INSIDE.root):
-        tree = run_tree(directories.work, uid, INSIDE.work)
-        targets = (mount.target for mount in prepared.mounts if not mount.upper)
-        mounts = {target.removeprefix(f"{INSIDE.work}/") for target in targets}
-        overlays = {
-            f"{mount.target.removeprefix(f'{INSIDE.work}/')}/": (mount.source,)
-            for mount in prepared.mounts
-            if mount.upper
-        }
-        return WorkDirectory(directories=directories, tree=tree, mounts=mounts, overlays=overlays)
-    names, original = image.locate(prepared.image.rootfs, cwd)
-    layer = Path(directories.sandbox, WRITABLE_LAYER).resolve()
-    tree = run_tree(layer.joinpath(*names), uid, cwd)
-    in_image = "".join(f"{portable_name(name)}/" for name in names)
-    return WorkDirectory(
-        directories=directories, tree=tree, overlays={"": original}, in_image=in_image
-    )
+    work = WorkDirectory(directories=directories, tree=run_tree(directories.work, uid, INSIDE.work))
+    overlays: dict[str, tuple[str, ...]] = {}
+    if prepared.image is not None and not Path(cwd).is_relative_to(INSIDE.root):
+        names, overlays[WORK_PREFIX] = image.locate(prepared.image.rootfs, cwd)
+        layer = Path(directories.sandbox, WRITABLE_LAYER).resolve()
+        in_image = "".join(f"{portable_name(name)}/" for name in names)
+        work = replace(work, tree=run_tree(layer.joinpath(*names), uid, cwd), in_image=in_image)
+    mounts = set()
+    for mount in prepared.mounts:
+        path = mount.target.removeprefix(f"{INSIDE.work}/")
+        if mount.upper:
+            overlays[f"{work.upload_prefix}{path}/"] = (mount.source,)
+        else:
+            mounts.add(path)
+    return replace(work, mounts=mounts, overlays=overlays)
 
 
 def results_directory(

@@ -58,7 +58,7 @@ class TaskDisk:
         self.is_home = command.workspace is not None
         self.notes = DiskNotes()
         """Those of the last complete walk."""
-        places = snapshot_places(work.place)
+        places = snapshot_places(work.place) | {work.upload_prefix: ("work/", "")}
         self.reader = SnapshotReader(
             Path(work.directories.root),
             work.tree.uid,
@@ -154,7 +154,7 @@ class TaskDisk:
         walk.has_other_users |= status.st_uid in self.reader.other_uids
         holes = max(0, status.st_size - status.st_blocks * 512)
         problem = self.reader.problem(path, status)
-        if not prefix and prefix_of(f"{path}/"):
+        if prefix_of(f"{path}/") != prefix:
             problem = f"{path!r} has a reserved name"
         elif walk.hole_bytes + holes > _MAX_HOLE_BYTES:
             problem = f"{path!r} is too large"

@@ -10,7 +10,7 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.results import SYSTEM_DIRECTORIES, WorkDirectory
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import WORK_PREFIX
+from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 
@@ -25,18 +25,19 @@ def exceptions(command: StartRun, work: WorkDirectory) -> Callable[[str, str], b
     """Return a test of whether a prefix and a path below it are no part of the disk."""
     patterns = [each if "/" in each else f"**/{each}" for each in command.checkpoint_ignore]
     ignored = OutputPatterns(patterns, MAX_MATCH_STEPS)
-    paths = {*_HOME_SETTINGS, *work.mounts}
+    items = (*command.data, *command.model_weights)
+    attached = (inputs.path_of(item) for item in items if item.mode != inputs.COPY)
+    caches = (os.path.normpath(path.removeprefix("~/")) for path in command.execution.caches)
+    of_upload = (*_HOME_SETTINGS, *work.mounts, *attached, *caches)
+    of_work = _HOME_SETTINGS | SYSTEM_DIRECTORIES if work.in_image == "" else _HOME_SETTINGS
+    paths = {f"{work.upload_prefix}{path}/" for path in of_upload} - work.overlays.keys()
+    paths |= {f"{WORK_PREFIX}{path}/" for path in of_work}
     if work.in_image is None:
-        items = (*command.data, *command.model_weights)
-        attached = {inputs.path_of(item) for item in items if item.mode != inputs.COPY}
-        paths |= {path for path in attached if f"{path}/" not in work.overlays}
-        paths |= {os.path.normpath(path.removeprefix("~/")) for path in command.execution.caches}
-    elif not work.in_image:
-        paths |= SYSTEM_DIRECTORIES
-    of_work = tuple(f"{path}/" for path in paths)
+        paths.add(UPLOAD_PREFIX)
+    excepted = tuple(paths)
 
     def is_exception(prefix: str, path: str) -> bool:
-        if prefix == WORK_PREFIX and f"{path}/".startswith(of_work):
+        if f"{prefix}{path}/".startswith(excepted):
             return True
         return bool(patterns) and ignored.selects(path)
 

@@ -15,11 +15,12 @@ from pathlib import Path
 
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import RunDirectories, has_entries
+from edge_agent.run_files.snapshot_tree import prefix_of
 from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import Masker
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import WORK_PREFIX, tree_size
+from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX, tree_size
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
@@ -71,7 +72,7 @@ class WorkDirectory:
         tree: The directory. For one in an image, its part of the container's writable layer.
         in_image: For one in an image, its path there, such as `app/`; empty for `/`.
         mounts: The paths at which inputs are mounted or linked, except those with an overlay.
-        overlays: The read-only layers below its directories, by a prefix such as `data/set/`.
+        overlays: The read-only layers below its directories, by their prefix in a snapshot.
     """
 
     directories: RunDirectories
@@ -80,11 +81,16 @@ class WorkDirectory:
     mounts: Collection[str] = ()
     overlays: Mapping[str, Layers] = field(default_factory=dict)
 
+    @property
+    def upload_prefix(self) -> str:
+        """Where a snapshot has the directory with the upload and the inputs."""
+        return WORK_PREFIX if self.in_image is None else UPLOAD_PREFIX
+
     def lower_layers(self, path: str) -> tuple[Layers, str]:
         """Return the read-only layers that a snapshot's path covers, and its local path in them."""
         for prefix, layers in self.overlays.items():
-            if path.startswith(WORK_PREFIX + prefix):
-                return layers, local_name(path.removeprefix(WORK_PREFIX + prefix))
+            if path.startswith(prefix) and prefix_of(path) == prefix_of(prefix):
+                return layers, local_name(path.removeprefix(prefix))
         return (), ""
 
     @property
@@ -252,11 +258,13 @@ class WorkDirectory:
                 if status is None or status.st_ctime_ns < staged_ns:
                     return False
                 # A change of owner or mode also copies a file of the image to the writable layer.
-                old = status_of(self.overlays.get("", ()), local_name(path))
+                old = status_of(self.overlays.get(WORK_PREFIX, ()), local_name(path))
                 return not old or (old.st_size, old.st_mtime) != (status.st_size, status.st_mtime)
 
             def select_new(path: str, is_directory: bool) -> bool:
-                if path in self.mounts or not select(path, is_directory):
+                if (self.in_image is None and path in self.mounts) or not select(
+                    path, is_directory
+                ):
                     return False
                 if not is_directory and is_new(path):
                     on_file(path)

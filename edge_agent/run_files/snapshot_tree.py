@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from intertie.base.values import changed
-from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
+from intertie.model.manifest import OUTPUTS_PREFIX, UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.spec import FileRef
 from intertie.tree.paths import ParentCache
 from intertie.tree.reader import TreeReader
@@ -17,7 +17,7 @@ from intertie.tree.reader import TreeReader
 
 def prefix_of(path: str) -> str:
     """Return the prefix of a snapshot's path. It is empty for the checkpoint directory."""
-    return next(filter(path.startswith, (OUTPUTS_PREFIX, WORK_PREFIX)), "")
+    return next(filter(path.startswith, (OUTPUTS_PREFIX, UPLOAD_PREFIX, WORK_PREFIX)), "")
 
 
 def moved(entry: FileRef, old: str, new: str) -> FileRef:

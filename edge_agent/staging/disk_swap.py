@@ -108,13 +108,16 @@ class DiskSwap:
 
         The upper directory of a mounted overlay must be changed through that mount.
         """
-        is_mounted = self._init is not None and bool(self._work.lower_layers(path)[0])
+        in_image = prefix_of(path) == WORK_PREFIX and self._work.in_image is not None
+        is_mounted = self._init is not None and (in_image or self._work.lower_layers(path)[0])
         root, below = self._disk.reader.root, self._on_host(path)
         if is_mounted:
             root = Path(f"/proc/{self._init}/root{INSIDE.root}/..")  # It must not end with a link.
-            in_image = self._work.in_image
-            below = f"{INSIDE.work[1:]}/" if in_image is None else in_image
-            below += path.removeprefix(WORK_PREFIX)
+            below = (
+                below.removeprefix(self._work.place[0])
+                if in_image
+                else f"{INSIDE.root[1:]}/{below}"
+            )
         with open_parent(root, below) as (parent, name):
             status = os.fstat(parent)
             # The sandbox also has volumes and /proc, where the agent has more rights than the task.

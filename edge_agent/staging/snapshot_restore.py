@@ -97,11 +97,11 @@ def is_within(path: str, roots: set[str]) -> bool:
     return path in roots
 
 
-def upload_of(start: StartRun, files: Sequence[FileRef]) -> list[FileRef]:
+def upload_of(start: StartRun, work: WorkDirectory, files: Sequence[FileRef]) -> list[FileRef]:
     """Return the uploaded `files` as a snapshot names them, and each input as a link to its URI."""
     items = (*start.data, *start.model_weights)
     links = [FileRef(path=inputs.path_of(item), symlink=item.uri) for item in items]
-    return [moved(entry, "", WORK_PREFIX) for entry in (*files, *links)]
+    return [moved(entry, "", work.upload_prefix) for entry in (*files, *links)]
 
 
 def plan_restore(
@@ -175,7 +175,7 @@ def _with_new_upload(
 
 
 def _check_inputs(work: WorkDirectory, paths: Sequence[str]) -> None:
-    read_only = tuple(f"{WORK_PREFIX}{path}/" for path in work.mounts)
+    read_only = tuple(f"{work.upload_prefix}{path}/" for path in work.mounts)
     if changes := [path for path in paths if path.startswith(read_only)]:
         raise error(
             Reason.SPEC_CONTRADICTION,

@@ -230,13 +230,9 @@ class Stager:
 
     def _record_upload(self, run: StagingContext, files: Sequence[FileRef]) -> list[FileRef]:
         """Return what the user has put on the disk, and remember it for snapshots. Blocks."""
-        upload = upload_of(run.command, files)
-        if (
-            not upload
-            or self._find_work(run.command, run.directories, run.uid).in_image is not None
-        ):
-            return []
-        record_upload(run.directories, upload)
+        work = self._find_work(run.command, run.directories, run.uid)
+        if upload := upload_of(run.command, work, files):
+            record_upload(run.directories, upload)
         return upload
 
     def _finish_restore(self, run: StagingContext, restored: Restored) -> None:

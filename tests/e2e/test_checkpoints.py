@@ -407,5 +407,5 @@ async def test_a_retry_with_more_disk_has_the_saves_that_filled_it(user: User) -
     await user.wait(task)
     await user.client.retry_task(str(task.name))
     assert f"task retry {task.id} --set resources.disk=1GiB" in (await user.wait(task)).message
-    await user.client.retry_task(str(task.name), limits=RetryLimits(disk=1 << 30))
+    await user.client.retry_task(str(task.name), limits=RetryLimits(disk_bytes=1 << 30))
     assert await output(user, task) == ["1", "2", "3"]

@@ -303,13 +303,13 @@ class User:
         return b"".join([chunk async for chunk in chunks])
 
     async def wait_for_log(
-        self, task: Task, text: bytes, within_s: float = WAIT_TIMEOUT_S
+        self, task: Task, text: bytes, within_s: float = WAIT_TIMEOUT_S, rank: int = 0
     ) -> bytes:
         seen = [b""]
 
         async def check() -> bool:
             try:
-                seen[0] = await self.logs(task)
+                seen[0] = await self.logs(task, rank=rank)
             except IntertieError as problem:
                 if problem.reason is not Reason.NOT_FOUND:
                     raise

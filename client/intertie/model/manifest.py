@@ -31,6 +31,8 @@ OUTPUTS_PREFIX = ".intertie-outputs/"
 WORK_PREFIX = ".intertie-work/"
 """A snapshot has the checkpoint directory at its top. The output directory and the saved parts of
 the work directory are below these prefixes."""
+UPLOAD_PREFIX = f"{WORK_PREFIX}.intertie-upload/"
+"""Has `INTERTIE_WORK_DIR` if `WORK_PREFIX` is a directory of the image, where the command starts."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)

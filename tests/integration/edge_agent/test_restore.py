@@ -94,8 +94,9 @@ async def test_images_and_inputs_are_exact(site: Site, tmp_path: Path, is_root: 
         await site.region.blobs.put(content)
     data = packed.spec.data
     with running_registry(site.root / "registry") as registry:
-        files = layer(*(entry(f"app/{name}", b"image") for name in FILES))
+        files = layer(*(entry(f"app/{name}", b"image", mtime=1000) for name in FILES))
         digest = registry.push("app:1", busybox_layer(), files, WorkingDir="/app")
+        image = f"{registry.address}/app@{digest}"
         agent = site.agent(sandbox__mode="required", sandbox__allow_egress=[registry.address])
         if not is_root:
             identity = shutil.copytree(agent.settings["identity_dir"], agent.state / "identity")
@@ -105,8 +106,9 @@ async def test_images_and_inputs_are_exact(site: Site, tmp_path: Path, is_root: 
         agent.spawn(() if is_root else unprivileged.COMMAND)
         await site.region.attached("n1")
         for setup in ("", SETUP):
-            await check_two_moves(site, setup, image=f"{registry.address}/app@{digest}")
+            await check_two_moves(site, setup, image=image)
             await check_two_moves(site, setup, "cd d; ", data=data)
+        await check_two_moves(site, SETUP, "cd /intertie/work/d; ", image=image, data=data)
 
 
 async def test_a_setup_cannot_divert_the_restore(site: Site, agent: Agent, tmp_path: Path) -> None:
