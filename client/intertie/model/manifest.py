@@ -32,7 +32,7 @@ WORK_PREFIX = ".intertie-work/"
 """A snapshot has the checkpoint directory at its top. The output directory and the saved parts of
 the work directory are below these prefixes."""
 UPLOAD_PREFIX = f"{WORK_PREFIX}.intertie-upload/"
-"""Has `INTERTIE_WORK_DIR` if `WORK_PREFIX` is a directory of the image, where the command starts."""
+"""Has `INTERTIE_WORK_DIR` if the command starts in its image, whose directory is `WORK_PREFIX`."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)
