@@ -7,7 +7,7 @@ import pytest
 from intertie.model.agent_session import CheckpointOffer, StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
-from intertie.model.task import StoredFile
+from intertie.model.task import OutputTree
 from regional.domain.runs.run import RegionRun
 from tests.support.regional import Region, present, sent
 
@@ -82,8 +82,8 @@ def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     job.offer()
     job.offer(is_torn=True, final=True)
     files = (
-        StoredFile(path="mlflow.db", sha256=FULL, size=1),
-        StoredFile(path="restored", sha256=FULL, size=1, is_saved=True),
+        OutputTree(sha256=FULL, size=1),
+        OutputTree(sha256=FULL, size=1, is_saved=True),
     )
     lost = {Evidence.LOST: "the supervisor has restarted"}
     job.start(
@@ -91,4 +91,4 @@ def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     )
     assert present(region.run(job.task).passed_over).step == 2
     region.report_ended(*job.starts.popitem())
-    assert region.run(job.task).message.endswith("not kept: 'mlflow.db'")
+    assert region.run(job.task).message.endswith("not kept: 1B of outputs")
