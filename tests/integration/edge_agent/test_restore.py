@@ -14,13 +14,13 @@ from edge_agent.staging.disk_swap import DiskSwap
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
-from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
+from intertie.model.spec import DataItem, FileRef
 from intertie.model.task import FIRST_EPOCH, CheckpointRef
 from intertie.model.token import Token
-from intertie.sdk.calls.packing import pack
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.registry import busybox_layer, entry, layer, running_registry
+from tests.support.stored_trees import put_tree
 from tests.support.waiting import eventually
 
 FILES = {name: name for name in ("todo/a", "todo/b", "again/sub/old", "gone/x", "kind/x", "code")}
@@ -87,12 +87,8 @@ async def test_images_and_inputs_are_exact(site: Site, tmp_path: Path, is_root: 
     for name in FILES:
         (tmp_path / "d" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "d" / name).write_text(name)
-    item = DataItem(name="d", uri="file:d", path="d")
-    packed = pack(TaskSpec(run=RunSpec(command=("true",)), data=(item,)), tmp_path)
-    for ref, source in packed.blobs.items():
-        content = source.read_bytes() if isinstance(source, Path) else source.read(0, ref.size)
-        await site.region.blobs.put(content)
-    data = packed.spec.data
+    tree = await put_tree(site.region.blobs.put, tmp_path / "d")
+    data = (DataItem(name="d", uri=f"sha256:{tree}/", size=100_000, path="d"),)
     with running_registry(site.root / "registry") as registry:
         files = layer(*(entry(f"app/{name}", b"image", mtime=1000) for name in FILES))
         digest = registry.push("app:1", busybox_layer(), files, WorkingDir="/app")
