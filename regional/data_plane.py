@@ -76,7 +76,7 @@ class DataPlane:
         self.link_traffic = LinkTraffic(commit_loop.post)
         self.references = References(store, lambda: commit_loop.heads[SHARD].epoch, blobs, clock)
         self.references.may_collect = self._knows_its_runs
-        self.tasks = TaskData(commit_loop, self.references, config.retention.runs)
+        self.tasks = TaskData(commit_loop, self.references, config.retention.runs, keep_ms)
         self._review = DataReview(config.region, self.tasks, self.peers.check_runs, keep_ms)
         self._max_project_bytes = config.max_project_bytes()
         self.space = StoreSpace(
@@ -84,6 +84,7 @@ class DataPlane:
             config.retention.max_bytes,
             config.retention.max_copy_bytes,
             self._review.redundant,
+            self._review.announce_drop,
         )
         self._puller = Puller(self.space)
         self.uploads = ClientUploads(self.space, self._check_upload)

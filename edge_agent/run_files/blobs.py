@@ -9,7 +9,7 @@ import hashlib
 import os
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -54,6 +54,18 @@ _log = logger(__name__)
 def enter_run(key: RunKey) -> None:
     """Make the transfers of the current context belong to a run."""
     current_scope.set(pb.BlobScope(task=key.task, run=key.token.epoch.n))
+
+
+@contextmanager
+def fail_if_full(headroom_bytes: int = 0) -> Iterator[None]:
+    """Make uploads raise QUOTA_EXCEEDED instead of waiting, or leaving less than the headroom."""
+    scope = pb.BlobScope(fail_if_full=True, headroom_bytes=headroom_bytes)
+    scope.MergeFrom(current_scope.get() or pb.BlobScope())
+    token = current_scope.set(scope)
+    try:
+        yield
+    finally:
+        current_scope.reset(token)
 
 
 class UploadSource(Protocol):

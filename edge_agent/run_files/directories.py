@@ -258,7 +258,7 @@ class Directories:
         """Return False if the run cannot have left results or a checkpoint."""
         directories = self.for_run(key)
         may_have_image = Path(directories.prepared).exists()
-        paths = (directories.out, directories.checkpoint, directories.work)
+        paths = (directories.out, directories.checkpoint, directories.work, directories.scratch)
         return may_have_image or any(map(has_entries, paths))
 
     def for_run(self, key: RunKey) -> RunDirectories:

@@ -1,7 +1,7 @@
 """Select and upload the outputs of an ended run. All calls but `upload_outputs` block."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from edge_agent.run_files.blobs import RegionBlobs
@@ -26,9 +26,6 @@ _MAX_RESOLVED_LINKS = 100
 """Each costs a scan. Further links to undeclared files stay links, with a warning."""
 
 
-IsSaved = Callable[[FileRef], bool]
-
-
 @dataclass(slots=True)
 class Outputs:
     """What to upload and report. An error fails a run that would otherwise succeed."""
@@ -43,26 +40,10 @@ class Outputs:
     warnings: list[str] = field(default_factory=list)
 
 
-def saved_by(start: StartRun, *, is_undeclared: bool) -> IsSaved:
-    """Return a test of whether snapshots cover an output, or an undeclared work file."""
-    paths = OutputPatterns(start.checkpoint_paths, MAX_MATCH_STEPS)
-    ignored = OutputPatterns(start.checkpoint_ignore, MAX_MATCH_STEPS)
-    covers_all = not is_undeclared or "." in start.checkpoint_paths
-
-    def is_saved(entry: FileRef) -> bool:
-        path = entry.hardlink or entry.path  # Hard links must stay in one tree.
-        return (covers_all or bool(paths.matching(path))) and not ignored.matching(path)
-
-    return is_saved
-
-
-def read_outputs(
-    tree: TreeReader, start: StartRun, exported: Sequence[str], is_saved: IsSaved
-) -> Outputs:
+def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str]) -> Outputs:
     """Return the declared outputs of a run, or its whole output directory if it declares none.
 
     Files that match a pattern in `exported` are already stored elsewhere, and are left out.
-    `is_saved` says which files the run's snapshots cover.
 
     Raises:
         RefusedError: there are too many files or bytes.
@@ -85,8 +66,10 @@ def read_outputs(
         result.errors.append(missing_outputs([start.outputs[index] for index in unmatched]))
     if len(selected) > MAX_FILES:
         raise RefusedError(f"the list of {len(selected)} files is too long")
+    ignored = OutputPatterns(start.checkpoint_ignore, MAX_MATCH_STEPS)
     for entry in selected:
-        (result.saved if is_saved(entry) else result.unsaved).append(entry)
+        is_ignored = ignored.matching(entry.hardlink or entry.path)  # Hard links stay in one tree.
+        (result.unsaved if is_ignored else result.saved).append(entry)
     return result
 
 
@@ -126,15 +109,7 @@ def _select(
     tree: TreeReader, patterns: Sequence[str], result: Outputs, pace: Pace
 ) -> list[FileRef]:
     matcher = OutputPatterns(patterns, 2 * MAX_MATCH_STEPS)  # Each path is matched twice.
-    undeclared = 0
-
-    def select(path: str, is_directory: bool) -> bool:
-        nonlocal undeclared
-        selected = matcher.selects(path, or_parent=is_directory)
-        undeclared += not selected
-        return selected
-
-    listing = tree.scan(select, pace=pace)
+    listing = tree.scan(lambda path, is_dir: matcher.selects(path, or_parent=is_dir), pace=pace)
     entries = {e.path: e for e in listing.entries if matcher.selects(e.path)}
     broken = []
     for number, link in enumerate(broken_links(list(entries.values()), pace)):
@@ -156,8 +131,6 @@ def _select(
         result.warnings.append(f"not kept: {abbreviated(listing.skipped)}")
     if broken:
         result.warnings.append(f"links kept without their targets: {abbreviated(broken)}")
-    if undeclared:  # Only their number: the user has not agreed to publish these names.
-        result.warnings.append(f"not kept: {undeclared} path(s) that `outputs` does not select")
     return [entries[path] for path in sorted(entries)]
 
 

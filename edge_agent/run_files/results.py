@@ -8,7 +8,7 @@ import glob
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -25,7 +25,7 @@ from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
 from intertie.tree.paths import ParentCache, local_name, open_parent
-from intertie.tree.reader import RefusedError, Select, TreeReader, link_destination
+from intertie.tree.reader import Select, TreeReader, link_destination
 
 MAX_UNDECLARED_BYTES = 5 << 30
 MAX_UNDECLARED_FILES = 10_000
@@ -37,11 +37,8 @@ _SYSTEM = frozenset(
     | {"usr", "var"}
 )
 """Never results, if an image's working directory is `/`."""
-_CACHES = frozenset({".cache", ".git", ".keras", ".local", "site-packages"})
-_MODEL_SUFFIXES = (".ckpt", ".gguf", ".h5", ".keras", ".onnx", ".pt", ".pth", ".safetensors")
 _READ_BYTES = 1 << 20
 _TICK_S, _MAX_TICKS = 0.001, 2_000
-_REMEDY = "declare them in `outputs`, or write them to $INTERTIE_OUTPUT_DIR"
 
 
 def mark_staged(directories: RunDirectories) -> None:
@@ -95,46 +92,33 @@ class WorkDirectory:
             IntertieError: TOO_LARGE if matching the patterns takes too long.
             OSError: A directory cannot be read or written.
         """
-        is_alone = self._replaces_output_directory()
-        self._link(self.declared(patterns, lambda *_: True, is_alone=is_alone))
+        self._link(self.declared(patterns))
 
-    def declared(self, patterns: Sequence[str], allow: Select, *, is_alone: bool) -> list[FileRef]:
-        """List the new files that `outputs` selects, and the targets of its links.
-
-        `is_alone` is true if the output directory is empty. Raises as `link_declared`.
-        """
-        if not is_alone:
+    def declared(self, patterns: Sequence[str]) -> list[FileRef]:
+        """List the new files that `outputs` selects, and the targets of its links."""
+        if not self._replaces_output_directory():
             patterns = [pattern for pattern in patterns if pattern not in _WHOLE_DIRECTORY]
         if not patterns:
             return []
-        entries = self._matching(patterns, allow)
+        entries = self._matching(patterns)
         links = (link_destination(entry) for entry in entries if entry.symlink)
         if targets := [glob.escape(path) for path in links if not _is_outside(path)]:
-            entries += self._matching(targets, allow)
+            entries += self._matching(targets)
         return entries
 
-    def link_undeclared(
-        self, secrets: Collection[str] | None, disk_bytes: int, is_saved: Callable[[FileRef], bool]
-    ) -> list[str]:
+    def link_undeclared(self, secrets: Collection[str], disk_bytes: int) -> list[str]:
         """Add new files to an empty output directory, and return warnings that name the others.
 
         Each top-level entry is kept as a whole or not at all, the smallest first. Raises as
         `link_declared`.
 
         Args:
-            secrets: The values that no kept file may contain, or None to only name the files.
+            secrets: The values that no kept file may contain.
             disk_bytes: The run's `resources.disk`, which also limits the size of sparse files.
-            is_saved: Whether the next run restores a file, which then needs no warning.
         """
+        if not self._replaces_output_directory():
+            return []
         groups, too_many = self._new_by_top_level()
-        hidden = _warning(self._hidden_models(), f"they are hidden; {_REMEDY}")
-        if not (groups or too_many):
-            return hidden
-        if secrets is None or not self._replaces_output_directory():
-            groups = {
-                name: files for name, files in groups.items() if not all(map(is_saved, files))
-            }
-            return [*_warning([*self._not_in_outputs(groups), *too_many], _REMEDY), *hidden]
         kept, over_limit = list[FileRef](), list(too_many)
         left_bytes = max_bytes = min(MAX_UNDECLARED_BYTES, disk_bytes)
         for name, entries in sorted(groups.items(), key=lambda group: tree_size(group[1])):
@@ -148,32 +132,9 @@ class WorkDirectory:
         self._link(entry for entry in kept if entry.path not in leaking)
         limit = f"{format_size(max_bytes)} and {MAX_UNDECLARED_FILES} files"
         return [
-            *_warning(over_limit, f"the limit is {limit}; {_REMEDY}"),
+            *_warning(over_limit, f"the limit is {limit}"),
             *_warning(leaking, "they contain the value of a secret"),
-            *hidden,
         ]
-
-    def _not_in_outputs(self, groups: Mapping[str, Sequence[FileRef]]) -> Iterator[str]:
-        """Yield the top-level names that the output directory lacks, or else the single files."""
-        with ParentCache(Path(self.directories.out)) as outputs:
-            for name, entries in groups.items():
-                if _status(outputs, name) is None:
-                    yield name
-                else:
-                    yield from (e.path for e in entries if _status(outputs, e.path) is None)
-
-    def _hidden_models(self) -> list[str]:
-        """Most hidden files of HOME are settings and caches, so only models are worth a warning."""
-
-        def select(path: str, is_directory: bool) -> bool:
-            if not path.startswith(".") or path.rpartition("/")[2] in _CACHES:
-                return False
-            return is_directory or path.endswith(_MODEL_SUFFIXES)
-
-        try:
-            return [entry.path for entry in self._scan(select) if entry.is_file]
-        except (RefusedError, OSError):
-            return []  # A huge cache must not cost the run its visible results.
 
     def _replaces_output_directory(self) -> bool:
         """Whether the run left its output directory empty. The answer survives a crash."""
@@ -182,15 +143,13 @@ class WorkDirectory:
             marker.touch()
         return marker.exists()
 
-    def _matching(self, patterns: Sequence[str], allow: Select) -> list[FileRef]:
+    def _matching(self, patterns: Sequence[str]) -> list[FileRef]:
         """The work directory is also HOME, so a wildcard skips its hidden caches and keys."""
         visible = OutputPatterns(patterns, 2 * MAX_MATCH_STEPS)
         dotted = [pattern for pattern in patterns if pattern.startswith(".")]
         hidden = OutputPatterns(dotted, 2 * MAX_MATCH_STEPS)
 
         def select(path: str, is_directory: bool) -> bool:
-            if not allow(path, is_directory):
-                return False
             if path.startswith("."):
                 return bool(dotted) and hidden.selects(path, or_parent=is_directory)
             return visible.selects(path, or_parent=is_directory)
@@ -311,4 +270,4 @@ def _warning(paths: Collection[str], why: str) -> list[str]:
     if not paths:
         return []
     names = abbreviated([repr(path) for path in sorted(paths)])
-    return [f"new files in the work directory were not kept: {names} ({why})"]
+    return [f"not outputs: {names} ({why}); get them with `intertie task checkpoint`"]

@@ -4,7 +4,6 @@ The checkpoint directory is at the top. The output directory is below `OUTPUTS_P
 work directory is below `WORK_PREFIX`.
 """
 
-import posixpath
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,7 +11,6 @@ from pathlib import Path
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
-from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.tree.paths import ParentCache
 from intertie.tree.reader import TreeReader
@@ -32,10 +30,9 @@ def moved(entry: FileRef, old: str, new: str) -> FileRef:
 
 
 def without_outputs(files: Sequence[FileRef], start: StartRun) -> list[FileRef]:
-    """Return the files of the checkpoint directory and of `checkpoint.paths`."""
-    paths = [posixpath.normpath(WORK_PREFIX + path) for path in start.checkpoint_paths]
-    saved = OutputPatterns(paths, MAX_MATCH_STEPS)
-    return [f for f in files if not prefix_of(f.path) or saved.matching(f.path)]
+    """Return the files of the checkpoint directory and of the work directory."""
+    del start
+    return [f for f in files if prefix_of(f.path) != OUTPUTS_PREFIX]
 
 
 def snapshot_places(work: tuple[str, str]) -> dict[str, tuple[str, str]]:

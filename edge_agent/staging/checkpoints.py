@@ -41,7 +41,6 @@ from edge_agent.run_files.progress import report_blocked
 from edge_agent.run_files.results import FindWork
 from edge_agent.run_files.snapshot_tree import (
     SnapshotReader,
-    prefix_of,
 )
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.snapshot_capture import DiskCapture, Freeze
@@ -53,6 +52,7 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.manifest import OUTPUTS_PREFIX
+from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.model.task import KeepSnapshots
 from intertie.model.texts import abbreviated
@@ -163,6 +163,7 @@ class Snapshotter:
     Attributes:
         policy: What the scans have shown of the program's saves.
         kept: The snapshots below `checkpoint.uri` that the federation still needs, if it has said.
+        has_lost_disk: Whether `upload_final` has failed.
     """
 
     def __init__(
@@ -193,6 +194,7 @@ class Snapshotter:
             now_ms=clock.now().utc_ms,
         )
         self.kept: KeepSnapshots | None = None
+        self.has_lost_disk = False
         self._delete_error = ""
         self._scanner: DiskScanner | None = None
         self._capture: DiskCapture | None = None
@@ -207,6 +209,10 @@ class Snapshotter:
         self._stored_ms = 0.0
         self._stored_digest: bytes | None = None
         self._stored_names: set[str] = set()
+
+    def has_checkpoint(self) -> bool:
+        """Return whether the task gets its disk back. Blocks."""
+        return self._disk.has_checkpoint()
 
     def close(self) -> None:
         """Stop watching."""
@@ -431,6 +437,8 @@ class Snapshotter:
                 warnings = [f"the last changes were not saved: {self._with_remedy(exc)}"]
                 if not self._disk.reader.root.exists():
                     break
+        else:
+            self.has_lost_disk = True
         if self._delete_error:
             warnings.append(f"old snapshots were not deleted: {self._delete_error}")
         if saved is not None:
@@ -450,7 +458,10 @@ class Snapshotter:
 
         scan, is_restorable, warnings = await asyncio.to_thread(look)
         in_gang = self._command.nodes > 1
-        has_written = any(prefix_of(path) != OUTPUTS_PREFIX for path in scan.files)
+        outputs = OutputPatterns(
+            [OUTPUTS_PREFIX + each for each in self._command.outputs or ["*"]], MAX_MATCH_STEPS
+        )
+        has_written = not await asyncio.to_thread(all, map(outputs.selects, scan.files))
         if not (
             in_gang or has_written or (is_restorable and self._is_not_as_started(scan, request))
         ):

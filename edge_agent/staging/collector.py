@@ -1,21 +1,23 @@
 """Upload the outputs, logs and final snapshot of an ended run to the region.
 
 Uploads wait while the region is unreachable. An error in the outputs is reported with the run's
-end, and does not prevent the upload of the logs.
+end, and does not prevent the upload of the logs. In a full region, declared results and logs wait
+for space. The disk waits only if it is a home, or the task is about to resume from it.
 """
 
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from edge_agent.data.exports import export_outputs
 from edge_agent.data.transfers import Transfers
-from edge_agent.domain.events import Collect, Collected, EventSink, SnapshotTaken
-from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
+from edge_agent.domain.events import Collect, Collected, EventSink, SavedCheckpoint, SnapshotTaken
+from edge_agent.run_files.blobs import RegionBlobs, fail_if_full
+from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories, has_entries
 from edge_agent.run_files.image_users import run_tree
-from edge_agent.run_files.outputs import Outputs, read_outputs, saved_by, upload_outputs
+from edge_agent.run_files.lost_models import MODEL_SUFFIXES, temporary_models
+from edge_agent.run_files.outputs import Outputs, read_outputs, select_outputs, upload_outputs
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.sources import log_pieces
@@ -32,6 +34,7 @@ from intertie.model.spec import FileRef
 from intertie.model.task import StoredFile
 from intertie.model.texts import abbreviated
 from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
+from intertie.tree.packer import Listed, plan_tree
 from intertie.tree.reader import RefusedError, TreeReader
 
 STREAMS = ("stdout", "stderr")
@@ -78,17 +81,14 @@ class Collector:
         warnings: list[str] = []
         # The snapshot is uploaded and offered first, because the node may not have long to live.
         with self._bulkhead.catch(key, "snapshot", internal_errors.append):
-            snapshotter = self._checkpoints.for_run(request.snapshot)
-            saved, problems = await snapshotter.upload_final(
-                request.snapshot, request.end, is_moving=request.is_moving
-            )
+            saved, problems = await self._final_snapshot(request, directories, tree)
             if request.command.workspace is not None:
                 kind = ConditionKind.HOME_INCOMPLETE if problems else ConditionKind.HOME_SAVED
                 result = changed(
                     result, conditions=(RunCondition(kind=kind, detail="; ".join(problems)),)
                 )
             else:
-                warnings = [f"checkpoint: {problem}" for problem in problems]
+                warnings = [f"disk: {problem}" for problem in problems]
             result = changed(result, saved=saved)
             if saved is not None:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))
@@ -97,10 +97,13 @@ class Collector:
             if request.command.outputs or not os.path.lexists(directories.no_outputs):
                 outputs = await self._export(tree, request)
             else:
-                outputs = await self._outputs(tree, request.command, is_undeclared=True)
+                with fail_if_full():
+                    outputs = await self._outputs(tree, request.command, is_undeclared=True)
                 outputs.errors.clear()  # The task asked for nothing, so the warning is enough.
-                if request.is_evicted and outputs.unsaved:
-                    outputs.warnings.append(_not_restored(outputs.unsaved))
+            if request.succeeded:
+                warnings += await asyncio.to_thread(
+                    _lost_models, request, directories, tree.uid, outputs
+                )
             outputs.errors += found.errors
             outputs.warnings += found.warnings
         with self._bulkhead.catch(key, "logs", internal_errors.append):
@@ -121,33 +124,77 @@ class Collector:
             internal_error="; ".join(internal_errors),
         )
 
+    async def _final_snapshot(
+        self, request: Collect, directories: RunDirectories, out: TreeReader
+    ) -> tuple[SavedCheckpoint | None, list[str]]:
+        """Collecting the results changes the disk, so it goes first, and leaves space for them."""
+        start, snapshotter = request.command, self._checkpoints.for_run(request.snapshot)
+        resumes = request.is_evicted and await asyncio.to_thread(snapshotter.has_checkpoint)
+        must_wait = resumes or start.workspace is not None
+        headroom = (
+            0 if must_wait else await asyncio.to_thread(self._result_bytes, start, directories, out)
+        )
+        with nullcontext() if must_wait else fail_if_full(headroom):
+            saved, problems = await snapshotter.upload_final(
+                request.snapshot, request.end, is_moving=request.is_moving
+            )
+            is_alone = start.nodes == 1 and not (start.checkpoint_uri or start.workspace)
+            is_lost = is_alone and snapshotter.has_lost_disk
+            if is_lost and (
+                saved := await self._checkpoint_directory(request, directories, out.uid)
+            ):
+                problems.append(
+                    "only $INTERTIE_CHECKPOINT_DIR was kept (intertie task checkpoint --last-disk)"
+                )
+        return saved, problems
+
+    def _result_bytes(self, start: StartRun, directories: RunDirectories, out: TreeReader) -> int:
+        """Return the space for the logs and the declared results. Blocks."""
+        entries: list[FileRef] = []
+        with suppress(IntertieError, RefusedError, OSError):  # Collecting them reports it.
+            entries += select_outputs(out, start.outputs, Outputs())
+            if start.outputs and (work := self._find_work(start, directories, out.uid)):
+                entries += work.declared(start.outputs)
+        logs = sum(piece.size for each in STREAMS for piece in log_pieces(directories.log(each)))
+        return logs + min(plan_tree(map(Listed, entries)).new_bytes, start.disk)
+
+    async def _checkpoint_directory(
+        self, request: Collect, directories: RunDirectories, uid: int | None
+    ) -> SavedCheckpoint | None:
+        """A huge work directory must not cost the last save. No run restores this part."""
+        reader, files = run_tree(directories.checkpoint, uid), Outputs()
+        with suppress(IntertieError, RefusedError, OSError):
+            files.saved = await asyncio.to_thread(select_outputs, reader, (), files)
+            await upload_outputs(reader, files, self._blobs, is_undeclared=True)
+        if not files.trees:
+            return None
+        (tree,) = files.trees
+        step = request.snapshot.above_step + 1
+        return SavedCheckpoint(
+            step=step, manifest=tree.sha256, size=tree.size, written_ns=0, starts_clean=True
+        )
+
     async def _link_results(
         self, request: Collect, directories: RunDirectories, uid: int | None
     ) -> Outputs:
         """Add results in the work directory to the output directory. Return only messages."""
         start = request.command
-        is_required = bool(start.outputs)
+        warnings: list[str] = []
         try:
             work = await asyncio.to_thread(self._find_work, start, directories, uid)
             if work is None:
                 return Outputs()
-            secrets = None
             if start.outputs:
                 await asyncio.to_thread(work.link_declared, start.outputs)
-                is_required = False
-            elif start.service is None:  # What a replica leaves is not a result.
-                with suppress(IntertieError):
-                    secrets = list((await self._secrets.get(start)).values())
-            is_saved = saved_by(start, is_undeclared=True)
-            warnings = await asyncio.to_thread(
-                work.link_undeclared,
-                secrets,
-                start.disk,
-                lambda entry: not request.succeeded and is_saved(entry),
-            )
+            # What a replica leaves is not a result.
+            elif start.service is None and await asyncio.to_thread(
+                has_entries, str(work.tree.root)
+            ):
+                secrets = list((await self._secrets.get(start)).values())
+                warnings = await asyncio.to_thread(work.link_undeclared, secrets, start.disk)
         except (IntertieError, RefusedError, OSError) as error:
-            message = f"files in the work directory were not kept: {error}"
-            return Outputs(errors=[message] if is_required else [], warnings=[message])
+            message = f"files in the work directory are not outputs: {error}"
+            return Outputs(errors=[message] if start.outputs else [], warnings=[message])
         return Outputs(warnings=warnings)
 
     async def _export(self, tree: TreeReader, request: Collect) -> Outputs:
@@ -173,9 +220,8 @@ class Collector:
         *,
         is_undeclared: bool = False,
     ) -> Outputs:
-        is_saved = saved_by(start, is_undeclared=is_undeclared)
         try:
-            outputs = await asyncio.to_thread(read_outputs, tree, start, exported, is_saved)
+            outputs = await asyncio.to_thread(read_outputs, tree, start, exported)
             await upload_outputs(tree, outputs, self._blobs, is_undeclared=is_undeclared)
         except (IntertieError, RefusedError, OSError) as error:
             if not tree.root.exists() and not start.outputs:
@@ -203,12 +249,17 @@ class Collector:
         return tuple(stored)
 
 
-def _not_restored(files: Sequence[FileRef]) -> str:
-    names = abbreviated([repr(file.path) for file in files])
-    return (
-        f"kept as outputs of this run, but the next run starts without them: {names} "
-        "(to restore them, list them in `checkpoint.paths`)"
+def _lost_models(
+    request: Collect, directories: RunDirectories, uid: int | None, outputs: Outputs
+) -> list[str]:
+    """A run that has kept a model or a checkpoint probably left only a temporary copy. Blocks."""
+    has_model = any(each.path.endswith(MODEL_SUFFIXES) for each in outputs.saved + outputs.unsaved)
+    if has_model or request.command.exports or has_entries(directories.checkpoint):
+        return []
+    names = abbreviated(
+        [repr(each) for each in temporary_models(directories, uid, request.started_ms)]
     )
+    return [f"not kept: {names} (save models in the work directory)"] if names else []
 
 
 def _tail_digest(directories: RunDirectories) -> str:

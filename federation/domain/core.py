@@ -633,6 +633,8 @@ class FederationCore:
                 self.copies.inputs.on_read(changed(event, tasks=self.copies.newest(event.tasks)))
             case events.PurgeTasks() | events.DeleteTasks():
                 self._remove_tasks(event)
+            case events.LastDiskDropped():
+                self._requests.on_last_disk_dropped(event)
             case events.PurgeDecisions():
                 purge_decisions(event, self.effects)
             case events.ChangeSecrets():

@@ -157,6 +157,14 @@ class ProducersRead(Value, frozen=True, kw_only=True):
     is_last: bool = True
 
 
+class LastDiskDropped(Value, frozen=True, kw_only=True):
+    """A region deletes the last disk of a task's run, because it needs the space."""
+
+    task: Task
+    run: int
+    region: str
+
+
 class PurgeTasks(Value, frozen=True, kw_only=True):
     """Delete expired final tasks of a shard, and shared specs that no final task refers to.
 
@@ -434,6 +442,7 @@ Event = (
     | RetryTask
     | FenceRun
     | ShareTask
+    | LastDiskDropped
     | PlanTask
     | GrantRead
     | EndedTasksRead

@@ -15,7 +15,7 @@ class AccessKind(Enum):
     READ = "read"
     CHANGE = "change"
     ENTER = "enter"
-    HOME = "use the home of"
+    HOME = "use the disk or home of"
 
 
 def access_error(
@@ -47,12 +47,14 @@ def access_error(
     else:
         is_allowed = user in shared_with or (access is AccessKind.HOME and manages and has_left)
         remedy = f"{owner} can let a member in with `intertie task share ID NAME`."
+        if access is AccessKind.HOME:
+            remedy += " After a task's end, members can read only its logs and outputs."
     if is_allowed:
         return None
     return error(
         Reason.PERMISSION_DENIED,
         f"{user or 'An administrator'} may not {access.value} {resource}: it belongs to {owner}.",
-        remedy=f"{owner} has left. A manager can retry or end their work, and download homes."
+        remedy=f"{owner} has left. A manager can retry or end their work, and download disks."
         if has_left
         else remedy,
         metadata={"resource": resource},

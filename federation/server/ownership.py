@@ -80,8 +80,6 @@ class Ownership:
 
     async def checkpoint_refusal(self, task: Task, consumer: str) -> IntertieError | None:
         """Return why the caller may not read a checkpoint. A region names its task, `consumer`."""
-        if not task.has_home:
-            return None
         name = str(task.name)
         if current_caller().role is not Role.SCHEDULER or consumer in ("", name, *COPY_CONSUMERS):
             return self.refusal(AccessKind.HOME, task)
@@ -89,13 +87,13 @@ class Ownership:
         origin = (await self._tasks.get(TaskName.parse(consumer, "consumer"))).resumed_from
         if origin is not None and origin.task == name:
             return None
-        return denied(f"{consumer} does not resume from the home of {name}.")
+        return denied(f"{consumer} does not resume from {name}.")
 
     async def check_checkpoint(self, task: Task, consumer: str = "") -> None:
-        """Like `check`. A checkpoint is a result like any other, unless it is a home."""
+        """Like `check`. A snapshot is private, because it has the task's whole disk or home."""
         if refusal := await self.checkpoint_refusal(task, consumer):
             raise refusal
-        await self.check(AccessKind.HOME if task.has_home else AccessKind.READ, task)
+        await self.check(AccessKind.HOME, task)
 
     async def check_spec(self, project: str, spec: TaskSpec) -> None:
         """Check the service that a spec replaces, and the live tasks that it connects to."""

@@ -122,6 +122,15 @@ class DataReview:
             return [copy for copy, status in statuses if status.is_elsewhere]
         return []
 
+    async def announce_drop(self, disk: Reference) -> bool:
+        """Give a task the event that its last disk is dropped. Return False if that fails."""
+        if disk.project == self._region:
+            return True
+        with suppress(IntertieError):
+            stored = StoredRun(task=task_of(disk), run=disk.run, drops_last_disk=True)
+            return bool(await self._check_runs([stored]))
+        return False
+
     async def _statuses(self, references: Sequence[Reference]) -> list[StoredRunStatus]:
         guests = [_stored_run(each) for each in references if each.project != self._region]
         answers = iter(await self._check_runs(guests) if guests else ())

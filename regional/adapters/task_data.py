@@ -5,6 +5,7 @@ trees their references, and only then ends the lease. A crash in between therefo
 
     TASK/upload/TOKEN/RANK      the lease of a placement
     TASK/snapshot/run/N         the two snapshots of a run, and those that its ranks have offered
+    TASK/snapshot/disk/N        the last disk of a run, if that is not its checkpoint
     TASK/snapshot/...           a copy, an import, a reader's lease, or a snapshot for another task
     TASK/results/N/...          the logs and outputs of a run, or a copy of them
 """
@@ -22,13 +23,14 @@ from intertie.model.outputs import stored_roots
 from intertie.model.states import Outcome
 from intertie.model.task import OutputTree, StoredFile
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
-from regional.domain.runs.checkpoints import newest_checkpoint, passed_over_of
+from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
 from regional.domain.runs.run import RegionRun
 from serverlib.blobs.references import UNKNOWN_OWNER, Reference, References, StorageClass
 from serverlib.runtime.commit_loop import CommitLoop
 
 UPLOAD, SNAPSHOT, RESULTS = "upload/", "snapshot/", "results/"
 OF_RUN = f"{SNAPSHOT}run/"
+LAST_DISK = f"{SNAPSHOT}disk/"
 IMPORT = f"{SNAPSHOT}import/"
 READER = f"{SNAPSHOT}reader/"
 PINNED = f"{SNAPSHOT}pinned/"
@@ -79,10 +81,13 @@ class TaskData:
         changed_tasks: The full names of tasks with newer snapshots. `DataReview` empties it.
     """
 
-    def __init__(self, commit_loop: CommitLoop, references: References, retention_ms: int) -> None:
+    def __init__(
+        self, commit_loop: CommitLoop, references: References, retention_ms: int, last_disk_ms: int
+    ) -> None:
         self._commit_loop = commit_loop
         self.references = references
         self.retention_ms = retention_ms
+        self._last_disk_ms = last_disk_ms
         self.inherited: dict[str, str] = {}
         self.changed_tasks: set[str] = set()
         self._watched: dict[tuple[str, int, str], object] = {}
@@ -142,7 +147,9 @@ class TaskData:
             if not isinstance(rank, RegionRun) or not rank.is_live:
                 await self.sync(task, n)
                 del self._watched[watched]
-            elif (state := (_snapshots_of([rank]), rank.token, rank.node, rank.imported)) != synced:
+                continue
+            state = (_snapshots_of([rank]), rank.last_disk, rank.token, rank.node, rank.imported)
+            if state != synced:
                 await self.sync(task, n)
                 self._watched[watched] = state
 
@@ -187,7 +194,18 @@ class TaskData:
         if not (has_succeeded or (has_ended and head.native)):
             review_ms = self.references.clock.now().utc_ms + FIRST_REVIEW_MS
             resumable = changed(result, storage_class=StorageClass.SNAPSHOT, review_ms=review_ms)
-        if await self._put(head, changed(resumable, name=f"{OF_RUN}{n}"), _snapshots_of(ranks), {}):
+        if disk := last_disk_of(ranks):
+            kept = changed(
+                result,
+                name=f"{LAST_DISK}{n}",
+                storage_class=StorageClass.LAST_DISK,
+                expires_ms=disk.committed_ms + self._last_disk_ms,
+            )
+            await self._put(head, kept, (disk.snapshots[0].manifests,), {})
+        of_run = changed(resumable, name=f"{OF_RUN}{n}")
+        if not (snapshots := _snapshots_of(ranks)):
+            await self.references.drop(of_run)  # It may have the offers that became the last disk.
+        elif await self._put(head, of_run, snapshots, {}):
             self.changed_tasks.add(head.task)
         final, saved = list[StoredFile | OutputTree](), list[OutputTree]()
         for rank in ranks:
@@ -243,8 +261,8 @@ class TaskData:
 
 def _snapshots_of(ranks: Sequence[RegionRun]) -> tuple[tuple[str, ...], ...]:
     """Return the manifests of each snapshot that a run needs, the checkpoint first."""
-    refs = filter(None, (newest_checkpoint(ranks), passed_over_of(ranks)))
-    groups = [snapshot.manifests for ref in refs for snapshot in ref.snapshots]
+    checkpoint = newest_checkpoint(ranks)
+    groups = [snapshot.manifests for snapshot in checkpoint.snapshots] if checkpoint else []
     if any(rank.is_live for rank in ranks):  # A gang commits when its last rank has offered.
         known = set(chain(*groups))
         offers = filter(None, (rank.placement.offer for rank in ranks))

@@ -70,7 +70,7 @@ class NodeBlobs:
         for rank in staged_ranks(self.commit_loop.runtime.view.values):
             is_named = rank.task == scope.task and rank.token.epoch.n == scope.run
             if is_named and rank.node == node and rank.is_live:
-                return _RunCaller(self, rank, is_reader=bool(scope.claim or rank.preparation))
+                return _RunCaller(self, rank, scope)
         # A restored region may yet learn of the run.
         is_certain = self.is_attached(node) and self.references.may_collect()
         reason = Reason.NOT_FOUND if is_certain else Reason.STORE_UNAVAILABLE
@@ -134,11 +134,13 @@ class _NodeCaller(BlobCaller):
 class _RunCaller(_NodeCaller):
     """A node that stages or saves a rank."""
 
-    def __init__(self, nodes: NodeBlobs, rank: RegionRun, *, is_reader: bool) -> None:
+    def __init__(self, nodes: NodeBlobs, rank: RegionRun, scope: BlobScope) -> None:
+        is_reader = bool(scope.claim or rank.preparation)
         max_bytes = 0 if is_reader else _DISKS_PER_LEASE * rank.resources.disk + _EXTRA_BYTES
         super().__init__(nodes, nodes.data.lease(rank), max_bytes)
         self._rank = rank
         self._is_reader = is_reader
+        self._fail_if_full = scope.fail_if_full
 
     async def _own(self, digests: Sequence[str]) -> set[str]:
         references, named = self._nodes.references, uploaded_digests(self._rank.spec)
@@ -191,6 +193,7 @@ class _RunCaller(_NodeCaller):
             outcome = rank.stop.outcome if rank.stop else None
             is_unwanted = rank.is_cancelled or outcome in (Outcome.CANCELLED, Outcome.SUPERSEDED)
             # A workspace is stopped in the same way, and must not lose its home.
-            if exc.reason is not Reason.QUOTA_EXCEEDED or (is_unwanted and not rank.spec.workspace):
+            must_end = self._fail_if_full or (is_unwanted and not rank.spec.workspace)
+            if exc.reason is not Reason.QUOTA_EXCEEDED or must_end:
                 raise
             raise error(Reason.STORE_UNAVAILABLE, f"{exc.message} {exc.remedy}") from None

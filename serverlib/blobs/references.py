@@ -67,6 +67,8 @@ class StorageClass(StrEnum):
     """Held for another region."""
     TRANSFER = "transfer"
     UNKNOWN = "unknown"
+    LAST_DISK = "last_disk"
+    """What a run left besides its results and its checkpoint. It is the last to be dropped."""
     SPARE = "spare"
     """Superseded, or also stored elsewhere. It is dropped when the space is needed."""
     CACHE = "cache"

@@ -78,7 +78,8 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         if request.size_bytes < 0:
             raise invalid("size_bytes", "is negative")
         access = await self._authorize(request.scope)
-        await access.reserve(request.size_bytes, replace=request.replace)
+        size = request.size_bytes + max(0, request.scope.headroom_bytes)
+        await access.reserve(size, replace=request.replace)
         return pb.ReserveSpaceResponse()
 
     async def UploadBlob(

@@ -1,7 +1,8 @@
 """Reserve space in a blob store before anything is written to it.
 
 A tree gets all of its space or none. If too little is free, caches go first, then spare data, then
-copies that another region also has. Otherwise the writer gets an error that says why it must wait.
+copies that another region also has, then the last disks of runs. Otherwise the writer gets an error
+that says why it must wait.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ SMALL_BYTES = 1 << 20
 """Writes up to this size, such as most logs, may use space that larger ones must leave free."""
 PROJECT_SHARE = 0.8
 """The part of a store that one project may fill with data that cannot be dropped."""
-_DROP_ORDER = (StorageClass.CACHE, StorageClass.SPARE, StorageClass.COPY)
+_DROP_ORDER = (StorageClass.CACHE, StorageClass.SPARE, StorageClass.COPY, StorageClass.LAST_DISK)
 
 _log = logger(__name__)
 
@@ -41,6 +42,7 @@ class StoreSpace:
         max_bytes: The most that it may hold, or 0 for no limit but that of its disk.
         max_copy_bytes: The most that it holds for other regions, or None for any idle space.
         redundant: Returns those of some copies whose data another region has now.
+        announce: Notifies the user before a last disk is dropped. If it returns False, all stay.
     """
 
     def __init__(
@@ -49,11 +51,13 @@ class StoreSpace:
         max_bytes: int = 0,
         max_copy_bytes: int | None = None,
         redundant: Callable[[Sequence[Reference]], Awaitable[list[Reference]]] | None = None,
+        announce: Callable[[Reference], Awaitable[bool]] | None = None,
     ) -> None:
         self.references = references
         self._max_bytes = max_bytes or 1 << 62
         self._max_copy_bytes = max_copy_bytes
         self._redundant = redundant
+        self._announce = announce
         self._reservations: dict[str, _Reservation] = {}
         self._dropping = asyncio.Lock()
         references.on_dropped.append(self.release)
@@ -100,7 +104,7 @@ class StoreSpace:
 
     async def _make_space(self, project: str, size: int, *, is_copy: bool) -> None:
         """Nothing is awaited after the last check, so two writers cannot get the same space."""
-        droppable = _DROP_ORDER[:-1] if is_copy else _DROP_ORDER
+        droppable = _DROP_ORDER[:2] if is_copy else _DROP_ORDER
         await self._check_limits(project, size, is_copy=is_copy)
         if (await self.measure(size))[1] >= size:
             return
@@ -118,10 +122,10 @@ class StoreSpace:
     async def _check_limits(self, project: str, size: int, *, is_copy: bool) -> None:
         capacity, _ = await self.measure()
         usage = self.references.usage[project]
-        kept = usage.total() - usage[StorageClass.CACHE] - usage[StorageClass.SPARE]
+        kept = usage.total() - sum(usage[each] for each in _DROP_ORDER)
         kept += sum(each.left_bytes for each in self._active() if each.project == project)
-        if not is_copy:
-            kept -= usage[StorageClass.COPY]
+        if is_copy:
+            kept += usage[StorageClass.COPY]
         limit = int(capacity * PROJECT_SHARE)
         if kept + (size if size > SMALL_BYTES else 0) > limit:
             has = f"project {project} has {format_size(kept)}"
@@ -146,6 +150,9 @@ class StoreSpace:
                     page = await self._redundant(page) if self._redundant else []
                 for reference in page:
                     if await fits() or not self.references.may_collect():
+                        return
+                    is_disk = storage_class is StorageClass.LAST_DISK
+                    if is_disk and self._announce and not await self._announce(reference):
                         return
                     if await self.references.drop(reference, reference.__eq__):
                         _log.info(

@@ -105,7 +105,7 @@ async def test_outputs_and_paths_follow_the_task_and_other_files_do_not(
     """
     task = await each_user.submit(
         script,
-        checkpoint=CheckpointSpec(paths=("out",), ignore=("*.cache",)),
+        checkpoint=CheckpointSpec(ignore=("*.cache",)),
         outputs=("rows", "best.pt"),
     )
     await each_user.wait_for_log(task, b"ready")

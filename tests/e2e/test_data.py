@@ -116,7 +116,7 @@ async def test_snapshot_has_changed_inputs_but_no_caches(
         echo index > data/corpus/index; echo weights > ~/models/w; echo ready; sleep 99
     """
     data = (DataItem(name="corpus", uri="file:corpus/"), DataItem(name="v", uri="volume:shared"))
-    spec = user.spec(script, data=data, checkpoint=CheckpointSpec(paths=(".",)))
+    spec = user.spec(script, data=data, checkpoint=CheckpointSpec())
     spec = changed(spec, run=changed(spec.run, caches=("~/models",)))
     task = await user.create(spec, base=tmp_path)
     await user.wait_for_log(task, b"ready")

@@ -52,7 +52,7 @@ async def test_globs_select_the_outputs_of_a_failed_task(each_user: User, tmp_pa
     task = await each_user.submit(
         f"{OUT}{script}; exit 1", outputs=["*.pt", "**/*.json", "x[1]", "last"]
     )
-    assert "1 path(s) that `outputs` does not select" in (await each_user.wait(task)).message
+    await each_user.wait(task)
     paths = await each_user.client.download_outputs(str(task.name), tmp_path)
     assert paths == [tmp_path / name for name in ("a.pt", "d/e/c.json", "last", "x[1]")]
     assert {path.read_text() for path in paths} == {"9\n"}
@@ -93,15 +93,16 @@ async def test_new_files_of_a_failed_gang_are_kept_without_outputs(
     )
     task, paths = await _results(user, tmp_path, script, gang=Gang(nodes=2))
     assert paths == {"out/model.pt", "notes.txt"}
-    assert "not kept: 'huge' (the limit is 20" in task.message
+    assert "not outputs: 'huge' (the limit is 20" in task.message
 
 
-async def test_new_files_are_named_if_the_output_directory_is_used(
+async def test_other_files_stay_on_the_last_disk_without_a_warning(
     user: User, tmp_path: Path
 ) -> None:
     task, paths = await _results(user, tmp_path, f"touch model.pt; {OUT} touch report")
-    assert (task.state, paths) == (TaskState.SUCCEEDED, {"report"})
-    assert "were not kept: 'model.pt' (declare them" in task.message
+    assert (task.state, task.message, paths) == (TaskState.SUCCEEDED, "", {"report"})
+    disk = await user.client.get_checkpoint(str(task.name))
+    assert "work/model.pt" in {file.path for file in disk.files}
 
 
 async def test_an_undeclared_file_with_a_secret_is_not_kept(user: User) -> None:
@@ -214,11 +215,11 @@ async def test_large_files_travel_in_chunks_on_every_hop(user: User, tmp_path: P
     assert hashlib.sha256(content + b"x").hexdigest().encode() in await user.logs(third)
 
 
-@pytest.mark.parametrize("path", ["out/model.pt", ".runs/model.pt"])
-async def test_a_model_that_is_not_kept_is_named(user: User, path: str) -> None:
-    script = f'mkdir out .runs .cache "$INTERTIE_OUTPUT_DIR/out"; touch {path} .cache/other.pt'
+async def test_a_model_in_a_temporary_directory_is_named(user: User) -> None:
+    script = 'cd "$TMPDIR"; mkdir out .cache; touch out/model.pt .cache/other.pt'
     task = await user.wait(await user.submit(script))
-    assert f"were not kept: '{path}' (" in task.message
+    assert "out/model.pt'" in task.message
+    assert "other.pt" not in task.message
 
 
 @pytest.mark.heavy

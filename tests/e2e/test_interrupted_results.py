@@ -45,11 +45,11 @@ async def test_an_array_member_keeps_the_work_files_of_its_evicted_run(
     cluster: RealCluster, user: User, tmp_path: Path
 ) -> None:
     script = f"""
-    mkdir -p out; echo $INTERTIE_RUN >> mlflow.db; echo $INTERTIE_RUN >> out/rows
+    echo $INTERTIE_RUN >> mlflow.db; sleep 1
     [ $INTERTIE_RUN = 2 ] && exit 0
     {WAIT}"""
     file = task_file(
-        tmp_path, script, name="evicted-member", array=1, checkpoint={"paths": ["./out/"]}
+        tmp_path, script, name="evicted-member", array=1
     )
     follow = asyncio.create_task(asyncio.to_thread(cluster.cli, "submit", file, "--follow"))
 
@@ -60,17 +60,22 @@ async def test_an_array_member_keeps_the_work_files_of_its_evicted_run(
     (member,) = await eventually(members)
     await user.wait_for_log(member, b"ready")
     await evict(cluster, member)
-    assert "the next run starts without them: 'mlflow.db' (" in (await follow).stderr
+    assert "the next run starts from the beginning" in (await follow).stderr
     files, warnings = await download(cluster, tmp_path / "all", "outputs", member.group)
-    assert files == {"0/mlflow.db": "2", "0/out/rows": "12"}
+    assert files == {"0/mlflow.db": "2"}
     assert f"run 1: 'mlflow.db'; to get them: intertie task outputs {member.id} --run 1" in warnings
     files, _ = await download(cluster, tmp_path / "first", "outputs", member.id, "--run", "1")
-    assert files == {"mlflow.db": "1", "out/rows": "1"}
+    assert files == {"mlflow.db": "1"}
 
 
-async def test_a_step_with_outputs_names_its_other_files(user: User) -> None:
-    task = await user.wait(await user.submit("touch model mlflow.db", outputs=["model"]))
-    assert "not kept: 'mlflow.db' (" in task.message
+async def test_a_model_that_outputs_misses_can_be_downloaded(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = "mkdir out; echo weights > a; ln a out/model"
+    task = await user.wait(await user.submit(script, outputs=["outputs"]))
+    assert "intertie task checkpoint" in task.message
+    files, _ = await download(cluster, tmp_path, "checkpoint", task.id, "--path", "work/out")
+    assert files == {"work/out/model": "weights"}
 
 
 async def test_the_tree_of_a_resumed_gang_is_the_result(
@@ -98,7 +103,7 @@ async def test_bundles_keep_restored_and_other_files_apart(
     [ $INTERTIE_RUN = 2 ] && exec mv out/old out/new
     mkdir -p out/old; touch notes; cd out/old; touch $(seq 600)
     {WAIT}"""
-    task = await user.submit(script, checkpoint=CheckpointSpec(paths=("out",)))
+    task = await user.submit(script, checkpoint=CheckpointSpec(ignore=("notes",)))
     await user.wait_for_log(task, b"ready")
     await evict(cluster, task)
     await user.wait(task)
@@ -107,13 +112,13 @@ async def test_bundles_keep_restored_and_other_files_apart(
 
 
 @pytest.mark.heavy
-async def test_the_user_can_choose_a_passed_over_snapshot_after_the_task_has_resumed(
+async def test_the_user_can_choose_a_torn_snapshot_after_the_task_has_resumed(
     cluster: RealCluster, user: User, tmp_path: Path
 ) -> None:
     script = """
     case $INTERTIE_RUN in
     1) echo good > last.pt; exit 1;;
-    2) exec 3> last.pt; echo half >&3; sleep 1; echo ready; sleep 600;;
+    2) printf 'PK\\003\\004half' > last.pt; sleep 1; echo ready; sleep 600;;
     3) cat last.pt; echo new > last.pt;;
     esac
     """
@@ -122,13 +127,13 @@ async def test_the_user_can_choose_a_passed_over_snapshot_after_the_task_has_res
     await user.wait_for_log(task, b"ready")
     await evict(cluster, task)
     assert await output(user, task) == ["good"]
-    source = f"{task.id}@2:passed-over"
+    source = f"{task.id}@2:last-disk"
     assert source in await cli(cluster, "task", "show", task.id)
-    assert (await cli(cluster, "task", "events", task.id)).count("CHECKPOINT_PASSED_OVER") == 1
+    assert (await cli(cluster, "task", "events", task.id)).count("CHECKPOINT_TORN") == 1
     assert source in (await asyncio.to_thread(cluster.cli, "task", "wait", task.id)).stderr
-    files, _ = await download(cluster, tmp_path / "files", "checkpoint", task.id, "--passed-over")
-    assert files == {"last.pt": "half"}
-    file = task_file(tmp_path, CD + "cat last.pt")
+    files, _ = await download(cluster, tmp_path / "files", "checkpoint", task.id, "--last-disk")
+    assert files == {"last.pt": "PK\x03\x04half"}
+    file = task_file(tmp_path, CD + "tail -c 4 last.pt; echo")
     assert await cli(cluster, "submit", file, "--follow", "--resume-from", source) == "half\n"
 
 

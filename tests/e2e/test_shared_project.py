@@ -50,7 +50,8 @@ async def test_a_home_is_private_until_it_is_shared(
         assert not [output async for output in bob.list_outputs(name)]
         resume = TaskSpec(run=RunSpec(command=("true",)), resources=SMALL, resume_from=name)
         copy = str((await user.wait(await user.client.create_task(resume))).name)
-        for source in (name, copy):
+        plain = str((await user.wait(await user.submit("echo password > .token"))).name)
+        for source in (name, copy, plain):
             with pytest.raises(IntertieError, match="task share"):
                 await bob.download_checkpoint(await bob.get_checkpoint(source), tmp_path / "home")
             with pytest.raises(IntertieError, match="task share"):

@@ -124,7 +124,7 @@ async def test_the_entrypoint_environment_and_user_of_an_image(
 
 
 @pytest.mark.heavy
-async def test_checkpoint_paths_return_to_the_working_directory_of_an_image(
+async def test_files_return_to_the_working_directory_of_an_image(
     site: SoftwareCluster, user: User
 ) -> None:
     script = """
@@ -146,7 +146,7 @@ async def test_checkpoint_paths_return_to_the_working_directory_of_an_image(
         WorkingDir=str(Path("/home", "app", "work")),  # in the image
     )
     image = f"{site.registry.address}/resumes"
-    task = await submit(user, f"run: {{image: '{image}'}}\ncheckpoint: {{paths: [out]}}")
+    task = await submit(user, f"run: {{image: '{image}'}}\ncheckpoint: {{}}")
     for run in (1, 2):
         await user.wait_for_log(task, b"ready %d" % run)
         region = (await user.wait_running(task)).region

@@ -63,7 +63,7 @@ def _capability(allowed: frozenset[str], scope: str, name: str) -> list[AccessRo
 RPCS = [
     *_submissions(MEMBERS),
     *_submissions(MEMBERS, data=[{"name": "d", "uri": "task:$running_id/f"}]),
-    *_submissions(MEMBERS, resume_from="$running"),
+    *_submissions(OWNER, resume_from="$running"),
     *_submissions(OWNER, resume_from="$workspace"),
     *_submissions(OWNER, connect=[{"task": "$running_id", "port": 8000}]),
     *_submissions(CONTROL, **SERVICE, name="$service"),
@@ -73,7 +73,7 @@ RPCS = [
     *_rows("TaskService", "ListTaskEvents ListRuns ListTaskOutputs", MEMBERS, parent="$ended"),
     *_rows("TaskService", "GetRun", MEMBERS, name="$ended/runs/1"),
     *_rows("TaskService", "ReadTaskOutput", MEMBERS, name="$ended", path="f"),
-    *_rows("TaskService", "ReadTaskCheckpoint", MEMBERS, name="$running", sha256=DIGEST),
+    *_rows("TaskService", "ReadTaskCheckpoint", OWNER, name="$running", sha256=DIGEST),
     *_rows("TaskService", "ReadTaskCheckpoint", OWNER, name="$workspace", sha256=DIGEST),
     *_rows("TaskService", "CancelTask", CONTROL, name="$running"),
     *_rows("TaskService", "CancelTask", CONTROL, name="$stopped", discard=True),

@@ -491,6 +491,8 @@ class _Converter:
         hint = f"did you mean {matches[0]}?" if matches else f"valid fields are {', '.join(known)}"
         if name == "credentials":
             hint = "list the variables with the credentials in run.secrets (docs/tasks/datasets.md)"
+        if path == "checkpoint.paths":
+            hint = "remove it, because `checkpoint: {}` restores the whole work directory"
         self._reject(path, f"unknown field; {hint}", Reason.UNKNOWN_FIELD)
 
     def _enum(self, enum: type[StrEnum], node: YamlNode, path: str) -> object:

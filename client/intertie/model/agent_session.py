@@ -263,7 +263,6 @@ class StartRun(Value, frozen=True, kw_only=True):
     restores_own: bool = False
     workspace: WorkspaceSpec | None = None
     checkpoint_shards: tuple[str, ...] = ()
-    checkpoint_paths: tuple[str, ...] = ()
     checkpoint_ignore: tuple[str, ...] = ()
     """Both are normalized patterns for `OutputPatterns`. The path `.` is the work directory."""
     has_checkpoint_section: bool = False

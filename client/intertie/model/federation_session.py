@@ -140,7 +140,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     staging_ms: int = 0
     billed_staging_ms: int = 0
     resumed_step: int = 0
-    passed_over: CheckpointRef | None = None
+    last_disk: CheckpointRef | None = None
     image_digest: str = ""
     checkpoint: CheckpointRef | None = None
     outputs: tuple[OutputTree, ...] = ()

@@ -162,7 +162,8 @@ def unmatched_patterns(patterns: Sequence[str], paths: Iterable[str]) -> tuple[i
 def missing_outputs(patterns: Sequence[str]) -> str:
     """Return the error message for patterns that select no path."""
     places = "$INTERTIE_OUTPUT_DIR or the work directory"
-    return f"the output {abbreviated(patterns)} was not written to {places}"
+    remedy = "`intertie task checkpoint` lists and downloads the files that it left"
+    return f"the output {abbreviated(patterns)} was not written to {places} ({remedy})"
 
 
 def merge_cost(path: str) -> int:

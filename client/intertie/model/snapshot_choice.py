@@ -1,39 +1,49 @@
 """Select a snapshot other than a task's current one, and tell the user when that may be wanted.
 
-See "The previous snapshot" in docs/tasks/checkpoints.md.
+See "Choose another snapshot" in docs/tasks/checkpoints.md.
 """
 
 import re
 
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
+from intertie.model.spec import Kind
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.task import CheckpointRef, Run, Task
+from intertie.model.units import format_millis
 
-_SELECTOR = re.compile(r"(?P<run>[1-9][0-9]{0,8})(:(?P<which>previous|passed-over))?")
-_SOON_MS = 300_000
-"""A resumed program that fails within this time may have failed to load its save."""
+_SELECTOR = re.compile(r"(?P<run>[1-9][0-9]{0,8})(:(?P<which>previous|last-disk))?")
+_MIN_LOST_MS = 60_000
+"""A run that is stopped in order always repeats its work since its last save. Less is normal."""
+_INTERRUPTIONS = frozenset({Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED, Outcome.LOST})
 _PROGRAM_FAILURES = frozenset({FailureClass.USER, FailureClass.UNKNOWN})
 
 
-def as_of_run(task: Task, n: int, *, passed_over: bool = False) -> Task:
+def as_of_run(task: Task, n: int, *, last_disk: bool = False) -> Task:
     """Return the task with the last checkpoint that its run `n` wrote. 0 keeps the current one.
 
-    With `passed_over`, use that run's passed-over snapshot, or for 0 the newest. Raises NOT_FOUND.
+    With `last_disk`, use that run's last disk, or for 0 the newest. Raises NOT_FOUND.
     """
-    if not n and not passed_over:
+    if not n and not last_disk:
         return task
-    refs = {run.n: run.passed_over if passed_over else _written_by(run) for run in task.runs}
+    refs = {run.n: run.last_disk if last_disk else _written_by(run) for run in task.runs}
     numbers = [number for number, ref in refs.items() if ref is not None]
     ref = refs.get(n or max(numbers, default=0))
     if ref is None:
-        what = "passed-over snapshot" if passed_over else "checkpoint"
+        what = "last disk besides its checkpoint" if last_disk else "checkpoint"
         raise error(
             Reason.NOT_FOUND,
             f"{task.name} has no {f'run {n}' if n else 'run'} that wrote a {what}.",
             remedy=f"Runs that wrote one: {', '.join(map(str, numbers)) or 'none'}.",
         )
     return changed(task, checkpoint=ref)
+
+
+def has_only_last_disk(task: Task, n: int) -> bool:
+    """Return whether run `n`, or for 0 the task, has a last disk and no checkpoint."""
+    if not n:
+        return task.checkpoint is None and any(run.last_disk for run in task.runs)
+    return any(run.n == n and run.last_disk and not _written_by(run) for run in task.runs)
 
 
 def with_selected(task: Task, selector: str) -> Task:
@@ -44,9 +54,9 @@ def with_selected(task: Task, selector: str) -> Task:
     """
     match = _SELECTOR.fullmatch(selector)
     if match is None:
-        remedy = "Use TASK@RUN, TASK@RUN:previous or TASK@RUN:passed-over, as in train@2:previous."
+        remedy = "Use TASK@RUN, TASK@RUN:previous or TASK@RUN:last-disk, as in train@2:previous."
         raise invalid("resume_from", f"{selector[:40]!r} selects no snapshot", remedy=remedy)
-    task = as_of_run(task, int(match["run"]), passed_over=match["which"] == "passed-over")
+    task = as_of_run(task, int(match["run"]), last_disk=match["which"] == "last-disk")
     ref = task.checkpoint
     if ref is not None and match["which"] == "previous":
         ref = ref.rolled_back()
@@ -58,22 +68,26 @@ def with_selected(task: Task, selector: str) -> Task:
 
 
 def snapshot_notices(task: Task) -> list[tuple[str, str]]:
-    """Return an event reason and a message for each choice that the user may want to change."""
+    """Return an event reason and a message for each run that lost work, and for a failure."""
+    if task.spec is not None and task.spec.kind in (Kind.WORKSPACE, Kind.SERVICE):
+        return []
     notices = []
     for run in task.runs:
-        if run.passed_over is not None and _is_last(run.passed_over, run):
-            text = (
-                f"run {run.n}: its newest files look like an unfinished save, and are passed over"
-            )
-            commands = _commands(task, run, "passed-over")
-            notices.append(("CHECKPOINT_PASSED_OVER", f"{text}. To see them: {commands}"))
-        ref = _written_by(run)
-        if ref and ref.is_doubtful and _is_last(ref, run) and run.outcome is not Outcome.SUCCEEDED:
-            text = f"run {run.n}: snapshot {ref.step} is used, but may hold an unfinished save"
-            notices.append(("CHECKPOINT_DOUBTFUL", f"{text}. {_way_back(task, run)}"))
+        if is_torn(run):
+            notices.append(("CHECKPOINT_TORN", _torn_text(task, run)))
+        elif run.outcome in _INTERRUPTIONS and (text := _lost_text(task, run)):
+            notices.append(("WORK_LOST", text))
     if hint := _load_hint(task):
         notices.append(("CHECKPOINT_SUSPECT", hint))
     return notices
+
+
+def is_torn(run: Run) -> bool:
+    """Return whether a run was stopped within a save, so that its last disk is not restored."""
+    disk = run.last_disk
+    if disk is None or not disk.is_torn:
+        return False
+    return run.state is RunState.ENDED or disk.token < run.token  # Before that, `lost_ms` is open.
 
 
 def _written_by(run: Run) -> CheckpointRef | None:
@@ -81,43 +95,52 @@ def _written_by(run: Run) -> CheckpointRef | None:
     return ref if ref is not None and ref.token.epoch.n == run.n else None
 
 
-def _is_last(ref: CheckpointRef, run: Run) -> bool:
-    """While the processes that wrote a snapshot run, their next one usually removes the doubt."""
-    return run.state is RunState.ENDED or ref.token < run.token
+def _lost_work(run: Run) -> str:
+    text = f"lost {format_millis(round(run.lost_ms, -3))} of work"
+    if run.checkpoint is None:
+        return f"{text}; the next run starts from the beginning"
+    return f"{text}; the next run resumes from snapshot {run.checkpoint.step}"
 
 
-def _commands(task: Task, run: Run, which: str) -> str:
+def _torn_text(task: Task, run: Run) -> str:
+    # The region may have restarted the run itself. Its totals then describe more than this stop.
+    result = "restarted without that save"
+    if run.last_disk is not None and run.last_disk.token == run.token:
+        result = _lost_work(run)
     return (
-        f"`intertie task checkpoint {task.id} --run {run.n} --{which}`. To continue from there "
-        f"in a new task: `intertie submit FILE --resume-from {task.id}@{run.n}:{which}`."
+        f"run {run.n} was stopped within a save, and {result}. To use the torn save instead: "
+        f"`intertie submit FILE --resume-from {task.id}@{run.n}:last-disk`."
     )
 
 
-def _way_back(task: Task, writer: Run) -> str:
-    if writer.checkpoint is None or writer.checkpoint.previous is None:
-        return (
-            "There is no earlier snapshot. To start again after a failure: "
-            f"`intertie task retry {task.id} --from-start`."
-        )
-    return f"To see the previous snapshot: {_commands(task, writer, 'previous')}"
+def _lost_text(task: Task, run: Run) -> str:
+    is_normal = run.checkpoint is not None and run.outcome is not Outcome.LOST
+    if run.lost_ms < (_MIN_LOST_MS if is_normal else 1000):
+        return ""
+    remedy = "To lose less, save more often or at SIGTERM"
+    if run.checkpoint is None and task.spec is not None and task.spec.checkpoint is None:
+        remedy = "If the program can resume from its files, submit it with --checkpoint"
+    elif run.outcome is Outcome.LOST:
+        remedy = "To lose less, save more often and lower checkpoint.interval"
+    return f"run {run.n} {_lost_work(run)}. {remedy}."
 
 
 def _load_hint(task: Task) -> str:
+    """A failure causes no fallback, because only the user knows whether the save is its cause."""
     run = task.run
-    ref = task.checkpoint
-    if task.state not in (TaskState.FAILED, TaskState.HELD) or run is None or ref is None:
+    if task.state not in (TaskState.FAILED, TaskState.HELD) or run is None:
         return ""
-    if not run.resumed_step or run.ran_ms > _SOON_MS or run.failure_class not in _PROGRAM_FAILURES:
+    if not run.resumed_step or run.failure_class not in _PROGRAM_FAILURES:
         return ""
-    text = (
-        f"run {run.n} failed soon after it restored snapshot {run.resumed_step}, "
-        "so the program may be unable to load that save."
-    )
-    if ref.previous is not None and ref.previous.step < run.resumed_step:
+    text = f"run {run.n} failed after it restored snapshot {run.resumed_step}. If that is the cause"
+    previous = task.checkpoint.previous if task.checkpoint else None
+    if previous is not None and previous.step < run.resumed_step:
         command = f"intertie task retry {task.id} --previous-checkpoint"
-        return f"{text} To go back to snapshot {ref.previous.step}: `{command}`."
+        return f"{text}, go back to snapshot {previous.step}: `{command}`."
     # The failed run may have saved again, but the run that wrote the snapshot keeps its own two.
     for earlier in reversed(task.runs):
-        if (written := _written_by(earlier)) and written.step == run.resumed_step:
-            return f"{text} {_way_back(task, earlier)}"
-    return text
+        written = _written_by(earlier)
+        if written and written.step == run.resumed_step and written.previous:
+            command = f"intertie submit FILE --resume-from {task.id}@{earlier.n}:previous"
+            return f"{text}, go back to snapshot {written.previous.step}: `{command}`."
+    return f"{text}, start again: `intertie task retry {task.id} --from-start`."

@@ -317,7 +317,6 @@ class CheckpointSpec(Value, frozen=True, kw_only=True):
     copies: int | None = None
     restore: RestoreScope = RestoreScope.ALL
     shards: tuple[str, ...] = ()
-    paths: tuple[str, ...] = ()
     ignore: tuple[str, ...] = ()
 
 

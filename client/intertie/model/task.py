@@ -58,7 +58,6 @@ class Snapshot(Value, frozen=True, kw_only=True):
     step: int
     manifests: tuple[str, ...]
     size: int
-    is_doubtful: bool = False
 
 
 class CheckpointRef(Value, frozen=True, kw_only=True):
@@ -74,15 +73,13 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
     committed_ms: int
     other_ranks: tuple[str, ...] = ()
     previous: Snapshot | None = None
-    is_doubtful: bool = False
+    is_torn: bool = False
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
         """The retained snapshots, newest first."""
         manifests = (self.manifest, *self.other_ranks)
-        newest = Snapshot(
-            step=self.step, manifests=manifests, size=self.size, is_doubtful=self.is_doubtful
-        )
+        newest = Snapshot(step=self.step, manifests=manifests, size=self.size)
         return (newest,) if self.previous is None else (newest, self.previous)
 
     def rolled_back(self) -> "CheckpointRef | None":
@@ -96,7 +93,6 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
             size=self.previous.size,
             token=self.token,
             committed_ms=self.committed_ms,
-            is_doubtful=self.previous.is_doubtful,
         )
 
     def restorable(self, nodes: int) -> tuple[Snapshot, ...]:
@@ -274,7 +270,7 @@ class Run(Value, frozen=True, kw_only=True):
     progress: StagingProgress | None = None
     is_redacted: bool = False
     """Whether the region has withheld details. `Client.with_details` reads them."""
-    passed_over: CheckpointRef | None = None
+    last_disk: CheckpointRef | None = None
     """Its newest files, if they are from an unfinished save and so are not restored."""
 
     @property
@@ -421,7 +417,6 @@ class Task(Value, frozen=True, kw_only=True):
     user: str = ""
     shared_with: tuple[str, ...] = ()
     approved_by: str = ""
-    resumes_home: bool = False
     next_start: WorkspaceChanges | None = None
     lineage: Lineage | None = None
     request_id: str = ""
@@ -490,11 +485,6 @@ class Task(Value, frozen=True, kw_only=True):
     def is_service(self) -> bool:
         """Whether this is a revision of a service, or one of its replicas."""
         return self.spec is not None and self.spec.kind is Kind.SERVICE
-
-    @property
-    def has_home(self) -> bool:
-        """Whether its checkpoint is the home of a workspace, or began as a copy of one."""
-        return self.is_workspace or self.resumes_home
 
     @property
     def is_final(self) -> bool:

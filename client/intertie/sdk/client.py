@@ -48,7 +48,7 @@ from intertie.model.names import PIPELINE_LABEL, TaskName, full_name
 from intertie.model.outputs import TaskOutput
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
-from intertie.model.snapshot_choice import as_of_run
+from intertie.model.snapshot_choice import as_of_run, has_only_last_disk
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.model.validate import with_defaults
@@ -900,26 +900,28 @@ class Client(WorkspaceCalls, ServiceCalls):
         rank: int = 0,
         previous: bool = False,
         run: int = 0,
-        passed_over: bool = False,
+        last_disk: bool = False,
     ) -> Checkpoint:
-        """List the files of a task's checkpoint.
+        """List the files of a task's checkpoint, or of its last disk if it has none.
 
         Args:
             name: Full name of the task.
             rank: The rank whose version is used when several ranks wrote the same path.
             previous: List the snapshot before the newest one.
             run: List what this run wrote last, for example before the task restarted.
-            passed_over: List the newest files that were not restored, of `run` or of any run.
+            last_disk: List the last disk that is no checkpoint, of `run` or of any run.
 
         Raises:
             IntertieError: NOT_FOUND if there is no such snapshot; RESIDENCY_VIOLATION if the
                 checkpoint may not be sent to this client.
         """
-        task = as_of_run(await self.get_task(name), run, passed_over=passed_over)
+        task = await self.get_task(name)
+        last_disk = last_disk or has_only_last_disk(task, run)
+        task = as_of_run(task, run, last_disk=last_disk)
         found = await read_checkpoint(self.connection, task, rank=rank, previous=previous)
-        if passed_over and task.checkpoint is not None:
+        if last_disk and task.checkpoint is not None:
             run = task.checkpoint.token.epoch.n
-        return changed(found, run=run, is_passed_over=passed_over)
+        return changed(found, run=run, is_last_disk=last_disk)
 
     async def save_checkpoint(
         self,
@@ -962,7 +964,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         task = as_of_run(
             await self.get_task(checkpoint.task),
             checkpoint.run,
-            passed_over=checkpoint.is_passed_over,
+            last_disk=checkpoint.is_last_disk,
         )
         contents, _ = await open_trees(self.connection, task, checkpoint.manifests)
         return await download_entries(

@@ -348,12 +348,12 @@ class SyncMethods:
         rank: int = 0,
         previous: bool = False,
         run: int = 0,
-        passed_over: bool = False,
+        last_disk: bool = False,
     ) -> Checkpoint:
         """List the files of a task's checkpoint."""
         return self._loop.run(
             self._client.get_checkpoint(
-                name, rank=rank, previous=previous, run=run, passed_over=passed_over
+                name, rank=rank, previous=previous, run=run, last_disk=last_disk
             )
         )
 

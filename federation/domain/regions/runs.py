@@ -172,7 +172,7 @@ class RunTracker:
             task=update.task,
             token=update.token,
             written_by=task.checkpoint.token,
-            manifests=tuple(sorted(manifests_of(task.checkpoint, update.passed_over, *inherited))),
+            manifests=tuple(sorted(manifests_of(task.checkpoint, update.last_disk, *inherited))),
         )
         self._effects.send(region, message)
 

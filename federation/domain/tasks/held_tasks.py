@@ -6,6 +6,7 @@ task FAILED at once (see `intertie.rules.failure.recovery`).
 """
 
 from intertie.model.failure import EvidenceSource, Failure, Held
+from intertie.model.snapshot_choice import is_torn
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.rules.failure.remedies import NODE_FAULT, remedy
@@ -13,6 +14,7 @@ from serverlib.scheduling.blame import repeated_signature
 
 MAX_LISTED_FAILURES = 8
 """An explanation lists at most this many of the newest failures."""
+MAX_FALLBACKS = 3
 
 
 def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held | None:
@@ -50,6 +52,21 @@ def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held
         remedy=NODE_FAULT if is_node_fault else rule_action or remedy(failure),
         since_ms=now_ms,
         failures=failures[-MAX_LISTED_FAILURES:],
+    )
+
+
+def fallback_hold(task: Task, now_ms: int) -> Held | None:
+    """Return a hold if the last runs all ended within a save, and fell back to one snapshot."""
+    runs = [run for run in task.runs if run.n > task.retried_run and run.started_ms]
+    runs = runs[-MAX_FALLBACKS:]
+    steps = {run.checkpoint.step if run.checkpoint else 0 for run in runs}
+    if sum(map(is_torn, runs)) < MAX_FALLBACKS or len(steps) > 1:
+        return None
+    return Held(
+        reason=f"{MAX_FALLBACKS} runs in a row were stopped within a save, and made no progress",
+        remedy="see which file is cut off (intertie task checkpoint --last-disk); it may need a "
+        "longer checkpoint.write_time, or an entry in checkpoint.ignore",
+        since_ms=now_ms,
     )
 
 

@@ -376,7 +376,7 @@ def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: i
     was_given_up = old is None and any(run.checkpoint for run in task.runs)
     if is_replaced or was_given_up or _newest_checkpoint(task, update, now_ms) != new:
         return task
-    run = changed(lost, checkpoint=new, passed_over=update.passed_over)
+    run = changed(lost, checkpoint=new, last_disk=update.last_disk)
     if update.state is RunState.ENDED:
         run = changed(
             run,
@@ -423,11 +423,13 @@ def _after_end(
     changes |= _recovery_changes(changed(task, **changes), failure, recovery)
     # Even if this end is free, the placements before it can have used the last attempt.
     is_used_up = attempts >= spec_of(task).tolerance.max_attempts
+    ended = changed(task, **changes)
+    held = held_tasks.fallback_hold(ended, now_ms)
     if (outcome not in UNCOUNTED_OUTCOMES or is_used_up) and not is_own_failure:
-        held = held_tasks.evaluate_hold(changed(task, **changes), failure, now_ms)
-        if held is not None:
-            changes |= {"held": held, "message": held_tasks.format_hold(held), "backoff": 0}
-            return transition(task, TaskState.HELD, now_ms, **changes)
+        held = held_tasks.evaluate_hold(ended, failure, now_ms) or held
+    if held is not None:
+        changes |= {"held": held, "message": held_tasks.format_hold(held), "backoff": 0}
+        return transition(task, TaskState.HELD, now_ms, **changes)
     changes["exit_code"] = None
     return transition(task, TaskState.PENDING, now_ms, **changes)
 
@@ -519,7 +521,7 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         resumed_step=update.resumed_step,
         image_digest=run.image_digest or update.image_digest,
         checkpoint=update.checkpoint,
-        passed_over=update.passed_over,
+        last_disk=update.last_disk,
         outputs=update.outputs,
         logs=update.logs,
         excluded=update.excluded,

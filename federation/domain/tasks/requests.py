@@ -10,6 +10,7 @@ from federation.domain.events import (
     CreateTask,
     FenceRun,
     RetryTask,
+    LastDiskDropped,
     ShareTask,
     TaskRequest,
 )
@@ -285,6 +286,12 @@ class TaskRequests:
             self._tasks.record_event(task, after, "SHARED", event.reason, actor=event.actor)
             self._effects.reply(event.correlation_id, after)
 
+    def on_last_disk_dropped(self, event: LastDiskDropped) -> None:
+        """Record the event, also for a task that has ended."""
+        task = self._tasks.live.get(event.task.id, event.task)
+        text = f"{event.region} needed space, and deleted the last disk of run {event.run}"
+        self._tasks.record_event(task, task, "LAST_DISK_DROPPED", text, actor=event.region)
+
     def _find_or_fail(self, event: TaskRequest, final: Task | None = None) -> Task | None:
         """Return the live task of a request, or else `final`. Fail the request on a mismatch."""
         task = self._tasks.live.get(event.id, final)
@@ -320,7 +327,6 @@ class TaskRequests:
             waits_for=upstreams_of(event.spec),
             principal=event.principal,
             user=event.actor.rpartition("/")[2],  # The name ends a SPIFFE ID.
-            resumes_home=event.source is not None and event.source.has_home,
             relays=event.relays,
             lineage=lineage,
             price_epoch=self._router.prices.epoch,

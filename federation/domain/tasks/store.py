@@ -172,4 +172,6 @@ def _progress(task: Task) -> tuple[object, ...]:
     # A region reports often while it fetches a checkpoint, so only the beginning is an event.
     progress = run.progress is not None if is_fetching else run.progress
     retries = sum(failure.is_retried for failure in run.failures)
-    return run.token, run.state, run.node, task.excluded, message, retries, run.conditions, progress
+    is_unreachable = run.wait is not None and run.wait.reason is WaitReason.STALE
+    placement = run.token, run.state, run.node, is_unreachable
+    return placement, task.excluded, message, retries, run.conditions, progress

@@ -202,10 +202,10 @@ def _check_update(update: RunUpdate) -> None:
     for field in _TIME_FIELDS:
         if not 0 <= getattr(update, field) <= _MAX_TIME_MS:
             raise _protocol_error(f"run_update.{field}: must be between 0 and {_MAX_TIME_MS}")
-    for ref in filter(None, (update.checkpoint, update.passed_over)):
+    for ref in filter(None, (update.checkpoint, update.last_disk)):
         _check_checkpoint(ref)
-    if update.passed_over is not None and update.passed_over.token.epoch != update.token.epoch:
-        raise _protocol_error("run_update.passed_over: its token is not of this run")
+    if update.last_disk is not None and update.last_disk.token.epoch != update.token.epoch:
+        raise _protocol_error("run_update.last_disk: its token is not of this run")
     if update.image_digest and not DIGEST.fullmatch(update.image_digest):
         raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
     _check_failures(update)

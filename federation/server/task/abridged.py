@@ -41,7 +41,7 @@ def _without_details(run: Run) -> Run:
         nodes=(),
         placement_reasons=(),
         checkpoint=None,
-        passed_over=None,
+        last_disk=None,
         attestation=None,
         wait=None,
         conditions=tuple(RunCondition(kind=kind) for kind in sorted(kinds & FINAL_KINDS)),

@@ -1,9 +1,10 @@
 """Access to checkpoints, which regions store and the federation only relays."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 
 from federation.domain.copies.holdings import holdings_of, is_superseded
+from federation.domain.events import LastDiskDropped
 from federation.domain.tasks.resume import check_residency, matching_variant
 from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
@@ -28,8 +29,14 @@ class CheckpointReader:
     """Serves ReadTaskCheckpoint, and checks a checkpoint before a task comes to depend on it."""
 
     def __init__(
-        self, tasks: TaskReader, ownership: Ownership, relay: RegionReader, egress: FederationEgress
+        self,
+        tasks: TaskReader,
+        ownership: Ownership,
+        relay: RegionReader,
+        egress: FederationEgress,
+        post: Callable[[LastDiskDropped], object],
     ) -> None:
+        self._post = post
         self._tasks = tasks
         self._ownership = ownership
         self._relay = relay
@@ -45,7 +52,7 @@ class CheckpointReader:
         await self._ownership.check_checkpoint(task, request.consumer)
         if request.run and task.checkpoint is None:  # The task may have given its checkpoint up.
             run = run_of(task, request.run)
-            task = changed(task, checkpoint=run.passed_over or run.checkpoint)
+            task = changed(task, checkpoint=run.last_disk or run.checkpoint)
         region, read = _locate(self._tasks.core.copies.fallback.readable(task))
         copy_source = self._tasks.copy_source(name, identity, request.consumer)
         if request.run:
@@ -92,6 +99,9 @@ class CheckpointReader:
             if exc.reason is not Reason.NOT_FOUND:
                 raise
             return status
+        for run in task.runs:
+            if stored.drops_last_disk and (run.n, run.region) == (stored.run, caller().region):
+                self._post(LastDiskDropped(task=task, run=run.n, region=run.region))
         status.is_live = not task.is_final
         status.is_superseded = not may_resume and is_superseded(task, stored.run, stored.manifest)
         status.is_continued = stored.run in continued_runs(task.runs)
@@ -172,8 +182,7 @@ def _locate(task: Task) -> tuple[str, ReadBytes]:
         raise error(
             Reason.NOT_FOUND,
             f"{task.name} has no checkpoint.",
-            remedy="A task gets one by writing to $INTERTIE_CHECKPOINT_DIR "
-            "(docs/tasks/checkpoints.md).",
+            remedy="To start from the files that a run left, name TASK@RUN:last-disk.",
         )
     return origin.region, ReadBytes(
         id=0,

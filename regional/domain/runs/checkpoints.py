@@ -20,7 +20,7 @@ class SnapshotChoice(NamedTuple):
     """The run's new checkpoint, and its newer files that are not restored. Either can be None."""
 
     checkpoint: CheckpointRef | None = None
-    passed_over: CheckpointRef | None = None
+    last_disk: CheckpointRef | None = None
 
 
 def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[CheckpointOffer]:
@@ -57,6 +57,7 @@ def choose_snapshot(
     if old is not None and old.token == run.token:
         step = max(step, old.step + 1)
     manifests = tuple(offer.manifest for offer in offers)
+    starts_clean = all(offer.starts_clean for offer in offers)
     new = CheckpointRef(
         step=step,
         manifest=manifests[0],
@@ -64,11 +65,11 @@ def choose_snapshot(
         size=sum(offer.size for offer in offers),
         token=run.token,
         committed_ms=now_ms,
-        is_doubtful=any(offer.is_torn for offer in offers),
+        is_torn=not starts_clean and any(offer.is_torn for offer in offers),
     )
     if old is not None and old.snapshots[0].manifests == manifests and len(offers) > 1:
         return SnapshotChoice()
-    if new.is_doubtful or all(offer.starts_clean for offer in offers):
+    if new.is_torn or starts_clean:
         return SnapshotChoice(None, None if set(manifests) == {EMPTY_MANIFEST} else new)
     if old is None:
         return SnapshotChoice(new)
@@ -88,15 +89,15 @@ def _fallback(run: RegionRun, old: CheckpointRef, *, logs_only: bool) -> Snapsho
 
 def with_choice(rank: RegionRun, choice: SnapshotChoice) -> RegionRun:
     """Return the next revision of a rank. A new checkpoint replaces a torn snapshot."""
-    kept = None if choice.checkpoint else rank.passed_over
+    kept = None if choice.checkpoint else rank.last_disk
     return rank.revised(
-        checkpoint=choice.checkpoint or rank.checkpoint, passed_over=choice.passed_over or kept
+        checkpoint=choice.checkpoint or rank.checkpoint, last_disk=choice.last_disk or kept
     )
 
 
-def passed_over_of(ranks: Sequence[RegionRun]) -> CheckpointRef | None:
-    """Return the run's passed-over snapshot. The row of a rank that ended early is out of date."""
-    return max(ranks, key=lambda rank: (rank.is_live, rank.result.ended_ms)).passed_over
+def last_disk_of(ranks: Sequence[RegionRun]) -> CheckpointRef | None:
+    """Return the run's last disk. The row of a rank that ended early is out of date."""
+    return max(ranks, key=lambda rank: (rank.is_live, rank.result.ended_ms)).last_disk
 
 
 def has_saved_since(ranks: Sequence[RegionRun], since_ms: int) -> bool:

@@ -83,7 +83,6 @@ def start_command(
         workspace=spec.workspace,
         restores_own=checkpoint.restore is RestoreScope.OWN,
         checkpoint_shards=checkpoint.shards,
-        checkpoint_paths=tuple(map(normalized_pattern, checkpoint.paths)),
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
         has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,

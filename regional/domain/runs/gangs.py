@@ -12,7 +12,7 @@ from intertie.model.federation_session import InventoryEntry, RunUpdate
 from intertie.model.outputs import missing_outputs
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.states import FailureClass, Outcome, Party, RunState
-from regional.domain.runs.checkpoints import newest_checkpoint, passed_over_of
+from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.run import RegionRun
@@ -132,7 +132,7 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
             f"{r.node}: {r.placement.reason}" for r in ranks if r.placement.reason
         ),
         checkpoint=newest_checkpoint(ranks),
-        passed_over=passed_over_of(ranks),
+        last_disk=last_disk_of(ranks),
         outputs=tuple(changed(file, rank=run.rank) for run in ranks for file in run.result.outputs),
         logs=head.result.logs,
         excluded=excluded_nodes(ranks),

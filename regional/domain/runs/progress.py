@@ -179,7 +179,7 @@ class RunProgress:
         if not offers:
             return False
         must_repeat = not final and not are_in_step(offers)
-        choice = SnapshotChoice(passed_over=run.passed_over)
+        choice = SnapshotChoice(last_disk=run.last_disk)
         if not must_repeat:
             choice = choose_snapshot(run, offers, self.region, now.utc_ms)
         written_ms = max(offer.written_boot_ms for offer in offers) if choice.checkpoint else 0
@@ -204,7 +204,7 @@ class RunProgress:
         stored = set(message.manifests)
         for rank in self.runs.ranks(run) if run is not None else ():
             is_current = rank.is_live and rank.node and rank.token == message.token
-            if is_current and manifests_of(rank.checkpoint, rank.passed_over) <= stored:
+            if is_current and manifests_of(rank.checkpoint, rank.last_disk) <= stored:
                 kept = message
                 if offer := rank.placement.offer:  # It may still wait for the other ranks.
                     manifests = (*message.manifests, offer.manifest)

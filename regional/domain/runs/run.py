@@ -335,7 +335,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     wait: Wait | None = None
     """Set while the node is unreachable, or while the run waits in the queue."""
     checkpoint: CheckpointRef | None = None
-    passed_over: CheckpointRef | None = None
+    last_disk: CheckpointRef | None = None
     """The newest files, if they are from an unfinished save and so are not restored."""
     imported: Snapshot | None = None
     """The snapshot of another region's checkpoint that this region has fetched and verified."""

@@ -89,7 +89,7 @@ class ResultServicer(TaskServiceServicer):
         if capability().hides_checkpoint:
             raise error(
                 Reason.PERMISSION_DENIED,
-                f"{caller().name} may not use the home of {request.name}: it is private.",
+                f"{caller().name} may not use the disk or home of {request.name}: it is private.",
                 remedy="Its owner can let a member in with: intertie task share ID NAME",
             )
         check_digests([request.sha256])

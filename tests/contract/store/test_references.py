@@ -184,22 +184,23 @@ async def test_an_unmounted_root_is_not_taken_for_a_new_one(tmp_path: Path) -> N
     await BlobStore(str(tmp_path / "other")).claim("region", tmp_path)
 
 
-async def test_pressure_drops_caches_then_spare_data_then_redundant_copies(tmp_path: Path) -> None:
+async def test_pressure_drops_caches_then_spare_data_then_redundant_copies_then_disks(tmp_path: Path) -> None:
     async def redundant(copies: Sequence[Reference]) -> list[Reference]:
         return [copy for copy in copies if copy.name != "last"]
 
     table = await open_table(tmp_path)
     space, lease = StoreSpace(table, 100 * MIB, None, redundant), table.new("bob", "task", "lease")
-    names = ["cache", "spare", "copy", "last", "snapshot"]
+    names = ["cache", "spare", "copy", "last_disk", "last"]
     for name in names:
-        reference = table.new("ada", "task", name, StorageClass(name.replace("last", "copy")))
+        reference = table.new("ada", "task", name, StorageClass("copy" if name == "last" else name))
         await table.put(reference, {digest(name.encode()): 18 * MIB})
     for mib, dropped, fits in (
         (8, 0, True),
         (81, 0, False),
         (9, 1, True),
         (27, 2, True),
-        (63, 3, False),
+        (62, 3, True),
+        (63, 4, True),
     ):
         is_reserved = False
         with suppress(IntertieError):

@@ -73,7 +73,7 @@ INFERENCE = StockProgram(
 SB3 = StockProgram("sb3", "*_steps.zip", "*_steps.pkl")
 KERAS = StockProgram("keras", "*.weights.h5", "*/training_metadata.json")
 ORBAX = StockProgram("orbax", "*/d/*", "*/_METADATA")
-XGBOOST = StockProgram("xgboost", "*.ubj", "*.ubj", outputs=("out",), checkpoint={"paths": ["out"]})
+XGBOOST = StockProgram("xgboost", "*.ubj", "*.ubj", outputs=("out",), checkpoint={"interval": "10m"})
 OPTUNA = StockProgram("optuna", "*/study.db", "*/trial-*.json")
 MLFLOW = StockProgram("mlflow", "*.pkl", "*.pkl", outputs=("best.npy", "loss.txt"))
 TRAINER = StockProgram("trainer", "*/optimizer.pt", "*/trainer_state.json")

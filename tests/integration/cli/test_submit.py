@@ -261,3 +261,12 @@ def test_conda_needs_a_node_with_micromamba(harness: CliHarness) -> None:
     (harness.path / "environment.yml").write_text("dependencies: [jq]")
     result = harness.cli("plan", harness.task_file("conda"), "--set", "run.python=environment.yml")
     assert "has no micromamba" in " ".join(result.stdout.split())
+
+
+def test_a_task_with_a_device_is_told_of_the_checkpoint_flag(harness: CliHarness) -> None:
+    file = harness.task_file("unprotected")
+    assert harness.cli("submit", file, "--gpus", "1").stderr.count("--checkpoint") == 1
+    assert "--checkpoint" not in harness.cli("submit", file).stderr
+    protected = harness.cli("submit", file, "--gpus", "1", "--checkpoint", "-o", "json")
+    assert "--checkpoint" not in protected.stderr
+    assert '"checkpoint"' in protected.stdout

@@ -395,3 +395,27 @@ async def test_operator_lists_evicts_and_adjusts_usage(pool: Pool, node: Agent) 
 
     (record,) = await eventually(corrected, every_s=0.1, what="the correction in the log")
     assert record["quantity"] == -1
+
+
+@pytest.mark.usefixtures("node")
+async def test_results_come_before_last_disks_in_a_small_region(pool: Pool) -> None:
+    assert pool.region is not None
+    data = pool.region.data
+    assert data is not None
+    data.space._max_bytes = 10 << 20
+
+    async def run(script: str, *outputs: str) -> tuple[str, str]:
+        task = await pool.submit(f"w() {{ head -c $1 /dev/urandom > $2; }}; {script}", outputs)
+        ended = await pool.state(task, "ENDED")
+        await data.tasks.sync(task, 1)
+        return task, ended.message
+
+    async def kept_mib(task: str) -> dict[str, int]:
+        return {each.storage_class: each.size >> 20 for each in await data.tasks.owned(task)}
+
+    first, message = await run("w 7M data; w 1 model", "model")
+    assert (await kept_mib(first), message) == ({"result": 0, "last_disk": 7}, "")
+    second, message = await run("w 9M data; w 3M model; w 1M $INTERTIE_CHECKPOINT_DIR/a", "model")
+    assert "The store is full" in message
+    assert await kept_mib(second) == {"result": 3, "last_disk": 1}
+    assert await kept_mib(first) == {"result": 0}

@@ -332,3 +332,15 @@ async def test_a_region_gets_a_home_to_resume_from_but_not_with_an_input(scene: 
         "eu", "TaskService/IssueCapability", region="eu", scope="task", **request
     )
     assert json.loads(b64decode(json.loads(access.capability)["payload"]))["hides_checkpoint"]
+
+
+async def test_an_ended_task_gets_an_event_when_its_last_disk_is_dropped(scene: Scene) -> None:
+    task = await scene.ended()
+    runs = [{"task": task, "run": n, "drops_last_disk": True} for n in (2, 1)]
+    await scene.call("eu", "TaskService/CheckCheckpoints", runs=runs)
+
+    async def messages() -> list[str]:
+        page = await scene.call("owner", "TaskService/ListTaskEvents", parent=task)
+        return [event.message for event in page.events if event.reason == "LAST_DISK_DROPPED"]
+
+    assert await eventually(messages) == ["eu needed space, and deleted the last disk of run 1"]

@@ -185,3 +185,9 @@ def test_long_cell_is_shortened_only_on_terminal(
     for output, expected in ((Format.TABLE, table_cell), (Format.WIDE, "a" * 100)):
         view.print_list(["a" * 100], output)
         assert capsys.readouterr().out.splitlines()[-1] == expected
+
+
+def test_a_run_on_an_unreachable_node_is_not_shown_as_running() -> None:
+    wait = Wait(reason=WaitReason.STALE, detail="n1 is unreachable", next="fence it")
+    run = Run(n=1, token=Token(Epoch(1, 1), 1), region="eu", state=RunState.RUNNING, wait=wait)
+    assert state_line(make_task(runs=(run,), wait=wait)) == "t: n1 is unreachable. Next: fence it"

@@ -76,6 +76,7 @@ def test_slurm_times(text: str, same: str) -> None:
         ("resources: {accelerators: {count: 1, memory: '81920'}}", "81920MiB"),
         ("resources: {accelerators: {memory: 80B}}", "80GB"),
         ("resources: {shm: 64}", "64MiB"),
+        ("checkpoint: {paths: [out]}", "`checkpoint: {}` restores"),
         ("checkpoint: {size: 14}", "14GiB"),
         ("checkpoint: {interval: 1:30}", "1h30m or 1m30s"),
         ("checkpoint: {interval: 30}", "5m"),

@@ -5,9 +5,11 @@ from typing import Annotated
 
 import typer
 
+from intertie.base.values import changed
 from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId, WaitTimeout, reject_options
 from intertie.cli.printing import Column, View, print_notice, print_result
+from intertie.cli.tasks.files import Paths, select_paths
 from intertie.cli.tasks.resolve import resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.formats.text import format_size
@@ -38,13 +40,16 @@ def checkpoint(
     download: Annotated[
         Path | None, typer.Option("--download", metavar="DIR", help="Write the files into DIR.")
     ] = None,
+    only: Paths = None,
     force: Annotated[bool, typer.Option("--force", help="Overwrite existing files.")] = False,
     previous: Annotated[
         bool, typer.Option("--previous", help="Use the snapshot before the newest.")
     ] = False,
-    passed_over: Annotated[
+    last_disk: Annotated[
         bool,
-        typer.Option("--passed-over", help="Use the files of an unfinished save, not restored."),
+        typer.Option(
+            "--last-disk", help="Use what a run left and no run restores, such as a torn save."
+        ),
     ] = False,
     run_number: Annotated[
         int | None,
@@ -61,14 +66,14 @@ def checkpoint(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List or download the checkpoint of a running or ended task, or save it now.
+    """List or download a task's checkpoint, or else its last disk, or take a snapshot now.
 
     Example: intertie task checkpoint finetune --download ./checkpoint
     """
-    if passed_over:
-        reject_options(ctx, "--previous", why="with --passed-over")
+    if last_disk:
+        reject_options(ctx, "--previous", why="with --last-disk")
     if save:
-        reject_options(ctx, "--previous", "--passed-over", "--run", why="with --save")
+        reject_options(ctx, "--previous", "--last-disk", "--run", why="with --save")
         task = run(_save(ctx, project, task_id, SAVE_TIMEOUT_S if timeout is None else timeout))
         if download is None:
             _print_saved(task, output)
@@ -81,8 +86,10 @@ def checkpoint(
         async with open_client(ctx, project) as client:
             name = str((await resolve_newest(client, task_id)).name)
             snapshot = await client.get_checkpoint(
-                name, rank=rank, previous=previous, run=run_number or 0, passed_over=passed_over
+                name, rank=rank, previous=previous, run=run_number or 0, last_disk=last_disk
             )
+            files = select_paths(list(snapshot.files), only or [], "file")
+            snapshot = changed(snapshot, files=tuple(files))
             for directory, source in snapshot.directories.items():
                 print_notice(f"{directory} has the saved files of {source}")
             if download is not None:
@@ -111,7 +118,5 @@ async def _save(ctx: typer.Context, project: str, task_id: str, timeout_s: float
 def _print_saved(task: Task, output: Format) -> None:
     ref = task.checkpoint
     assert ref is not None, "a saved task has a checkpoint"
-    if ref.is_doubtful:
-        print_notice("warning: the snapshot is doubtful, because its files may be incomplete")
     fields = {"task": str(task.name), "snapshot": ref.step, "sizeBytes": ref.size}
     print_result(fields, output, [f"saved snapshot {ref.step} ({format_size(ref.size)})"])

@@ -5,7 +5,7 @@ from contextlib import aclosing
 from functools import partial
 from itertools import product
 from pathlib import Path
-from typing import Annotated
+from typing import TypeVar, Annotated
 
 import typer
 
@@ -21,12 +21,19 @@ from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import OUTPUTS
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.outputs import OutputPatterns, TaskOutput
+from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk
+
+Paths = Annotated[
+    list[str] | None,
+    typer.Option("--path", metavar="GLOB", help="Only this file, directory or glob. Repeatable."),
+]
+FileT = TypeVar("FileT", bound=FileRef)
 
 
 def logs(
@@ -139,12 +146,7 @@ def outputs(
         Path | None,
         typer.Option("--download", metavar="DIR", help="Download the outputs into DIR."),
     ] = None,
-    only: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--path", metavar="GLOB", help="Only this file, directory or glob. Repeatable."
-        ),
-    ] = None,
+    only: Paths = None,
     number: Annotated[
         int, typer.Option("--run", min=0, help="Only what this run left; 0 combines all runs.")
     ] = 0,
@@ -167,7 +169,7 @@ def outputs(
             task = await client.with_details(await resolve_newest(client, task_id), payload=False)
             name = str(task.name)
             listed = [item async for item in client.list_outputs(name, run=number)]
-            selected = _select(listed, only or [])
+            selected = select_paths(listed, only or [], "output")
             if not task.is_final:
                 print_notice(
                     f"notice: the task is {task.state}; a run's outputs appear when it ends"
@@ -175,7 +177,8 @@ def outputs(
             elif task.run is not None and task.run.message:
                 print_notice(f"notice: run {task.run.n}: {task.run.message}")
             elif not selected:
-                print_notice("notice: the task wrote nothing to $INTERTIE_OUTPUT_DIR")
+                print_notice("notice: the task wrote nothing to $INTERTIE_OUTPUT_DIR; "
+ f"to list all its files: intertie task checkpoint {task.id}")
             if download is not None:
                 with transfer_progress("downloading") as on_progress:
                     await client.download_outputs(
@@ -190,7 +193,8 @@ def outputs(
         OUTPUTS.print_list(items, output)
 
 
-def _select(items: list[TaskOutput], only: list[str]) -> list[TaskOutput]:
+def select_paths(items: list[FileT], only: list[str], noun: str) -> list[FileT]:
+    """Apply the `--path` options. Raises NOT_FOUND if one selects nothing."""
     known = [item.path for item in items]
     patterns = [pattern.rstrip("/") for pattern in only]
     matcher = OutputPatterns(patterns)
@@ -199,7 +203,7 @@ def _select(items: list[TaskOutput], only: list[str]) -> list[TaskOutput]:
         if index not in matched:
             raise error(
                 Reason.NOT_FOUND,
-                f"The task has no output {pattern!r}; it has: {abbreviated(known) or 'none'}.",
+                f"The task has no {noun} {pattern!r}; it has: {abbreviated(known) or 'none'}.",
                 remedy="Use one of these paths.",
             )
     return [item for item in items if matcher.selects(item.path)]

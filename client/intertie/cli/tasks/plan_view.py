@@ -25,6 +25,7 @@ from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Task, Verdict, Weight
 from intertie.model.units import HOUR_MS, format_millis
+from intertie.model.variants import variant_specs
 from intertie.sdk.protojson import json_of
 
 TIE_RATIO = 1.02
@@ -123,6 +124,18 @@ def print_price(plan: Plan, name: str = "") -> None:
     low, high = (format_money(amount, currency) for amount in (amounts[0], amounts[-1]))
     rate = f"up to {high} per hour" if low == high else f"{low} to {high} per hour, by region"
     print_notice(f"price of {name}: {rate}" if name else f"price: {rate}")
+
+
+def warn_if_unprotected(specs: Iterable[TaskSpec]) -> None:
+    """Print one line if a task has a device and no `checkpoint` section."""
+    for spec in specs:
+        requests = (each.resources.accelerators for each in variant_specs(spec))
+        if spec.checkpoint is None and any(r.count or r.fraction or r.memory for r in requests):
+            print_notice(
+                f"notice: an interruption may start {spec.name or 'this task'} again from the "
+                "beginning. If it can resume from its files, submit it with --checkpoint."
+            )
+            return
 
 
 def suggest_interruptible(specs: Iterable[TaskSpec]) -> None:

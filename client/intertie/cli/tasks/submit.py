@@ -36,6 +36,7 @@ from intertie.cli.tasks.plan_view import (
     print_price,
     print_submit_limit,
     suggest_interruptible,
+    warn_if_unprotected,
     warn_about,
 )
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
@@ -51,7 +52,7 @@ from intertie.cli.tasks.waiting import (
 )
 from intertie.errors import CallerError, IntertieError, invalid
 from intertie.model.names import PIPELINE_LABEL
-from intertie.model.spec import Kind, TaskSpec
+from intertie.model.spec import CheckpointSpec, Kind, TaskSpec
 from intertie.model.task import Plan, Task
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.packing import pack
@@ -70,7 +71,13 @@ ResumeFrom = Annotated[
         "--resume-from",
         metavar="TASK",
         help="Start from this task's checkpoint. TASK@RUN, TASK@RUN:previous and "
-        "TASK@RUN:passed-over select another snapshot.",
+        "TASK@RUN:last-disk select another snapshot.",
+    ),
+]
+WithCheckpoint = Annotated[
+    bool,
+    typer.Option(
+        "--checkpoint", help="Restore all its files after an interruption, like `checkpoint: {}`."
     ),
 ]
 Count = Annotated[
@@ -127,6 +134,7 @@ def submit(
     workdir: inline.Workdir = None,
     allow_submit: inline.AllowSubmit = False,
     name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
+    checkpoint: WithCheckpoint = False,
     resume_from: ResumeFrom = "",
     from_step: FromStep = "",
     project: Project = "",
@@ -161,7 +169,7 @@ def submit(
     specs = select_steps(specs, from_step, changes)
     if is_pipeline:
         reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
-    specs = [changed(spec, resume_from=resume_from or spec.resume_from) for spec in specs]
+    specs = [_with_resume_options(spec, resume_from, checkpoint=checkpoint) for spec in specs]
     if validate_only:
         _validate(ctx, specs, secrets, base, project, output, must_match=fail_if_unmatched)
         return
@@ -182,6 +190,12 @@ def submit(
     call = _submit_with(open_client(ctx, project), submission, output)
     ended = run(call, lambda: interrupted_message(submission.names))
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
+
+
+def _with_resume_options(spec: TaskSpec, resume_from: str, *, checkpoint: bool) -> TaskSpec:
+    if checkpoint and spec.checkpoint is None:
+        spec = changed(spec, checkpoint=CheckpointSpec())
+    return changed(spec, resume_from=resume_from or spec.resume_from)
 
 
 def _check_kinds(specs: Sequence[TaskSpec], file: str) -> None:
@@ -267,6 +281,7 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             created = []
             await _create_many(client, submission, on_progress)
     if not submission.quiet:
+        warn_if_unprotected(submission.specs)
         suggest_interruptible(submission.specs)
         for task in created:
             print_submit_limit(task)

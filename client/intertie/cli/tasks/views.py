@@ -89,8 +89,7 @@ def _checkpoint(task: Task) -> str:
     checkpoint = task.checkpoint
     if checkpoint is None:
         return ""
-    doubt = " (may hold an unfinished save)" if checkpoint.is_doubtful else ""
-    return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}{doubt}"
+    return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}"
 
 
 def _copies(task: Task) -> str:

@@ -101,6 +101,7 @@ class StatePrinter:
             run.n if run else 0,
             run.state if run else None,
             run and run.node_names,
+            _outage(task),
             run and [changed(condition, detail="") for condition in run.conditions],
         )
         if self._last_state.get(task.id) != state_key:
@@ -129,10 +130,20 @@ def _needs_polling(task: Task) -> bool:
 def state_line(task: Task) -> str:
     """Format a task's state as one line. An active task shows what its run is doing."""
     name = task.display_name or task.id
+    if outage := _outage(task):
+        return f"{name}: {outage}"
     if task.run is not None and task.state in (TaskState.ASSIGNED, TaskState.RUNNING):
         return f"{name}: {_run_progress(task, task.run)}"
     reason = state_reason(task)
     return f"{name}: {task.state}{f' ({reason})' if reason else ''}"
+
+
+def _outage(task: Task) -> str:
+    """Say why a run cannot be reached and what happens next, or return ""."""
+    wait = task.wait
+    if task.live_run is None or wait is None or wait.reason is not WaitReason.STALE:
+        return ""
+    return f"{wait.detail}. Next: {wait.next}" if wait.next else wait.detail
 
 
 def _run_progress(task: Task, run: Run) -> str:

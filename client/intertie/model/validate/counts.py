@@ -69,7 +69,6 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
         yield from _python_lists("run.python", run.python)
     if spec.checkpoint is not None:
         yield "checkpoint.shards", spec.checkpoint.shards, MAX_LIST
-        yield "checkpoint.paths", spec.checkpoint.paths, MAX_LIST
         yield "checkpoint.ignore", spec.checkpoint.ignore, MAX_LIST
     if spec.latency is not None:
         yield "latency.measured", spec.latency.measured, limits.MAX_MEASURED

@@ -150,13 +150,7 @@ def _check_shards(checkpoint: CheckpointSpec, violations: Violations) -> None:
     _check_patterns("checkpoint.shards", checkpoint.shards, "", violations)
 
 
-def _check_saved_paths(checkpoint: CheckpointSpec, violations: Violations) -> None:
-    paths = ["*" if path == "." else path for path in map(normalized_pattern, checkpoint.paths)]
-    remedy = (
-        "Name a path inside the work directory, such as `out`, or let the program write to "
-        "$INTERTIE_CHECKPOINT_DIR, which is always saved."
-    )
-    _check_patterns("checkpoint.paths", paths, remedy, violations)
+def _check_ignore(checkpoint: CheckpointSpec, violations: Violations) -> None:
     ignore = [normalized_pattern(pattern) for pattern in checkpoint.ignore]
     remedy = "Name a path inside a saved directory, such as `cache` or `logs/*.tmp`."
     _check_patterns("checkpoint.ignore", ignore, remedy, violations)
@@ -185,7 +179,7 @@ def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
     if checkpoint is None:
         return
     _check_shards(checkpoint, violations)
-    _check_saved_paths(checkpoint, violations)
+    _check_ignore(checkpoint, violations)
     check_duration("checkpoint.interval", checkpoint.interval, violations)
     check_duration("checkpoint.settle", checkpoint.settle, violations)
     check_duration("checkpoint.write_time", checkpoint.write_time, violations)

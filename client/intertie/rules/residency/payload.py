@@ -101,7 +101,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
     DataItem: {"uri": _any_uri, "path": None},
     CheckpointSpec: {
         "uri": lambda uri: uri and ANY_BUCKET,
-        **dict.fromkeys(("shards", "paths", "ignore")),
+        **dict.fromkeys(("shards", "ignore")),
     },
     PayloadRef: {"salt": None},
 }

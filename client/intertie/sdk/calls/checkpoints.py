@@ -51,7 +51,7 @@ class Checkpoint(Value, frozen=True, kw_only=True):
     """The digest of each rank's tree."""
     run: int = 0
     """The run that wrote it, if it was selected by its run."""
-    is_passed_over: bool = False
+    is_last_disk: bool = False
     directories: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -64,10 +64,7 @@ async def read_checkpoint(
         raise error(
             Reason.NOT_FOUND,
             f"{task.name} has no {'previous snapshot' if previous else 'checkpoint'}.",
-            remedy=(
-                "To create one, the task must write to $INTERTIE_CHECKPOINT_DIR "
-                "(docs/tasks/checkpoints.md)."
-            ),
+            remedy="Submit it with --checkpoint, or wait for its end (docs/tasks/checkpoints.md).",
         )
     name, manifests = str(task.name), snapshots[0].manifests
     if not 0 <= rank < len(manifests):

@@ -117,5 +117,5 @@ class CheckpointSave:
         return error(
             Reason.NOT_FOUND,
             f"{self._name} has nothing to save.",
-            remedy="The task must first write to $INTERTIE_CHECKPOINT_DIR or `checkpoint.paths`.",
+            remedy="Submit it with --checkpoint, or let it write to $INTERTIE_CHECKPOINT_DIR.",
         )

@@ -1,44 +1,68 @@
-"""A user is notified once if a task will resume from a doubtful snapshot."""
+"""A user is notified once of lost work, and a task that keeps falling back is held."""
 
 import pytest
 
-from intertie.model.states import Outcome, RunState
-from intertie.model.task import CheckpointRef, Snapshot
+from intertie.model.states import Outcome, RunState, TaskState, WaitReason
+from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Token
 from tests.support.federation import CoreHarness
 
-PREVIOUS = Snapshot(step=1, manifests=("a" * 64,), size=1)
+
+def snapshot(task: Task, step: int, *, is_torn: bool = False) -> CheckpointRef:
+    token = Token(task.epoch, 1)
+    return CheckpointRef(
+        step=step, manifest="b" * 64, size=1, token=token, committed_ms=1, is_torn=is_torn
+    )
 
 
 @pytest.mark.parametrize(
-    ("outcome", "previous", "remedy"),
+    ("has_checkpoint", "is_torn", "lost_ms", "words"),
     [
-        (Outcome.EVICTED, PREVIOUS, "@1:previous"),
-        (Outcome.EVICTED, None, "--from-start"),
-        (Outcome.SUCCEEDED, PREVIOUS, ""),
+        (True, False, 59_000, ()),
+        (True, False, 60_000, ("lost 1m", "snapshot 1", "save more often")),
+        (False, False, 5_000, ("lost 5s", "from the beginning", "--checkpoint")),
+        (True, True, 5_000, ("lost 5s", "snapshot 1", "@1:last-disk")),
+        (False, True, 5_000, ("from the beginning", "@1:last-disk")),
     ],
 )
-def test_a_doubtful_snapshot_is_reported_when_its_run_is_interrupted(
-    outcome: Outcome, previous: Snapshot | None, remedy: str
+def test_lost_work_is_reported_once_with_its_amount_and_remedy(
+    has_checkpoint: bool, is_torn: bool, lost_ms: int, words: tuple[str, ...]
 ) -> None:
     harness = CoreHarness()
     task = harness.run_task()
-    ref = CheckpointRef(
-        step=2,
-        manifest="b" * 64,
-        size=1,
-        token=Token(task.epoch, 1),
-        committed_ms=1,
-        previous=previous,
-        is_doubtful=True,
-    )
-
-    def notices() -> list[str]:
-        return [e.message for e in harness.events(task) if e.reason == "CHECKPOINT_DOUBTFUL"]
-
-    harness.update(task, RunState.RUNNING, checkpoint=ref)
-    assert not notices()
-    harness.end(task, outcome, checkpoint=ref)
+    checkpoint = snapshot(task, 1) if has_checkpoint else None
+    disk = snapshot(task, 2, is_torn=is_torn)
+    harness.update(task, RunState.STOPPING, checkpoint=checkpoint, last_disk=disk)
+    harness.end(task, Outcome.EVICTED, checkpoint=checkpoint, last_disk=disk, lost_ms=lost_ms)
     harness.place_after_backoff()
-    assert len(notices()) == bool(remedy)
-    assert all("snapshot 2" in notice and remedy in notice for notice in notices())
+    reasons = ("WORK_LOST", "CHECKPOINT_TORN")
+    notices = [event.message for event in harness.events(task) if event.reason in reasons]
+    assert len(notices) == bool(words)
+    assert all(word in notices[0] for word in words), notices
+
+
+@pytest.mark.parametrize("makes_progress", [False, True])
+def test_three_fallbacks_without_progress_hold_the_task(makes_progress: bool) -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    for n in (1, 2, 3):
+        assert task.state is not TaskState.HELD
+        harness.end(
+            task,
+            Outcome.EVICTED,
+            started_ms=1,
+            checkpoint=snapshot(task, n) if makes_progress else None,
+            last_disk=snapshot(task, n + 1, is_torn=True),
+        )
+        harness.place_after_backoff()
+        task = harness.core.tasks.live[task.id]
+    assert (task.state is TaskState.HELD) != makes_progress
+
+
+def test_an_unreachable_node_wakes_those_who_watch_the_task() -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    harness.update(task, RunState.RUNNING)
+    before = len(harness.events(task))
+    harness.update(task, RunState.RUNNING, wait=Wait(reason=WaitReason.STALE, detail="n1"))
+    assert len(harness.events(task)) == before + 1

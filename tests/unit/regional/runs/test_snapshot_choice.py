@@ -56,7 +56,7 @@ def test_one_torn_rank_keeps_all_at_the_last_snapshot(region: Region, is_torn: b
     before = job.offer()
     run = job.offer({"is_torn": is_torn}, final=True)
     assert (run.checkpoint == before.checkpoint) == is_torn
-    assert (run.passed_over is not None) == is_torn
+    assert (run.last_disk is not None) == is_torn
     assert (run.placement.checkpointed_ms == before.placement.checkpointed_ms) == is_torn
 
 
@@ -89,6 +89,6 @@ def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     job.start(
         region.report_ended(*job.starts.popitem(), exit_code=None, evidence=lost, outputs=files)
     )
-    assert present(region.run(job.task).passed_over).step == 2
+    assert present(region.run(job.task).last_disk).step == 2
     region.report_ended(*job.starts.popitem())
     assert region.run(job.task).message.endswith("not kept: 1B of outputs")
