@@ -11,6 +11,8 @@ first two tasks run again in a region whose blob root is in S3.
 
 `pause_share` is the pause that a busy program sees during a snapshot, divided by the default
 interval. The same measure over an equal time without a snapshot shows the machine's noise.
+`interval_*` is the shortest interval that keeps a pause under 1%, with 100,000 files or an open
+file that is overwritten in place. The agent lengthens the interval to that by itself.
 """
 
 import argparse
@@ -55,6 +57,7 @@ RANKS = 4
 DAY_MS = 86_400_000
 PAUSE_SNAPSHOTS = 3
 LONG_GAP_S = 0.1
+MAX_PAUSE_SHARE = 0.01
 ENTER = 'date +%s.%N; cd "$INTERTIE_CHECKPOINT_DIR"; '
 LEAVE = "; sync; date +%s.%N"
 
@@ -325,12 +328,12 @@ async def check_database(client: Client, name: str) -> None:
             assert database.execute("SELECT count(*) FROM trials").fetchone()[0]
 
 
-async def measure_pause(cluster: Cluster, command: tuple[str, ...]) -> tuple[float, float]:
+async def measure_pause(cluster: Cluster, spec: TaskSpec) -> tuple[float, float]:
     """Return the worst pause in seconds with a snapshot, and without one."""
     with_s, without_s = [], []
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
         user = User(client)
-        task = await user.create(TaskSpec(run=RunSpec(command=command)))
+        task = await user.create(spec)
         await user.wait_for_log(task, b"0 0", 300)
         for _ in range(PAUSE_SNAPSHOTS):
             start_s = time.perf_counter()
@@ -346,25 +349,56 @@ async def measure_pause(cluster: Cluster, command: tuple[str, ...]) -> tuple[flo
     return max(with_s), max(without_s)
 
 
+def add_pause(
+    out: Report, name: str, database_mib: int = 1, files: int = 0, open_bytes: int = 0
+) -> float:
+    """Report and return the seconds for which a snapshot pauses checkpoint_job.py."""
+    program = Path(__file__).with_name("checkpoint_job.py").read_text(encoding="utf-8")
+    arguments = map(str, (database_mib, files, open_bytes // MIB))
+    spec = TaskSpec(
+        run=RunSpec(command=("python3", "-c", program, *arguments)),
+        resources=Resources(disk=open_bytes + 1024 * MIB),
+    )
+    with federation(agents=1) as cluster:
+        pause_s, noise_s = asyncio.run(measure_pause(cluster, spec))
+    out.add(Figure(f"pause_{name}", pause_s * 1000, "ms"))
+    out.add(Figure(f"gap_{name}", noise_s * 1000, "ms", "without a snapshot"))
+    return pause_s
+
+
 def pauses(out: Report, _size: int) -> None:
     """Measure how long snapshots pause a task that has the default settings."""
-    program = Path(__file__).with_name("checkpoint_job.py").read_text(encoding="utf-8")
-    cases = (("small_database", 1, 0), ("large_database", 200, 0), ("many_outputs", 1, 5_000))
-    worst_s = 0.0
-    with federation(agents=1) as cluster:
-        for name, mib, outputs in cases:
-            command = ("python3", "-c", program, str(mib), str(outputs))
-            pause_s, noise_s = asyncio.run(measure_pause(cluster, command))
-            out.add(Figure(f"pause_{name}", pause_s * 1000, "ms"))
-            out.add(Figure(f"gap_{name}", noise_s * 1000, "ms", "without a snapshot"))
-            worst_s = max(worst_s, pause_s)
+    worst_s = max(
+        add_pause(out, "small_database"),
+        add_pause(out, "large_database", database_mib=200),
+        add_pause(out, "5000_files", files=5_000),
+    )
     share = worst_s * 1000 / CHECKPOINT_INTERVAL_MS
-    out.add(Figure("pause_share", share, "x", "target: under 0.01"))
+    out.add(Figure("pause_share", share, "x", f"target: under {MAX_PAUSE_SHARE}"))
+
+
+def interval_for_files(out: Report, _size: int) -> None:
+    """Measure the interval that a disk with many files needs."""
+    pause_s = add_pause(out, "100000_files", files=100_000)
+    out.add(Figure("interval_100000_files", pause_s / MAX_PAUSE_SHARE, "s"))
+
+
+def interval_for_overwrites(out: Report, size: int) -> None:
+    """Measure the interval for a file that never rests, and so is copied during the pause."""
+    pause_s = add_pause(out, "overwritten", open_bytes=size)
+    out.add(Figure("interval_overwritten", pause_s / MAX_PAUSE_SHARE, "s"))
 
 
 def main() -> None:
     """Measure each part in a federation of its own."""
-    parts = {"single": single_node, "gang": gang, "s3": with_s3, "pause": pauses}
+    parts = {
+        "single": single_node,
+        "gang": gang,
+        "s3": with_s3,
+        "pause": pauses,
+        "files": interval_for_files,
+        "overwrites": interval_for_overwrites,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--size", type=parse_bytes, default="4GiB", help="size of the checkpoint")

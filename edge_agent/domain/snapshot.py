@@ -6,10 +6,10 @@ not data. Instants are UTC milliseconds.
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, auto
 
-from edge_agent.domain.frameworks import unfinished_saves
+from edge_agent.domain.frameworks import unfinished_saves, without_numbers
 from intertie.base.values import Value
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.spec import FileRef
@@ -20,7 +20,8 @@ MAX_WAIT_MS = 120_000
 _TORN_INTERVALS, _MIN_TORN_MS = 3, 10_000
 _MAX_CONFIGURATION_BYTES = 1 << 20
 """Smaller files count as a save only when they are written again."""
-_NUMBER = re.compile(r"\d+")
+_KILLED_CODE = 128 + 9
+"""How a shell reports SIGKILL."""
 _TEMPORARY = re.compile(
     r"(^|[._-])(te?mp|part(ial)?|incomplete)([._-]|\d|$)|^\.?tmp", re.IGNORECASE
 )
@@ -61,6 +62,7 @@ class ChangedFile(Value, frozen=True, kw_only=True):
         is_open: Whether a process has it open or mapped for writing.
         is_fresh: Whether it changed so recently that a further write could have the same time.
         is_text: Whether it begins with lines of text, as most logs do.
+        is_zip: Whether it is a ZIP file, or was one before it was emptied.
         is_truncated: Whether its format shows that its end is missing.
         is_overwritten: Whether the program has changed it in place after closing it.
     """
@@ -71,6 +73,7 @@ class ChangedFile(Value, frozen=True, kw_only=True):
     is_open: bool = False
     is_fresh: bool = False
     is_text: bool = False
+    is_zip: bool = False
     is_truncated: bool = False
     is_overwritten: bool = False
 
@@ -115,8 +118,9 @@ class SnapshotPolicy:
         self._quiet_ms = now_ms
         self._files: Mapping[str, ChangedFile] = {}
         self._opened_ms: dict[str, float] = {}
-        self._written: dict[str, int] = {}
-        """The size of each file of the current save, by its path without numbers."""
+        self._written: set[str] = set()
+        """The files of the current save."""
+        self._interrupted_ms = math.inf
         self._torn_ms = math.inf
         self._abandoned: set[str] = set()
 
@@ -137,8 +141,16 @@ class SnapshotPolicy:
             is_writing and self._at_ms - self.saved_ms < self._settle_ms
         )
 
-    def on_scan(self, at_ms: float, files: Mapping[str, ChangedFile]) -> None:
-        """Take the changed entries of a scan that began at `at_ms`, by path."""
+    def on_end(self, end: RunEnding) -> None:
+        """Note how the run ended, before its last scan."""
+        if end.signal or end.forced or end.code == _KILLED_CODE:
+            self._interrupted_ms = end.at_ms - self._settle_ms
+
+    def on_scan(
+        self, at_ms: float, files: Mapping[str, ChangedFile], finished: Collection[str] = ()
+    ) -> None:
+        """Take a scan that began at `at_ms`. The arguments are attributes of `DiskScan`."""
+        self._written.intersection_update(files)
         self._at_ms = at_ms
         for path, file in files.items():
             before = self._files.get(path)
@@ -149,11 +161,11 @@ class SnapshotPolicy:
             if self._is_being_saved(path) or not _has_grown(before, file):
                 self.saved_ms = max(self.saved_ms, changed_ms)
                 if file.entry.is_file:
-                    self._written[_NUMBER.sub("#", path)] = file.entry.size
+                    self._written.add(path)
         opened = (path for path, file in files.items() if file.is_open and not file.is_text)
         self._opened_ms = {path: self._opened_ms.get(path, at_ms) for path in opened}
         self._files = files
-        self._find_unfinished()
+        self._find_unfinished(finished)
         if self.is_quiet:
             self._end_save()
 
@@ -164,14 +176,15 @@ class SnapshotPolicy:
     def _end_save(self) -> None:
         """A save counts from the last scan before it, because too short a time loses work."""
         if self._written:
-            is_large = sum(self._written.values()) >= _MAX_CONFIGURATION_BYTES
-            if is_large or not self.names.isdisjoint(self._written):
+            size = sum(self._files[path].entry.size for path in self._written)
+            names = set(map(without_numbers, self._written))
+            if size >= _MAX_CONFIGURATION_BYTES or not self.names.isdisjoint(names):
                 self.write_ms = max(self.write_ms, math.ceil(self.saved_ms - self._quiet_ms), 1)
-            self.names = set(self._written)
-            self._written = {}
+            self.names = names
+            self._written = set()
         self._quiet_ms = self._at_ms
 
-    def _find_unfinished(self) -> None:
+    def _find_unfinished(self, finished: Collection[str]) -> None:
         """Evidence stops counting once the program has gone on beside it for several intervals."""
         files = self._files
         found = {
@@ -182,7 +195,8 @@ class SnapshotPolicy:
         if not self._rank:  # Only rank 0 writes the end markers.
             parents = {path.rpartition("/")[0] for path in files}
             leaves = (file for path, file in files.items() if path not in parents)
-            found.update(unfinished_saves({file.entry: file.changed_ms for file in leaves}))
+            changed_ms = {file.entry: file.changed_ms for file in leaves}
+            found |= unfinished_saves(changed_ms, finished, self._interrupted_ms)
         self._abandoned &= found
         self.unfinished = found - self._abandoned
         if not self.unfinished:

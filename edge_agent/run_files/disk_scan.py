@@ -12,6 +12,7 @@ from itertools import islice
 
 import msgspec
 
+from edge_agent.domain.frameworks import END_MARKERS
 from edge_agent.domain.snapshot import ChangedFile
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.disk import DiskEntry, TaskDisk
@@ -30,7 +31,8 @@ _BATCH = 2_000
 _TICK_MS = 20
 """File times advance in ticks of up to 10 ms."""
 _HEAD_BYTES = 4096
-_ARCHIVES = (".ckpt", ".keras", ".npz", ".pt", ".pth", ".safetensors", ".zip")
+_ARCHIVES = (".ckpt", ".keras", ".npz", ".pt", ".pth", ".pth.tar", ".safetensors", ".zip")
+_ZIP_START = b"PK\x03\x04"
 _ZIP_TAIL_BYTES = 22 + 65_535
 """The end-of-central-directory record and its longest comment (APPNOTE.TXT, 4.3.16)."""
 _SAFETENSORS = ".safetensors"
@@ -50,6 +52,7 @@ class DiskScan:
     Attributes:
         at_ms: When the scan began (UTC). `at_ns` is the same instant on the boot clock.
         files: The entries that the program has written, by path.
+        finished: The directories that have the last file of a framework's save.
         digest: Changes with any entry, except for writes to a volatile file.
         newest_ns: The latest change time.
         size: The bytes of the files, without holes.
@@ -60,6 +63,7 @@ class DiskScan:
     at_ms: float
     at_ns: int
     files: dict[str, ChangedFile] = field(default_factory=dict)
+    finished: set[str] = field(default_factory=set)
     batches: list[bytes] = field(default_factory=list)
     digest: bytes = b""
     newest_ns: int = 0
@@ -131,6 +135,8 @@ class DiskScanner:
             is_followed = before is not None and (before.is_volatile or before.is_overwritten)
             if is_followed or status.st_ctime_ns >= self._since_ns:
                 scan.files[entry.path] = _examine(found, before, scan.at_ms, writers, pace)
+            if found.name in END_MARKERS:
+                scan.finished.add(entry.path.rpartition("/")[0])
             size = 0
             if entry.hardlink in ("", entry.path):
                 size = min(entry.size, max(status.st_blocks * 512, ENTRY_BYTES))
@@ -156,13 +162,15 @@ def _examine(
         fd = os.open(found.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=found.parent)
         try:
             head = os.pread(fd, _HEAD_BYTES, 0)
+            was_zip = not head and before is not None and before.is_zip
             return changed(
                 file,
+                is_zip=was_zip or head.startswith(_ZIP_START),
                 is_open=writers.is_open(fd, found.name),
                 is_fresh=file.changed_ms > at_ms - _TICK_MS,
                 is_text=not head or (b"\n" in head and b"\0" not in head),
                 is_truncated=entry.hardlink in ("", entry.path)
-                and _is_truncated(fd, entry, head, pace),
+                and (was_zip or _is_truncated(fd, entry, head, pace)),
             )
         finally:
             os.close(fd)
@@ -175,7 +183,7 @@ def _is_truncated(fd: int, entry: FileRef, head: bytes, pace: Pace) -> bool:
         return not os.pread(fd, 2, max(0, entry.size - 2)).rstrip().endswith(b"}")
     if not head:  # The writer has emptied the file, and has not yet flushed its buffer.
         return entry.path.endswith(_ARCHIVES)
-    if head.startswith(b"PK\x03\x04"):
+    if head.startswith(_ZIP_START):
         return b"PK\x05\x06" not in os.pread(
             fd, _ZIP_TAIL_BYTES, max(0, entry.size - _ZIP_TAIL_BYTES)
         )

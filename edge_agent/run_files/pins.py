@@ -10,8 +10,9 @@ import fcntl
 import os
 import shutil
 import tempfile
+import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -38,6 +39,7 @@ class _Pin(NamedTuple):
 
     fd: int
     offset: int = 0
+    is_copy: bool = False
     ends: bytes | None = None
 
 
@@ -82,16 +84,20 @@ class PinnedFiles(SnapshotReader):
 
     Attributes:
         copies_all: Copy resting files too, because the program has changed some during an upload.
+        has_quota: Copy the program's files, because a deleted file that is open counts against it.
     """
 
     spool: Spool
     copies_all: bool = False
+    has_quota: bool = False
+    _closing: threading.Lock = field(default_factory=threading.Lock)
     _pins: dict[tuple[str, int, int], _Pin] = field(default_factory=dict)
     _descriptors: list[int] = field(default_factory=list)
 
     def close(self) -> None:
         """Release the files."""
-        self._pins.clear()
+        with self._closing:
+            self._pins.clear()
         while self._descriptors:
             os.close(self._descriptors.pop())
         self.spool.close()
@@ -125,7 +131,8 @@ class PinnedFiles(SnapshotReader):
         must_copy = file is not None and (file.is_volatile or file.is_overwritten)
         is_cheap = spool.can_clone or (size <= CHUNK_BYTES and spool.size < MAX_OPTIONAL_BYTES)
         has_space = spool.has_space(size)
-        prefers_copy = has_space and (is_cheap or self.copies_all)
+        fills_quota = self.has_quota and file is not None and not file.is_open
+        prefers_copy = has_space and (is_cheap or fills_quota or self.copies_all)
         if not prefers_copy and len(self._descriptors) < MAX_DESCRIPTORS:
             is_open = file is not None and file.is_open
             may_grow = is_open and writers.only_appends(fd, entry.path.rpartition("/")[2])
@@ -134,7 +141,7 @@ class PinnedFiles(SnapshotReader):
                 self._descriptors.append(fd)
                 return _Pin(fd, ends=_ends(fd, entry.size) if may_grow else None)
         if has_space and (prefers_copy or must_copy or spool.size + size < MAX_OPTIONAL_BYTES):
-            return _Pin(spool.fd, spool.append(fd, entry.size))
+            return _Pin(spool.fd, spool.append(fd, entry.size), is_copy=True)
         if must_copy:
             what = f"{quoted([entry.path])} ({format_size(size)})"
             raise RefusedError(f"the node has no space to copy {what}, which changes in place")
@@ -143,7 +150,7 @@ class PinnedFiles(SnapshotReader):
     def equals_disk(self, parents: ParentCache, entry: FileRef) -> bool:
         """Return whether a volatile file still has its pinned content. Raises as `read`."""
         pin = self._pins.get(_key(entry))
-        if pin is None or pin.fd != self.spool.fd:
+        if pin is None or not pin.is_copy:
             return pin is not None
         with self._open(parents, self.on_disk(entry)) as fd:
             for start, end in _data_ranges(fd, entry.size):
@@ -155,26 +162,41 @@ class PinnedFiles(SnapshotReader):
 
     def has_copy(self, entry: FileRef) -> bool:
         """Return whether the file cannot safely be read by its path."""
-        pin = self._pins.get(_key(entry))
-        return pin is not None and (pin.fd == self.spool.fd or not os.fstat(pin.fd).st_nlink)
+        with self._borrow(entry) as pin:
+            return pin is not None and (self.copies_all or not os.fstat(pin.fd).st_nlink)
 
     def is_hole(self, entry: FileRef, offset: int, size: int) -> bool:
         """See `TreeReader.is_hole`."""
-        if (pin := self._pins.get(_key(entry))) is None:
-            return super().is_hole(entry, offset, size)
-        return not any(_data_ranges(pin.fd, pin.offset + offset + size, pin.offset + offset))
+        with self._borrow(entry) as pin:
+            if pin is None:
+                return super().is_hole(entry, offset, size)
+            return not any(_data_ranges(pin.fd, pin.offset + offset + size, pin.offset + offset))
 
     def _is_unchanged(self, parents: ParentCache, entry: FileRef) -> bool:
-        if (pin := self._pins.get(_key(entry))) is None:
-            return not entry.size or super()._is_unchanged(parents, entry)
-        if pin.ends is not None:
-            return pin.ends == _ends(pin.fd, entry.size)
-        return pin.fd == self.spool.fd or _is_as_listed(pin.fd, entry)
+        with self._borrow(entry) as pin:
+            if pin is None:
+                return not entry.size or super()._is_unchanged(parents, entry)
+            if pin.ends is not None:
+                return pin.ends == _ends(pin.fd, entry.size)
+            return pin.is_copy or _is_as_listed(pin.fd, entry)
 
     def _read(self, parents: ParentCache, entry: FileRef, offset: int, limit: int) -> bytes:
-        if (pin := self._pins.get(_key(entry))) is None:
-            return super()._read(parents, entry, offset, limit)
-        return os.pread(pin.fd, min(limit, entry.size - offset), pin.offset + offset)
+        with self._borrow(entry) as pin:
+            if pin is None:
+                return super()._read(parents, entry, offset, limit)
+            return os.pread(pin.fd, min(limit, entry.size - offset), pin.offset + offset)
+
+    @contextmanager
+    def _borrow(self, entry: FileRef) -> Iterator[_Pin | None]:
+        """A reader gets its own descriptor, as the threads of an upload can outlive `close`."""
+        with self._closing:
+            if pin := self._pins.get(_key(entry)):
+                pin = pin._replace(fd=os.dup(pin.fd))
+        try:
+            yield pin
+        finally:
+            if pin:
+                os.close(pin.fd)
 
 
 def _key(entry: FileRef) -> tuple[str, int, int]:

@@ -4,6 +4,7 @@ import asyncio
 import json
 import math
 import os
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -34,7 +35,7 @@ from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.disk import TaskDisk
 from edge_agent.run_files.disk_rules import started_ns
-from edge_agent.run_files.disk_scan import DiskScan, DiskScanner
+from edge_agent.run_files.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.pins import PinnedFiles, Spool
 from edge_agent.run_files.progress import report_blocked
@@ -48,6 +49,7 @@ from edge_agent.staging.snapshot_capture import DiskCapture, Freeze
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.staging.snapshot_upload import SnapshotUploader
 from edge_agent.supervisor.machine.process import NOTICE_FILE
+from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
@@ -66,6 +68,8 @@ _IDLE_REST_FACTOR = 50
 _THAWED_FACTOR = 110
 """A task runs for this multiple of a freeze before the next one, which keeps pauses under 1%."""
 _MIN_CORES = 0.1
+_MIN_READY_S = 3
+_MAX_BACKOFF_S = 300
 _REPORT_AFTER = 3
 """An attempt can fail once or twice before the agent knows which files the program overwrites."""
 _MIN_REPORTED_MS = 30_000
@@ -198,11 +202,14 @@ class Snapshotter:
         self._capture: DiskCapture | None = None
         self._watching: asyncio.Task[None] | None = None
         self._scanning = asyncio.Lock()
+        self._following = threading.Lock()
+        """The thread of a cancelled scan can overlap the next one."""
         self._is_requested = False
         self._rest_s = 0.0
         self._not_before_ms = 0.0
         self._instant_ms = 0
         self._copies_all = False
+        self._gang_saves = False
         self._created_ms = clock.now().utc_ms
         self._stored_ms = 0.0
         self._stored_digest: bytes | None = None
@@ -238,7 +245,7 @@ class Snapshotter:
         """Scan the disk, if it gets snapshots. Another rank may have a checkpoint. Blocks."""
         started_s = time.thread_time()
         try:
-            is_saved = self._command.nodes > 1 or self._disk.has_checkpoint()
+            is_saved = self._gang_saves or self._disk.has_checkpoint()
             scanner = self._open_scanner() if is_saved else None
             return None if scanner is None else self._follow(scanner.scan())
         finally:
@@ -247,7 +254,8 @@ class Snapshotter:
     def _follow(self, scan: DiskScan) -> DiskScan:
         """A home is never torn, and waits for no quiet moment. Blocks."""
         if not self._disk.is_home:
-            self.policy.on_scan(scan.at_ms, scan.files)
+            with self._following:
+                self.policy.on_scan(scan.at_ms, scan.files, scan.finished)
         return scan
 
     async def _watch(self) -> None:
@@ -277,6 +285,7 @@ class Snapshotter:
         self._is_requested = True
         result = SnapshotTaken(key=self._key, saved=None, is_forced=request.is_forced)
         cores = max(self._command.cpu / 1000, _MIN_CORES)
+        backoff_s = POLL_S
         for failures in count(1):
             hashed_s = self._uploader.cpu_s
             try:
@@ -290,27 +299,27 @@ class Snapshotter:
                 report_blocked(problem)
             # A task can make every attempt useless, so they get a fraction of the run's own CPU.
             rest_s = (self._uploader.cpu_s - hashed_s) / cores if failures > 1 else 0
-            await asyncio.sleep(
-                max((rest_s + self._rest_s) * _REST_FACTOR, min(failures * POLL_S, 60))
-            )
+            await asyncio.sleep(max((rest_s + self._rest_s) * _REST_FACTOR, backoff_s))
+            backoff_s = min(2 * backoff_s, _MAX_BACKOFF_S)  # Each attempt may copy gigabytes.
         self._is_requested = False
         return changed(result, saved=saved, problem=problem)
 
     async def _attempt(self, request: TakeSnapshot) -> tuple[SavedCheckpoint | None, str]:
         """Return a snapshot, and what it lacks."""
-        replace, reader = self._uploader.begin(), self._disk.reader
+        replace = self._uploader.begin()
         deadline = _Deadline()
         while (first := await self._wait_for_moment(request, deadline)) is not None:
-            spool = await asyncio.to_thread(Spool, reader.root.parent)
-            pins = PinnedFiles(**asdict(reader), spool=spool, copies_all=self._copies_all)
+            pins = await asyncio.to_thread(self._open_pins)
             try:
                 if (scan := await self._take(first, pins, deadline)) is None:
                     continue
                 saved = self._describe(request, scan)
                 try:
                     saved = await self._upload(saved, scan, pins, replace=replace)
-                except (RefusedError, FileNotFoundError):
-                    self._copies_all = True
+                except _ERRORS as exc:
+                    # The S3 helper reads by path, and reports a missing file like any other error.
+                    if self._command.checkpoint_uri or not isinstance(exc, IntertieError):
+                        self._copies_all = True
                     raise
             finally:
                 await asyncio.to_thread(pins.close)  # Freeing large files can take seconds.
@@ -320,12 +329,21 @@ class Snapshotter:
             break
         return None, ""
 
+    def _open_pins(self) -> PinnedFiles:
+        return PinnedFiles(
+            **asdict(self._disk.reader),
+            spool=Spool(self._disk.reader.root.parent),
+            copies_all=self._copies_all,
+            has_quota=ProjectQuota.of(self._disk.directories.checkpoint) is not None,
+        )
+
     async def _wait_for_moment(self, request: TakeSnapshot, deadline: _Deadline) -> DiskScan | None:
         """Return the scan of a good moment, or None if there is nothing to wait for."""
         policy, in_gang = self.policy, self._command.nodes > 1
         max_wait_ms = (
             2 * self._command.checkpoint_settle_ms if request.is_forced else policy.max_wait_ms
         )
+        self._gang_saves |= in_gang and request.is_forced
         while True:
             wait_ms = 0 if request.is_forced else self._not_before_ms - self._clock.now().utc_ms
             await asyncio.sleep(max(POLL_S, wait_ms / 1000))
@@ -335,17 +353,19 @@ class Snapshotter:
             is_wanted = scan is not None and (request.is_forced or self._has_changed(scan))
             if not is_wanted and (request.is_forced or self._disk.is_home):
                 return None
+            if scan is None and in_gang and not self._gang_saves:
+                self._gang_saves = await self._meet_ready(is_wanted=False)
             # After the notice, a writer may just have been killed. `upload_final` handles that.
             if scan is not None and (is_wanted or in_gang) and not os.path.lexists(self._notice):
                 deadline.at_ms = min(deadline.at_ms, scan.at_ms + max_wait_ms)
+                if policy.is_quiet and not is_wanted:
+                    deadline.at_ms = math.inf
                 deadline.has_passed = scan.at_ms >= deadline.at_ms
                 is_good = policy.is_quiet or (deadline.has_passed and not policy.unfinished)
-                if is_good and await self._meet(SnapshotStep.READY, is_wanted=is_wanted):
+                if is_good and await self._meet_ready(is_wanted=is_wanted):
                     return scan
-                if (
-                    policy.unfinished
-                    and scan.at_ms > deadline.at_ms + 2 * policy.write_ms + _MIN_REPORTED_MS
-                ):
+                usual_ms = max(2 * policy.write_ms, self._command.checkpoint_interval_ms)
+                if policy.unfinished and scan.at_ms > deadline.at_ms + usual_ms + _MIN_REPORTED_MS:
                     report_blocked(f"{quoted(policy.unfinished)} is still being written")
             await asyncio.sleep(self._rest_s * _REST_FACTOR)
 
@@ -372,7 +392,10 @@ class Snapshotter:
             is_good = self.policy.is_quiet or (deadline.has_passed and not self.policy.unfinished)
             if not is_good or os.path.lexists(self._notice):
                 return None
-            return scan if await self._meet(SnapshotStep.CAPTURED) else None
+            if not await self._meet(SnapshotStep.CAPTURED):
+                return None
+            capture.attempts = 0
+            return scan
 
     def _limit_pauses(self, paused_ms: float) -> None:
         interval_ms = int(paused_ms * _THAWED_FACTOR)
@@ -386,6 +409,14 @@ class Snapshotter:
                 )
             )
         self._post(SnapshotBehind(key=self._key, detail=detail))
+
+    async def _meet_ready(self, *, is_wanted: bool) -> bool:
+        """A rank leaves to rest and scan. If it stays N times as long, N ranks must all meet."""
+        away_s = POLL_S + self._rest_s * (_REST_FACTOR + 2)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_MIN_READY_S + self._command.nodes * away_s):
+                return await self._meet(SnapshotStep.READY, is_wanted=is_wanted)
+        return False
 
     async def _meet(self, step: SnapshotStep, *, is_wanted: bool = True) -> bool:
         if self._command.nodes == 1:
@@ -414,6 +445,7 @@ class Snapshotter:
     ) -> _FinalResult:
         """Upload the disk that an ended run left. Also returns warnings for the user."""
         self.close()
+        self.policy.on_end(end)
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
         # Collecting then adds to the output directory, so a restarted agent must not look again.
         record = Path(self._disk.directories.final_snapshot)
@@ -508,7 +540,8 @@ class Snapshotter:
         if self._disk.is_home:
             has_saved = scan.digest != self._stored_digest
             written_ms = scan.at_ms
-        self._stored_names |= policy.names
+        if len(self._stored_names) < MAX_FOLLOWED:
+            self._stored_names |= policy.names
         return SavedCheckpoint(
             step=request.above_step + 1,
             manifest="",

@@ -24,6 +24,7 @@ from intertie.tree.reader import RefusedError
 
 _IDLE_MS = 2_000
 """A program that has written nothing for this long is first tried without a pause."""
+_ATTEMPTS_WITH_SHORT_PAUSE = 2
 _MIN_FREEZE_MS = 5_000
 _MIN_COPY_BYTES_PER_MS = 20_000
 
@@ -36,7 +37,13 @@ Meet = Callable[[SnapshotStep], Awaitable[bool]]
 
 
 class DiskCapture:
-    """Captures the disk of one run. `paused_ms` is how long the last attempt froze it."""
+    """Captures the disk of one run.
+
+    Attributes:
+        paused_ms: How long the last attempt froze the run.
+        attempts: The caller resets this when all ranks have an instant. Each repetition accepts a
+            longer pause, so that one of them succeeds.
+    """
 
     def __init__(
         self, key: RunKey, scanner: DiskScanner, clock: Clock, freeze: Freeze, meet: Meet
@@ -47,7 +54,7 @@ class DiskCapture:
         self._freeze = freeze
         self._meet = meet
         self._has_freezer = True
-        self._has_missed = False
+        self.attempts = 0
         self.paused_ms = 0.0
 
     async def capture(self, first: DiskScan, memo: PackMemo, pins: PinnedFiles) -> DiskScan | None:
@@ -60,12 +67,14 @@ class DiskCapture:
             OSError: The disk cannot be read.
         """
         self.paused_ms = 0
+        self.attempts += 1
         files = first.files.values()
         volatile_bytes = sum(file.entry.size for file in files if file.is_volatile)
         idle_ms = first.at_ms - first.newest_ns / NS_PER_MS
         is_busy = idle_ms < _IDLE_MS + 10_000 * first.cpu_s or volatile_bytes > CHUNK_BYTES
-        must_freeze = is_busy or self._has_missed
-        await in_thread_to_end(self._pin_new, first, memo, pins, must_freeze and self._has_freezer)
+        must_freeze = is_busy or self.attempts > 1
+        will_freeze = must_freeze and self._has_freezer
+        postponed = await in_thread_to_end(self._pin_new, first, memo, pins, will_freeze)
         if not self._has_freezer:  # The less time between the last two scans, the better.
             first = await in_thread_to_end(self._scan_and_pin, first, pins)
         if not await self._meet(SnapshotStep.PINNED):
@@ -75,7 +84,6 @@ class DiskCapture:
             _MIN_FREEZE_MS + int(10_000 * first.cpu_s) + changed_bytes // _MIN_COPY_BYTES_PER_MS
         )
         started_ns = self._clock.now().boot_ns
-        self._has_missed = True
         frozen = self._freeze(self._key, max_ms) if must_freeze else nullcontext(lambda: False)
         async with frozen as is_frozen:
             if must_freeze:
@@ -83,22 +91,31 @@ class DiskCapture:
             try:
                 if not await self._meet(SnapshotStep.FROZEN):
                     return None
-                second = await in_thread_to_end(self._finish, first, pins, is_frozen)
+                await in_thread_to_end(_pin, pins, first, postponed)
+                return await in_thread_to_end(self._finish, first, pins, is_frozen)
             finally:
                 if must_freeze and self._has_freezer:
                     self.paused_ms = (self._clock.now().boot_ns - started_ns) / NS_PER_MS
-        self._has_missed = False
-        return second
 
     def _pin_new(
         self, scan: DiskScan, memo: PackMemo, pins: PinnedFiles, will_freeze: bool
-    ) -> None:
-        """Pin what the upload will read. The newest files come first, as they may go soon."""
+    ) -> list[FileRef]:
+        """Pin what the upload will read, and return the resting files to copy during the freeze."""
         plan = plan_tree(scan.listing(), memo)
         written = [scan.files[entry.path] for entry in plan.unpacked() if entry.path in scan.files]
-        written.sort(key=lambda file: -file.ctime_ns)
-        _pin(pins, scan, (file.entry for file in written if not (will_freeze and file.is_volatile)))
+        now, postponed = list[FileRef](), list[FileRef]()
+        for file in sorted(written, key=lambda file: -file.ctime_ns):  # New files may go soon.
+            if will_freeze and file.is_volatile:
+                continue
+            # If a copy takes longer than the program rests, it always ends within the next save.
+            is_slow = file.is_overwritten and file.entry.size > CHUNK_BYTES
+            if will_freeze and is_slow and self.attempts > _ATTEMPTS_WITH_SHORT_PAUSE:
+                postponed.append(file.entry)
+            else:
+                now.append(file.entry)
+        _pin(pins, scan, now)
         _pin(pins, scan, (entry for entry in plan.unpacked() if entry.path not in scan.files))
+        return postponed
 
     def _scan_and_pin(self, first: DiskScan, pins: PinnedFiles) -> DiskScan:
         second = self._scanner.scan(is_urgent=True)

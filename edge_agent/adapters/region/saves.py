@@ -20,7 +20,7 @@ from serverlib.rpc.tunnels import Responses
 
 _POLL_S = 0.2
 _MEET_S = 3.0
-"""A frozen task must not wait long, and a good moment passes."""
+"""A frozen task must not wait long."""
 
 
 async def save_now(
@@ -67,7 +67,7 @@ async def await_ranks(
     request = AwaitRanksRequest(
         task=key.task, run=key.token.epoch.n, step=f"SNAPSHOT_STEP_{step.name}", is_wanted=is_wanted
     )
-    is_brief = step in (SnapshotStep.READY, SnapshotStep.FROZEN)
+    is_brief = step is SnapshotStep.FROZEN
     while True:
         try:
             async with asyncio.timeout(_MEET_S if is_brief else None):

@@ -53,7 +53,7 @@ static void on_stdout(const void *data, size_t size) {
     if (line && sscanf(line, "step %d:", &step) == 1) {
         if (step == pause_step) {
             dprintf(STDOUT_FILENO, "\npaused in a step\n");
-            pause();
+            while (!is_armed && !usleep(999999)) continue; /* Another thread may get SIGURG. */
         } else {
             usleep(step_ms * 1000);
         }

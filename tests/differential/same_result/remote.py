@@ -32,8 +32,8 @@ QUIET_S = 3
 
 async def run_as_task(
     cluster: RealCluster, user: User, scenario: StopScenario, control: PauseControl, root: Path
-) -> ProgramResult:
-    """Run a scenario, and download its results below `root`."""
+) -> tuple[ProgramResult, list[bool]]:
+    """Run a scenario, and download its results to `root`. Also return which stops tore a save."""
     (root / "work").mkdir(parents=True)
     shutil.copy(scenario.program.script, root / "work")
     (root / "task.yaml").write_text(json.dumps(_task_file(scenario, control.environment())))
@@ -41,22 +41,29 @@ async def run_as_task(
     name = json.loads(await _cli(cluster, "submit", root / "task.yaml", "-o", "json"))["name"]
     user.names.append(name)
     task = await user.client.get_task(name)
+    steps, torn = list[list[int]](), list[bool]()
     try:
-        steps = [
-            await _Run(cluster, user, task, number).interrupt(scenario, stop, control)
-            for number, stop in enumerate(scenario.stops, 1)
-        ]
+        for number, stop in enumerate(scenario.stops, 1):
+            started = await _Run(cluster, user, task, number).interrupt(scenario, stop, control)
+            if started is None:
+                break
+            steps.append(started)
+            runs = (await user.client.get_task(name)).runs
+            last = None if stop.cause is StopCause.LOST_NODE else runs[-2].passed_over
+            torn.append(last is not None and last.is_doubtful)
         ended = await user.wait(task, RUN_TIMEOUT_S)
     finally:
         print(await _cli(cluster, "task", "runs", name, "-o", "wide"))  # Shown after a failure.
-    assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
-    assert _starts(ended) == len(scenario.stops) + 1
     steps.append(parse_steps(await user.logs(task)))
+    if ended.state is not TaskState.SUCCEEDED:
+        print(ended.message, (await user.logs(task, "stderr")).decode())
+        return ProgramResult(steps, has_failed=True), torn
+    assert _starts(ended) == len(scenario.stops) + 1
     for kind in ("outputs", "checkpoint"):
         await _cli(cluster, "task", kind, name, "--download", root / kind)
     for part in ("outputs", "work"):  # A download also has the other parts of the snapshot.
         shutil.rmtree(root / "checkpoint" / part, ignore_errors=True)
-    return ProgramResult(steps, read_files(root / "outputs"), read_files(root / "checkpoint"))
+    return ProgramResult(steps, read_files(root / "outputs"), read_files(root / "checkpoint")), torn
 
 
 def _task_file(scenario: StopScenario, env: dict[str, str]) -> dict[str, object]:
@@ -66,12 +73,11 @@ def _task_file(scenario: StopScenario, env: dict[str, str]) -> dict[str, object]
         "resources": {"cpu": 2, "memory": "1GiB"},
         "outputs": [{"path": path} for path in program.outputs],
     }
-    checkpoint = dict(program.checkpoint)
+    if program.needs_section:
+        fields["checkpoint"] = {}
     if scenario.has_short_interval:
-        checkpoint["interval"] = "4s"  # The shortest that keeps the default `settle`.
+        fields["checkpoint"] = {"interval": "4s"}  # The shortest that keeps the default `settle`.
         fields["tolerance"] = {"move_after": "20s"}
-    if checkpoint:
-        fields["checkpoint"] = checkpoint
     return fields
 
 
@@ -97,9 +103,11 @@ class _Run:
 
     async def interrupt(
         self, scenario: StopScenario, stop: PlannedStop, control: PauseControl
-    ) -> list[int]:
-        """End the run as planned, wait for the next one, and return the steps that it started."""
+    ) -> list[int] | None:
+        """End the run as planned and wait for the next. Return its steps, or None if it fails."""
         stdout = await self._wait_for_log(b"paused in a step")
+        if stdout is None:
+            return None
         control.prepare(scenario, self.number)
         process = self._process()
         if stop.point is not StopPoint.AFTER_SAVE:
@@ -107,8 +115,10 @@ class _Run:
         if stop.cause is StopCause.LOST_NODE:
             await eventually(lambda: self._is_stored(process), every_s=0.5, what="a snapshot")
         if stop.is_in_save:
+            if scenario.program.always_resumes:
+                await self.user.wait_until(self.task, lambda t: bool(t.checkpoint), "a snapshot")
             os.kill(int(process.name), signal.SIGURG)
-            await self._wait_for_log(b"paused in a save")
+            assert await self._wait_for_log(b"paused in a save")
 
         name = str(self.task.name)
         if stop.cause is StopCause.EVICTION:
@@ -130,8 +140,9 @@ class _Run:
             await asyncio.to_thread(self.cluster.heal)
         return parse_steps(stdout)
 
-    async def _wait_for_log(self, text: bytes) -> bytes:
-        await self.user.wait_running(self.task)
+    async def _wait_for_log(self, text: bytes) -> bytes | None:
+        states = (TaskState.RUNNING, TaskState.FAILED)
+        await self.user.wait_until(self.task, lambda task: task.state in states, "a start")
         stdout = b""
         chunks = self.user.client.logs(str(self.task.name), follow=True)
         assert isinstance(chunks, AsyncGenerator)
@@ -140,8 +151,7 @@ class _Run:
                 stdout += bytes(chunk)
                 if text in stdout:
                     return stdout
-        stderr = await self.user.logs(self.task, "stderr")
-        raise AssertionError(f"run {self.number} ended early: {stderr.decode()}")
+        return None
 
     def _process(self) -> Path:
         """Return the program's directory in /proc."""

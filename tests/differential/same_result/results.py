@@ -6,7 +6,7 @@ import re
 import sqlite3
 import zipfile
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 _RANDOM_NAME = re.compile(r"/[0-9a-f]{32}$")
@@ -21,11 +21,12 @@ FileRows = dict[str, list[str]]
 
 @dataclass(frozen=True)
 class ProgramResult:
-    """The steps of each run, and the files after the last one."""
+    """The steps of each run, and the files after the last one, unless that has failed."""
 
     steps: list[list[int]]
-    outputs: FileRows
-    checkpoint: FileRows
+    outputs: FileRows = field(default_factory=dict)
+    checkpoint: FileRows = field(default_factory=dict)
+    has_failed: bool = False
 
 
 def parse_steps(stdout: bytes) -> list[int]:

@@ -1,8 +1,7 @@
 """The programs, and where and how each one is interrupted."""
 
 import os
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
@@ -48,14 +47,16 @@ class StockProgram:
         torn_file: A glob for the file that is half written at `WITHIN_FILE`.
         next_file: A glob for the first file that is not yet written at `BETWEEN_FILES`.
         outputs: The `outputs` of its task file.
-        checkpoint: The `checkpoint` section of its task file.
+        needs_section: Whether its state is outside the checkpoint directory.
+        always_resumes: Whether its task must also survive a stop that it would not survive locally.
     """
 
     name: str
     torn_file: str
     next_file: str
     outputs: tuple[str, ...] = ()
-    checkpoint: Mapping[str, object] = field(default_factory=dict)
+    needs_section: bool = False
+    always_resumes: bool = False
     python: str = ML_PYTHON
 
     @property
@@ -73,11 +74,15 @@ INFERENCE = StockProgram(
 SB3 = StockProgram("sb3", "*_steps.zip", "*_steps.pkl")
 KERAS = StockProgram("keras", "*.weights.h5", "*/training_metadata.json")
 ORBAX = StockProgram("orbax", "*/d/*", "*/_METADATA")
-XGBOOST = StockProgram("xgboost", "*.ubj", "*.ubj", outputs=("out",), checkpoint={"paths": ["out"]})
+XGBOOST = StockProgram("xgboost", "*.ubj", "*.ubj", outputs=("out",), needs_section=True)
 OPTUNA = StockProgram("optuna", "*/study.db", "*/trial-*.json")
 MLFLOW = StockProgram("mlflow", "*.pkl", "*.pkl", outputs=("best.npy", "loss.txt"))
-TRAINER = StockProgram("trainer", "*/optimizer.pt", "*/trainer_state.json")
-LIGHTNING = StockProgram("lightning", "*/tmp????????", "*/last.ckpt")
+TRAINER = StockProgram("trainer", "*/optimizer.pt", "*/trainer_state.json", always_resumes=True)
+LIGHTNING = StockProgram("lightning", "*/tmp????????", "*/last.ckpt", always_resumes=True)
+TORCH = StockProgram("torch", "*/last.pt", "*/last.pt", always_resumes=True)
+DCP = StockProgram("dcp", "*.distcp", "*/.metadata", always_resumes=True)
+DUCKDB = StockProgram("duckdb", "*.wal", "*/done.txt")
+SNAKEMAKE = StockProgram("snakemake", "*/out/*", "out/*.copy.txt", ("out",), needs_section=True)
 
 
 @dataclass(frozen=True)
@@ -127,6 +132,12 @@ class PauseControl:
             stop = scenario.stops[index]
             text = f"{self.step_ms} {stop.step} {calls.get(stop.point, '')}"
         self.library.with_suffix(".txt").write_text(text)
+
+
+def plan_two_kills(program: StockProgram) -> StopScenario:
+    """Kill two runs in a row within the second save, so that no save completes between them."""
+    points = (StopPoint.WITHIN_FILE, StopPoint.BETWEEN_FILES)
+    return StopScenario(program, tuple(PlannedStop(StopCause.SIGKILL, at, 3) for at in points))
 
 
 def plan_stops(program: StockProgram, *stops: tuple[StopCause, StopPoint]) -> StopScenario:

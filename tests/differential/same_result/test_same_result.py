@@ -7,13 +7,20 @@ point. INTERTIE_TEST_ALL_STOPS=1 runs all of them.
 import asyncio
 import os
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tests.differential.same_result import scenarios
 from tests.differential.same_result.comparison import assert_same_result
-from tests.differential.same_result.scenarios import StopCause, StopPoint, StopScenario, plan_stops
+from tests.differential.same_result.scenarios import (
+    StopCause,
+    StopPoint,
+    StopScenario,
+    plan_stops,
+    plan_two_kills,
+)
 from tests.support.cluster import LONG_LEASES, LeaseSettings, RealCluster, make_cluster
 
 EVICTION, SIGKILL, LOST_NODE = StopCause
@@ -28,7 +35,7 @@ SAMPLE = (
     ),
     plan_stops(
         scenarios.INFERENCE,
-        (EVICTION, WITHIN_FILE),
+        (EVICTION, BETWEEN_FILES),
         (SIGKILL, BETWEEN_FILES),
         (SIGKILL, WITHIN_FILE),
     ),
@@ -43,9 +50,9 @@ SAMPLE = (
         scenarios.ORBAX, (LOST_NODE, WITHIN_FILE), (EVICTION, AFTER_SAVE), (SIGKILL, BETWEEN_FILES)
     ),
     plan_stops(
-        scenarios.XGBOOST, (EVICTION, WITHIN_FILE), (SIGKILL, AFTER_SAVE), (SIGKILL, WITHIN_FILE)
+        scenarios.XGBOOST, (EVICTION, BETWEEN_FILES), (SIGKILL, AFTER_SAVE), (SIGKILL, WITHIN_FILE)
     ),
-    plan_stops(scenarios.XGBOOST, (LOST_NODE, WITHIN_FILE), (EVICTION, BETWEEN_SAVES)),
+    plan_stops(scenarios.XGBOOST, (EVICTION, BETWEEN_SAVES), (LOST_NODE, WITHIN_FILE)),
     plan_stops(
         scenarios.OPTUNA, (EVICTION, AFTER_SAVE), (SIGKILL, WITHIN_FILE), (LOST_NODE, BETWEEN_SAVES)
     ),
@@ -64,11 +71,24 @@ SAMPLE = (
         (EVICTION, BETWEEN_SAVES),
         (SIGKILL, BETWEEN_FILES),
     ),
+    plan_stops(
+        scenarios.DUCKDB, (EVICTION, AFTER_SAVE), (SIGKILL, WITHIN_FILE), (SIGKILL, BETWEEN_FILES)
+    ),
+    plan_stops(
+        scenarios.SNAKEMAKE,
+        (SIGKILL, AFTER_SAVE),
+        (SIGKILL, WITHIN_FILE),
+        (EVICTION, BETWEEN_FILES),
+    ),
+    plan_two_kills(replace(scenarios.TRAINER, next_file="*/training_args.bin")),
+    *map(plan_two_kills, (scenarios.LIGHTNING, scenarios.DCP, scenarios.TORCH)),
 )
 ALL_STOPS = tuple(
     plan_stops(program, *((cause, point) for cause in StopCause))
     for program in {each.program.name: each.program for each in SAMPLE}.values()
     for point in StopPoint
+    # After SIGTERM, Snakemake waits for the paused step.
+    if program is not scenarios.SNAKEMAKE or point in (WITHIN_FILE, BETWEEN_FILES)
 )
 SELECTED = ALL_STOPS if "INTERTIE_TEST_ALL_STOPS" in os.environ else SAMPLE
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.domain.snapshot import ChangedFile, SnapshotPolicy
+from edge_agent.domain.snapshot import ChangedFile, RunEnding, SnapshotPolicy
 from intertie.model.spec import FileRef
 
 
@@ -61,6 +61,29 @@ def test_only_hard_evidence_tears_a_snapshot(written: str, rank: int, is_torn: b
     for path in written.split():
         program.write(path.rstrip("!"), is_truncated=path.endswith("!"))
     assert bool(program.wait(3_600).unfinished) == is_torn
+
+
+@pytest.mark.parametrize(
+    ("written", "finished", "killed_after_s", "is_torn"),
+    [
+        ("checkpoint-4/model.safetensors", "checkpoint-2", 60, True),
+        ("checkpoint-4/model.safetensors", "other/checkpoint-2", 60, False),
+        ("checkpoint-4/model.safetensors", "", 1, True),
+        ("checkpoint-4/scores.json", "checkpoint-4", 1, False),
+        ("step-4/__1_0.distcp", "step-2", 1, True),
+        ("step-4/samples.txt", "step-2", 60, False),
+        ("step-4/model.safetensors", "", 1, False),
+    ],
+)
+def test_an_early_stage_of_a_save_is_known_from_earlier_saves_or_from_a_kill(
+    written: str, finished: str, killed_after_s: int, is_torn: bool
+) -> None:
+    program = Program()
+    policy = program.write(written)
+    end_ms = program.now_ms + 1000 * killed_after_s
+    policy.on_end(RunEnding(at_ms=end_ms, code=None, signal=9))
+    policy.on_scan(end_ms, program.files, finished.split())
+    assert bool(policy.unfinished) == is_torn
 
 
 @pytest.mark.parametrize("keeps_writing", [False, True])
