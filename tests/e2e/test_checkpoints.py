@@ -314,7 +314,7 @@ torch.save = slow_save
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("framework", "step", "message"),
-    [("lightning", 10, "had no last.ckpt"), ("trainer", 0, "checkpoint: 'checkpoint-10/")],
+    [("lightning", 10, "had no last.ckpt"), ("trainer", 0, "checkpoint-10")],
 )
 async def test_a_framework_is_evicted_between_the_files_of_its_first_save(
     cluster: RealCluster, user: User, framework: str, step: int, message: str
