@@ -87,7 +87,7 @@ class DiskSwap:
     def _settled_plan(self, fresh: set[str]) -> RestorePlan:
         """Apply `unless_fresh` once, because the disk is no longer fresh after a crash."""
         path = self._directories.restore_plan
-        plan = msgspec.json.decode(Path(path).read_bytes(), type=RestorePlan)
+        plan: RestorePlan = msgspec.json.decode(Path(path).read_bytes(), type=RestorePlan)
         if plan.unless_fresh:
             dropped = fresh.intersection(plan.unless_fresh)
             restored = Restored.read(self._directories)

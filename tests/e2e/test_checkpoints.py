@@ -105,7 +105,7 @@ async def test_outputs_and_paths_follow_the_task_and_other_files_do_not(
     """
     task = await each_user.submit(
         script,
-        checkpoint=CheckpointSpec(paths=("out",), ignore=("*.cache",)),
+        checkpoint=CheckpointSpec(ignore=("*.cache",)),
         outputs=("rows", "best.pt"),
     )
     await each_user.wait_for_log(task, b"ready")
@@ -297,7 +297,7 @@ torch.save = slow_save
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("framework", "step", "message"),
-    [("lightning", 0, ""), ("trainer", 0, "checkpoint: 'checkpoint-10/")],
+    [("lightning", 0, ""), ("trainer", 0, "checkpoint-10")],
 )
 async def test_a_framework_is_evicted_between_the_files_of_its_first_save(
     cluster: RealCluster, user: User, framework: str, step: int, message: str

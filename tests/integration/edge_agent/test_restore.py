@@ -110,7 +110,7 @@ async def test_images_and_inputs_are_exact(site: Site, tmp_path: Path, is_root: 
 async def test_a_setup_cannot_divert_the_restore(site: Site, agent: Agent, tmp_path: Path) -> None:
     (tmp_path / "save").write_text("host")
     script = "mkdir runs; echo 1 > runs/save; echo 2 > file; echo old | tee .netrc a.tmp log"
-    ignore = {"checkpoint_ignore": ("*.tmp",)}
+    ignore: dict[str, Any] = {"checkpoint_ignore": ("*.tmp",)}
     _, saved = await finish(site, job(site, script, **ignore))
     setup = (
         f"ln -s {tmp_path} runs; ln -s {tmp_path}/save file; echo new | tee .netrc > a.tmp; "
