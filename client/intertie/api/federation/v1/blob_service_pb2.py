@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-intertie/api/federation/v1/blob_service.proto\x12\x1aintertie.api.federation.v1\"C\n\tBlobScope\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\r\n\x05\x63laim\x18\x03 \x01(\t\x12\x0c\n\x04tree\x18\x04 \x01(\t\"p\n\x13ReserveSpaceRequest\x12\x34\n\x05scope\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\x16\n\x14ReserveSpaceResponse\"\xc5\x01\n\x11UploadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x38\n\x06\x64irect\x18\x05 \x01(\x0b\x32(.intertie.api.federation.v1.DirectUpload\x12\x34\n\x05scope\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\"$\n\x0c\x44irectUpload\x12\x0e\n\x06\x63ommit\x18\x02 \x01(\x08J\x04\x08\x01\x10\x02\"E\n\x12UploadBlobResponse\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0b\n\x03url\x18\x03 \x01(\t\"^\n\x10StatBlobsRequest\x12\x0e\n\x06sha256\x18\x01 \x03(\t\x12\x34\n\x05scope\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScopeJ\x04\x08\x02\x10\x03\">\n\x08\x42lobStat\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06\x65xists\x18\x02 \x01(\x08\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"`\n\x11StatBlobsResponse\x12\x33\n\x05\x62lobs\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.BlobStat\x12\x16\n\x0e\x61\x63\x63\x65pts_direct\x18\x02 \x01(\x08\"\xb3\x01\n\x0fReadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x16\n\x0erestoring_task\x18\x04 \x01(\t\x12\x13\n\x0b\x61\x63\x63\x65pts_url\x18\x05 \x01(\x08\x12\x0e\n\x06verify\x18\x06 \x01(\x08\x12\x34\n\x05scope\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\"h\n\x10ReadBlobResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x15\n\rfetched_bytes\x18\x05 \x01(\x03\x32\xc2\x03\n\x0b\x42lobService\x12m\n\nUploadBlob\x12-.intertie.api.federation.v1.UploadBlobRequest\x1a..intertie.api.federation.v1.UploadBlobResponse(\x01\x12h\n\tStatBlobs\x12,.intertie.api.federation.v1.StatBlobsRequest\x1a-.intertie.api.federation.v1.StatBlobsResponse\x12g\n\x08ReadBlob\x12+.intertie.api.federation.v1.ReadBlobRequest\x1a,.intertie.api.federation.v1.ReadBlobResponse0\x01\x12q\n\x0cReserveSpace\x12/.intertie.api.federation.v1.ReserveSpaceRequest\x1a\x30.intertie.api.federation.v1.ReserveSpaceResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-intertie/api/federation/v1/blob_service.proto\x12\x1aintertie.api.federation.v1\"q\n\tBlobScope\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\r\n\x05\x63laim\x18\x03 \x01(\t\x12\x0c\n\x04tree\x18\x04 \x01(\t\x12\x14\n\x0c\x66\x61il_if_full\x18\n \x01(\x08\x12\x16\n\x0eheadroom_bytes\x18\x0b \x01(\x03\"p\n\x13ReserveSpaceRequest\x12\x34\n\x05scope\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\x16\n\x14ReserveSpaceResponse\"\xc5\x01\n\x11UploadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x38\n\x06\x64irect\x18\x05 \x01(\x0b\x32(.intertie.api.federation.v1.DirectUpload\x12\x34\n\x05scope\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\"$\n\x0c\x44irectUpload\x12\x0e\n\x06\x63ommit\x18\x02 \x01(\x08J\x04\x08\x01\x10\x02\"E\n\x12UploadBlobResponse\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0b\n\x03url\x18\x03 \x01(\t\"^\n\x10StatBlobsRequest\x12\x0e\n\x06sha256\x18\x01 \x03(\t\x12\x34\n\x05scope\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScopeJ\x04\x08\x02\x10\x03\">\n\x08\x42lobStat\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06\x65xists\x18\x02 \x01(\x08\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"`\n\x11StatBlobsResponse\x12\x33\n\x05\x62lobs\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.BlobStat\x12\x16\n\x0e\x61\x63\x63\x65pts_direct\x18\x02 \x01(\x08\"\xb3\x01\n\x0fReadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x16\n\x0erestoring_task\x18\x04 \x01(\t\x12\x13\n\x0b\x61\x63\x63\x65pts_url\x18\x05 \x01(\x08\x12\x0e\n\x06verify\x18\x06 \x01(\x08\x12\x34\n\x05scope\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\"h\n\x10ReadBlobResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x15\n\rfetched_bytes\x18\x05 \x01(\x03\x32\xc2\x03\n\x0b\x42lobService\x12m\n\nUploadBlob\x12-.intertie.api.federation.v1.UploadBlobRequest\x1a..intertie.api.federation.v1.UploadBlobResponse(\x01\x12h\n\tStatBlobs\x12,.intertie.api.federation.v1.StatBlobsRequest\x1a-.intertie.api.federation.v1.StatBlobsResponse\x12g\n\x08ReadBlob\x12+.intertie.api.federation.v1.ReadBlobRequest\x1a,.intertie.api.federation.v1.ReadBlobResponse0\x01\x12q\n\x0cReserveSpace\x12/.intertie.api.federation.v1.ReserveSpaceRequest\x1a\x30.intertie.api.federation.v1.ReserveSpaceResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,27 +32,27 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_BLOBSCOPE']._serialized_start=77
-  _globals['_BLOBSCOPE']._serialized_end=144
-  _globals['_RESERVESPACEREQUEST']._serialized_start=146
-  _globals['_RESERVESPACEREQUEST']._serialized_end=258
-  _globals['_RESERVESPACERESPONSE']._serialized_start=260
-  _globals['_RESERVESPACERESPONSE']._serialized_end=282
-  _globals['_UPLOADBLOBREQUEST']._serialized_start=285
-  _globals['_UPLOADBLOBREQUEST']._serialized_end=482
-  _globals['_DIRECTUPLOAD']._serialized_start=484
-  _globals['_DIRECTUPLOAD']._serialized_end=520
-  _globals['_UPLOADBLOBRESPONSE']._serialized_start=522
-  _globals['_UPLOADBLOBRESPONSE']._serialized_end=591
-  _globals['_STATBLOBSREQUEST']._serialized_start=593
-  _globals['_STATBLOBSREQUEST']._serialized_end=687
-  _globals['_BLOBSTAT']._serialized_start=689
-  _globals['_BLOBSTAT']._serialized_end=751
-  _globals['_STATBLOBSRESPONSE']._serialized_start=753
-  _globals['_STATBLOBSRESPONSE']._serialized_end=849
-  _globals['_READBLOBREQUEST']._serialized_start=852
-  _globals['_READBLOBREQUEST']._serialized_end=1031
-  _globals['_READBLOBRESPONSE']._serialized_start=1033
-  _globals['_READBLOBRESPONSE']._serialized_end=1137
-  _globals['_BLOBSERVICE']._serialized_start=1140
-  _globals['_BLOBSERVICE']._serialized_end=1590
+  _globals['_BLOBSCOPE']._serialized_end=190
+  _globals['_RESERVESPACEREQUEST']._serialized_start=192
+  _globals['_RESERVESPACEREQUEST']._serialized_end=304
+  _globals['_RESERVESPACERESPONSE']._serialized_start=306
+  _globals['_RESERVESPACERESPONSE']._serialized_end=328
+  _globals['_UPLOADBLOBREQUEST']._serialized_start=331
+  _globals['_UPLOADBLOBREQUEST']._serialized_end=528
+  _globals['_DIRECTUPLOAD']._serialized_start=530
+  _globals['_DIRECTUPLOAD']._serialized_end=566
+  _globals['_UPLOADBLOBRESPONSE']._serialized_start=568
+  _globals['_UPLOADBLOBRESPONSE']._serialized_end=637
+  _globals['_STATBLOBSREQUEST']._serialized_start=639
+  _globals['_STATBLOBSREQUEST']._serialized_end=733
+  _globals['_BLOBSTAT']._serialized_start=735
+  _globals['_BLOBSTAT']._serialized_end=797
+  _globals['_STATBLOBSRESPONSE']._serialized_start=799
+  _globals['_STATBLOBSRESPONSE']._serialized_end=895
+  _globals['_READBLOBREQUEST']._serialized_start=898
+  _globals['_READBLOBREQUEST']._serialized_end=1077
+  _globals['_READBLOBRESPONSE']._serialized_start=1079
+  _globals['_READBLOBRESPONSE']._serialized_end=1183
+  _globals['_BLOBSERVICE']._serialized_start=1186
+  _globals['_BLOBSERVICE']._serialized_end=1636
 # @@protoc_insertion_point(module_scope)

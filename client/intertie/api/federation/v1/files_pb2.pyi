@@ -50,7 +50,7 @@ class Extent(_message.Message):
     def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class CheckpointRef(_message.Message):
-    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_doubtful")
+    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_torn")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -58,7 +58,7 @@ class CheckpointRef(_message.Message):
     COMMITTED_MS_FIELD_NUMBER: _ClassVar[int]
     OTHER_RANKS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
-    IS_DOUBTFUL_FIELD_NUMBER: _ClassVar[int]
+    IS_TORN_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifest: str
     size_bytes: int
@@ -66,20 +66,18 @@ class CheckpointRef(_message.Message):
     committed_ms: int
     other_ranks: _containers.RepeatedScalarFieldContainer[str]
     previous: Snapshot
-    is_doubtful: bool
-    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_doubtful: bool = ...) -> None: ...
+    is_torn: bool
+    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_torn: bool = ...) -> None: ...
 
 class Snapshot(_message.Message):
-    __slots__ = ("step", "manifests", "size_bytes", "is_doubtful")
+    __slots__ = ("step", "manifests", "size_bytes")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFESTS_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    IS_DOUBTFUL_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifests: _containers.RepeatedScalarFieldContainer[str]
     size_bytes: int
-    is_doubtful: bool
-    def __init__(self, step: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_doubtful: bool = ...) -> None: ...
+    def __init__(self, step: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class CheckpointOrigin(_message.Message):
     __slots__ = ("task", "run", "region", "variant", "in_s3")

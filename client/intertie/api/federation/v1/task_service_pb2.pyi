@@ -154,14 +154,16 @@ class CheckCheckpointsRequest(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[StoredRun, _Mapping]]] = ...) -> None: ...
 
 class StoredRun(_message.Message):
-    __slots__ = ("task", "run", "manifest")
+    __slots__ = ("task", "run", "manifest", "drops_last_disk")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
+    DROPS_LAST_DISK_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     manifest: str
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ...) -> None: ...
+    drops_last_disk: bool
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ...) -> None: ...
 
 class StoredRunStatus(_message.Message):
     __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere")
