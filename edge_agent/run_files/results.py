@@ -8,52 +8,49 @@ import glob
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import RunDirectories, has_entries
+from edge_agent.run_files.snapshot_tree import prefix_of
 from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import Masker
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import tree_size
+from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX, tree_size
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
 from intertie.tree.paths import ParentCache, local_name, open_parent
-from intertie.tree.reader import RefusedError, Select, TreeReader, link_destination
+from intertie.tree.reader import Select, TreeReader, link_destination
 
 MAX_UNDECLARED_BYTES = 5 << 30
 MAX_UNDECLARED_FILES = 10_000
 
 _WHOLE_DIRECTORY = frozenset({"*", "**", "**/*"})
 _GENERATED = frozenset({"__pycache__", ".git"})
-_SYSTEM = frozenset(
+SYSTEM_DIRECTORIES = frozenset(
     {"bin", "dev", "etc", "home", "lib", "lib64", "proc", "root", "run", "sbin", "sys", "tmp"}
-    | {"usr", "var"}
+    | {"intertie", "usr", "var"}
 )
-"""Never results, if an image's working directory is `/`."""
-_HOME_SETTINGS = frozenset({".aws", ".cache", ".config", ".git-credentials", ".netrc", ".ssh"})
-"""The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""
-_CACHES = frozenset({".cache", ".git", ".keras", ".local", "site-packages"})
-_MODEL_SUFFIXES = (".ckpt", ".gguf", ".h5", ".keras", ".onnx", ".pt", ".pth", ".safetensors")
+"""Neither results nor part of the disk, if an image's working directory is `/`."""
 _READ_BYTES = 1 << 20
 _TICK_S, _MAX_TICKS = 0.001, 2_000
-_REMEDY = "declare them in `outputs`, or write them to $INTERTIE_OUTPUT_DIR"
 
 
 def mark_staged(directories: RunDirectories) -> None:
-    """Record a change time that is later than that of every input, and not later than the start.
+    """Record a change time that is later than that of every input, and not later than the start."""
+    if has_entries(directories.work):
+        mark_time(directories.staged)
 
-    Change times have the resolution of a kernel tick, so this waits for the next one.
-    """
-    if not has_entries(directories.work):
-        return
-    marker = Path(directories.staged)
+
+def mark_time(path: str) -> None:
+    """Touch a file. Change times have the resolution of a kernel tick, so wait for the next one."""
+    marker = Path(path)
     marker.touch()
     first_ns = marker.stat().st_ctime_ns
     for _ in range(_MAX_TICKS):
@@ -70,16 +67,28 @@ class WorkDirectory:
     Attributes:
         directories: The run's directories.
         tree: The directory. For one in an image, its part of the container's writable layer.
-        original: The same directory in the layers of the image.
         in_image: For one in an image, its path there, such as `app/`; empty for `/`.
         mounts: The paths at which inputs are mounted or linked, except those with an overlay.
+        overlays: The read-only layers below its directories, by their prefix in a snapshot.
     """
 
     directories: RunDirectories
     tree: TreeReader
-    original: Layers = ()
     in_image: str | None = None
     mounts: Collection[str] = ()
+    overlays: Mapping[str, Layers] = field(default_factory=dict)
+
+    @property
+    def upload_prefix(self) -> str:
+        """Where a snapshot has the directory with the upload and the inputs."""
+        return WORK_PREFIX if self.in_image is None else UPLOAD_PREFIX
+
+    def lower_layers(self, path: str) -> tuple[Layers, str]:
+        """Return the read-only layers that a snapshot's path covers, and its local path in them."""
+        for prefix, layers in self.overlays.items():
+            if path.startswith(prefix) and prefix_of(path) == prefix_of(prefix):
+                return layers, local_name(path.removeprefix(prefix))
+        return (), ""
 
     @property
     def place(self) -> tuple[str, str]:
@@ -97,79 +106,33 @@ class WorkDirectory:
             IntertieError: TOO_LARGE if matching the patterns takes too long.
             OSError: A directory cannot be read or written.
         """
-        is_alone = self._replaces_output_directory()
-        self._link(self.declared(patterns, lambda *_: True, is_alone=is_alone))
+        self._link(self.declared(patterns))
 
-    def declared(self, patterns: Sequence[str], allow: Select, *, is_alone: bool) -> list[FileRef]:
-        """List the new files that `outputs` selects, and the targets of its links.
-
-        `is_alone` is true if the output directory is empty. Raises as `link_declared`.
-        """
-        if not is_alone:
+    def declared(self, patterns: Sequence[str]) -> list[FileRef]:
+        """List the new files that `outputs` selects, and the targets of its links."""
+        if not self._replaces_output_directory():
             patterns = [pattern for pattern in patterns if pattern not in _WHOLE_DIRECTORY]
         if not patterns:
             return []
-        entries = self._matching(patterns, allow)
+        entries = self._matching(patterns)
         links = (link_destination(entry) for entry in entries if entry.symlink)
         if targets := [glob.escape(path) for path in links if not _is_outside(path)]:
-            entries += self._matching(targets, allow)
+            entries += self._matching(targets)
         return entries
 
-    def saved(self, paths: Sequence[str], allow: Select) -> Sequence[FileRef]:
-        """List the new files that `checkpoint.paths` selects. Raises as `link_declared`."""
-        if "." not in paths:
-            return self._matching(paths, allow) if paths else ()
-        excluded = _HOME_SETTINGS | _SYSTEM if self.in_image == "" else _HOME_SETTINGS
-        named = OutputPatterns(paths, MAX_MATCH_STEPS)
-
-        def select(path: str, is_directory: bool) -> bool:
-            if path.rpartition("/")[2] == "__pycache__" or not allow(path, is_directory):
-                return False
-            is_excluded = path.partition("/")[0] in excluded
-            return not is_excluded or named.selects(path, or_parent=is_directory)
-
-        return self._scan(select)
-
-    def unsaved_settings(self, command: StartRun) -> list[str]:
-        """Return a warning if `checkpoint.paths: [.]` skips entries that the task did not name."""
-        if "." not in command.checkpoint_paths:
-            return []
-        patterns = (*command.checkpoint_paths, *command.checkpoint_ignore)
-        unnamed = _HOME_SETTINGS - {pattern.partition("/")[0] for pattern in patterns}
-        unnamed -= {path.removeprefix("~/").removesuffix("/") for path in command.execution.caches}
-        with ExitStack() as stack:
-            tree = self._open_tree(stack)
-            found = [name for name in unnamed if tree and os.path.lexists(tree.root / name)]
-        if not found:
-            return []
-        names = ", ".join(map(repr, sorted(found)))
-        return [
-            f"not saved, because they may contain credentials: {names} "
-            "(list them in checkpoint.paths or checkpoint.ignore)"
-        ]
-
-    def link_undeclared(
-        self, secrets: Collection[str] | None, disk_bytes: int, is_saved: Callable[[FileRef], bool]
-    ) -> list[str]:
+    def link_undeclared(self, secrets: Collection[str], disk_bytes: int) -> list[str]:
         """Add new files to an empty output directory, and return warnings that name the others.
 
         Each top-level entry is kept as a whole or not at all, the smallest first. Raises as
         `link_declared`.
 
         Args:
-            secrets: The values that no kept file may contain, or None to only name the files.
+            secrets: The values that no kept file may contain.
             disk_bytes: The run's `resources.disk`, which also limits the size of sparse files.
-            is_saved: Whether the next run restores a file, which then needs no warning.
         """
+        if not self._replaces_output_directory():
+            return []
         groups, too_many = self._new_by_top_level()
-        hidden = _warning(self._hidden_models(), f"they are hidden; {_REMEDY}")
-        if not (groups or too_many):
-            return hidden
-        if secrets is None or not self._replaces_output_directory():
-            groups = {
-                name: files for name, files in groups.items() if not all(map(is_saved, files))
-            }
-            return [*_warning([*self._not_in_outputs(groups), *too_many], _REMEDY), *hidden]
         kept, over_limit = list[FileRef](), list(too_many)
         left_bytes = max_bytes = min(MAX_UNDECLARED_BYTES, disk_bytes)
         for name, entries in sorted(groups.items(), key=lambda group: tree_size(group[1])):
@@ -183,32 +146,9 @@ class WorkDirectory:
         self._link(entry for entry in kept if entry.path not in leaking)
         limit = f"{format_size(max_bytes)} and {MAX_UNDECLARED_FILES} files"
         return [
-            *_warning(over_limit, f"the limit is {limit}; {_REMEDY}"),
+            *_warning(over_limit, f"the limit is {limit}"),
             *_warning(leaking, "they contain the value of a secret"),
-            *hidden,
         ]
-
-    def _not_in_outputs(self, groups: Mapping[str, Sequence[FileRef]]) -> Iterator[str]:
-        """Yield the top-level names that the output directory lacks, or else the single files."""
-        with ParentCache(Path(self.directories.out)) as outputs:
-            for name, entries in groups.items():
-                if _status(outputs, name) is None:
-                    yield name
-                else:
-                    yield from (e.path for e in entries if _status(outputs, e.path) is None)
-
-    def _hidden_models(self) -> list[str]:
-        """Most hidden files of HOME are settings and caches, so only models are worth a warning."""
-
-        def select(path: str, is_directory: bool) -> bool:
-            if not path.startswith(".") or path.rpartition("/")[2] in _CACHES:
-                return False
-            return is_directory or path.endswith(_MODEL_SUFFIXES)
-
-        try:
-            return [entry.path for entry in self._scan(select) if entry.is_file]
-        except (RefusedError, OSError):
-            return []  # A huge cache must not cost the run its visible results.
 
     def _replaces_output_directory(self) -> bool:
         """Whether the run left its output directory empty. The answer survives a crash."""
@@ -217,15 +157,13 @@ class WorkDirectory:
             marker.touch()
         return marker.exists()
 
-    def _matching(self, patterns: Sequence[str], allow: Select) -> list[FileRef]:
+    def _matching(self, patterns: Sequence[str]) -> list[FileRef]:
         """The work directory is also HOME, so a wildcard skips its hidden caches and keys."""
         visible = OutputPatterns(patterns, 2 * MAX_MATCH_STEPS)
         dotted = [pattern for pattern in patterns if pattern.startswith(".")]
         hidden = OutputPatterns(dotted, 2 * MAX_MATCH_STEPS)
 
         def select(path: str, is_directory: bool) -> bool:
-            if not allow(path, is_directory):
-                return False
             if path.startswith("."):
                 return bool(dotted) and hidden.selects(path, or_parent=is_directory)
             return visible.selects(path, or_parent=is_directory)
@@ -239,7 +177,11 @@ class WorkDirectory:
 
         def select(path: str, _is_directory: bool) -> bool:
             top = path.partition("/")[0]
-            if top.startswith(".") or top in too_many or (is_image_root and top in _SYSTEM):
+            if (
+                top.startswith(".")
+                or top in too_many
+                or (is_image_root and top in SYSTEM_DIRECTORIES)
+            ):
                 return False
             return path.rpartition("/")[2] not in _GENERATED
 
@@ -275,11 +217,13 @@ class WorkDirectory:
                 if status is None or status.st_ctime_ns < staged_ns:
                     return False
                 # A change of owner or mode also copies a file of the image to the writable layer.
-                old = status_of(self.original, local_name(path))
+                old = status_of(self.overlays.get(WORK_PREFIX, ()), local_name(path))
                 return not old or (old.st_size, old.st_mtime) != (status.st_size, status.st_mtime)
 
             def select_new(path: str, is_directory: bool) -> bool:
-                if path in self.mounts or not select(path, is_directory):
+                if (self.in_image is None and path in self.mounts) or not select(
+                    path, is_directory
+                ):
                     return False
                 if not is_directory and is_new(path):
                     on_file(path)
@@ -346,4 +290,4 @@ def _warning(paths: Collection[str], why: str) -> list[str]:
     if not paths:
         return []
     names = abbreviated([repr(path) for path in sorted(paths)])
-    return [f"new files in the work directory were not kept: {names} ({why})"]
+    return [f"not outputs: {names} ({why}); get them with `intertie task checkpoint`"]

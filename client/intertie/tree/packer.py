@@ -32,6 +32,7 @@ from intertie.model.manifest import (
     MAX_FILES,
     MAX_ORDERED,
     BundleRef,
+    DiskNotes,
     Manifest,
     bundle_offsets,
     encode_manifest,
@@ -94,7 +95,14 @@ class TreePlan:
     memo: PackMemo = field(default_factory=dict)
     parts: list[tuple[bytes, bytes]] = field(default_factory=list)
     order: tuple[str, ...] = ()
+    disk: DiskNotes = field(default_factory=DiskNotes)
     new_bytes: int = _LISTING_BYTES
+
+    def unpacked(self) -> Iterator[FileRef]:
+        """Yield the entries that packing will read."""
+        for key, entries in self.parts:
+            if key not in self.memo:
+                yield from _expand(entries)
 
 
 def plan_tree(listing: Iterable[Listed], memo: PackMemo | None = None) -> TreePlan:
@@ -242,10 +250,8 @@ class Packer:
         self._inode_chunks: dict[tuple[str, int], tuple[str, ...]] = {}
         self.cpu_s = 0.0
 
-    async def pack(
-        self, plan: TreePlan, live: Iterable[str] = (), location: str = ""
-    ) -> PackedTree:
-        """Read, hash and send the new parts of a plan. For the other arguments, see `Manifest`.
+    async def pack(self, plan: TreePlan, location: str = "") -> PackedTree:
+        """Read, hash and send the new parts of a plan. For `location`, see `Manifest`.
 
         Raises:
             RefusedError: A file has changed since it was listed, or the manifest is too long.
@@ -255,7 +261,7 @@ class Packer:
         jobs = (self._part(plan.memo, key, entries) for key, entries in plan.parts)
         async with aclosing(in_order(jobs, WINDOW)) as results:
             parts = [part async for part in results if part is not None]
-        return await self._in_thread(lambda: self._finish(parts, plan.order, live, location))
+        return await self._in_thread(lambda: self._finish(parts, plan, location))
 
     def read_small(self, entries: Sequence[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
         """Yield the entries of a bundle with their content. A subclass may omit some. Blocks."""
@@ -336,8 +342,7 @@ class Packer:
     def _finish(
         self,
         parts: Sequence[PackedPart],
-        order: tuple[str, ...],
-        live: Iterable[str],
+        plan: TreePlan,
         location: str,
     ) -> PackedTree:
         files = {_expand(part.entries)[0]: part.chunks for part in parts if part.chunks}
@@ -345,9 +350,9 @@ class Packer:
             bundles=tuple(part.bundle for part in parts if part.bundle),
             files=tuple(files),
             chunks={file.sha256: chunks for file, chunks in files.items() if len(chunks) > 1},
+            order=plan.order,
+            disk=plan.disk,
             checksums=self._checksums,
-            live=tuple(sorted(live)),
-            order=order,
             location=location if parts else "",
         )
         encoded = Bytes(encode_manifest(manifest))

@@ -1,23 +1,11 @@
 from intertie.api.federation.v1 import token_pb2 as _token_pb2
 from google.protobuf.internal import containers as _containers
-from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
-
-class SaveState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
-    __slots__ = ()
-    SAVE_STATE_UNSPECIFIED: _ClassVar[SaveState]
-    SAVE_STATE_COMPLETE: _ClassVar[SaveState]
-    SAVE_STATE_DOUBTFUL: _ClassVar[SaveState]
-    SAVE_STATE_INCOMPLETE: _ClassVar[SaveState]
-SAVE_STATE_UNSPECIFIED: SaveState
-SAVE_STATE_COMPLETE: SaveState
-SAVE_STATE_DOUBTFUL: SaveState
-SAVE_STATE_INCOMPLETE: SaveState
 
 class StoredFile(_message.Message):
     __slots__ = ("path", "sha256", "size_bytes", "start", "rank")
@@ -62,7 +50,7 @@ class Extent(_message.Message):
     def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class CheckpointRef(_message.Message):
-    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_doubtful")
+    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_torn")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -70,7 +58,7 @@ class CheckpointRef(_message.Message):
     COMMITTED_MS_FIELD_NUMBER: _ClassVar[int]
     OTHER_RANKS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
-    IS_DOUBTFUL_FIELD_NUMBER: _ClassVar[int]
+    IS_TORN_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifest: str
     size_bytes: int
@@ -78,20 +66,18 @@ class CheckpointRef(_message.Message):
     committed_ms: int
     other_ranks: _containers.RepeatedScalarFieldContainer[str]
     previous: Snapshot
-    is_doubtful: bool
-    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_doubtful: bool = ...) -> None: ...
+    is_torn: bool
+    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_torn: bool = ...) -> None: ...
 
 class Snapshot(_message.Message):
-    __slots__ = ("step", "manifests", "size_bytes", "is_doubtful")
+    __slots__ = ("step", "manifests", "size_bytes")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFESTS_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    IS_DOUBTFUL_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifests: _containers.RepeatedScalarFieldContainer[str]
     size_bytes: int
-    is_doubtful: bool
-    def __init__(self, step: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_doubtful: bool = ...) -> None: ...
+    def __init__(self, step: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class CheckpointOrigin(_message.Message):
     __slots__ = ("task", "run", "region", "variant", "in_s3")
