@@ -2,7 +2,8 @@
 
 The configuration refuses retention periods below 8 days, because a retried request must still find
 its task. This launcher sets the clock of the cleanup jobs ahead, so that a period of `MINIMUM` ends
-after SECONDS, and runs the hourly jobs more often. All other code has the real clock.
+after SECONDS, limits references to SECONDS, and runs the hourly jobs more often. All other code has
+the real clock.
 """
 
 import importlib
@@ -11,6 +12,8 @@ from typing import Any
 
 from intertie.base.clock import SystemClock
 from intertie.base.exit import exit_process
+from intertie.base.values import changed
+from serverlib.blobs.references import Reference, References
 from serverlib.config import millis
 
 MINIMUM = "8d"
@@ -20,17 +23,39 @@ def shorten(module: str, keep_s: float) -> None:
     """Patch the cleanup jobs of the service in `module`."""
     app: Any = importlib.import_module(f"{module}.app")
     audit: Any = importlib.import_module("serverlib.audit.wiring")
-    ahead = SystemClock(millis(MINIMUM) - int(keep_s * 1000))
-    make_sweepers, log_retention, init = app.make_sweepers, audit.LogRetention, app.Sweeper.__init__
+    keep_ms = int(keep_s * 1000)
+    ahead = SystemClock(millis(MINIMUM) - keep_ms)
+    log_retention, init = audit.LogRetention, app.Sweeper.__init__
 
     def init_frequent(self: object, name: str, sweep: object, interval_s: float = keep_s) -> None:
         init(self, name, sweep, min(interval_s, keep_s / 4))
 
-    app.make_sweepers = lambda *arguments: make_sweepers(*arguments[:-1], ahead)
     audit.LogRetention = lambda log, _, **periods: log_retention(log, ahead, **periods)
-    if prune_log := getattr(app, "prune_log", None):
-        app.prune_log = lambda log, publisher, _, periods: prune_log(log, publisher, ahead, periods)
     app.Sweeper.__init__ = init_frequent
+    _shorten_references(keep_ms)
+    if module == "federation":
+        make_sweepers = app.make_sweepers
+        app.make_sweepers = lambda *arguments: make_sweepers(*arguments[:-1], ahead)
+        return
+    plane: Any = importlib.import_module("regional.data_plane")
+    requests, prune_log = app.Retention, app.prune_log
+    runs, data = plane.RunRetention, plane.TaskData
+    app.Retention = lambda store, _, kind: requests(store, ahead, kind)
+    app.prune_log = lambda log, publisher, _, periods: prune_log(log, publisher, ahead, periods)
+    plane.RunRetention = lambda loop, _, *rest: runs(loop, ahead, *rest)
+    plane.TaskData = lambda loop, references, *_: data(loop, references, keep_ms, keep_ms)
+
+
+def _shorten_references(keep_ms: int) -> None:
+    """A clock that is ahead would end the leases of running transfers, so shorten the periods."""
+    new = References.new
+
+    def new_short(self: References, *arguments: Any, **options: Any) -> Reference:
+        reference = new(self, *arguments, **options)
+        expires_ms = min(reference.expires_ms, self.clock.now().utc_ms + keep_ms)
+        return changed(reference, expires_ms=expires_ms)
+
+    References.new = new_short  # type: ignore[method-assign] # only in this launcher
 
 
 if __name__ == "__main__":
