@@ -36,16 +36,19 @@ def with_region(
     unknown = total.minus(known)
     specs, anonymous = list(snapshot.specs), list[Arrival]()
     usage = snapshot.recorded_usage
-    for node_class, class_used in zip(classes, used, strict=True):
-        # Spread the unknown use over the classes, in proportion to their use.
+    for node_class, class_used in sorted(zip(classes, used, strict=True), key=lambda e: e[1].cpu):
+        # Spread the unknown use over the classes, in proportion to their use. The CPUs of a
+        # share that is too small for a task go to the busier classes.
         share = Quantity(
-            cpu=class_used.cpu * unknown.cpu // max(1, total.cpu),
+            cpu=min(class_used.cpu, class_used.cpu * unknown.cpu // max(1, total.cpu)),
             memory=class_used.memory * unknown.memory // max(1, total.memory),
             devices=round(class_used.devices * unknown.devices / max(1, total.devices) / WHOLE),
         )
         count = share.devices or min(node_class.nodes, share.cpu // 1000)
+        total = total.minus(Quantity(cpu=class_used.cpu))
         if not count:
             continue
+        unknown = unknown.minus(Quantity(cpu=share.cpu))
         anonymous += (
             Arrival(
                 name=f"anonymous-{len(specs)}-{n}",
