@@ -862,7 +862,7 @@ class Application:
             for task in self._preparer.cancel(message.tasks):  # It has pins until it has ended.
                 task.add_done_callback(lambda _: self._purge(store, cache, message))
         cache.discard({ChunkOwner(task, each) for task in message.tasks for each in (False, True)})
-        self.directory_cache.discard((*message.digests, *message.tasks))
+        self.directory_cache.discard(message.tasks)
         if self._compaction is None or self._compaction.done():
             self._compaction = asyncio.create_task(compact())
 

@@ -89,7 +89,7 @@ class DataPlane:
             self._review.announce_drop,
         )
         self._puller = Puller(self.space)
-        self.uploads = ClientUploads(self.space, self._check_upload)
+        self.uploads = ClientUploads(self.space, partial(check_upload, config))
         self.payloads = PayloadStore(config, self.uploads, clock, self.peers.claimed_payloads)
         self.loader = PayloadLoader(config.region, self.payloads, self.peers)
         self.source = BlobSource(self._puller, stubs.blobs, self.peers, keep_ms, on_transfer)
@@ -115,14 +115,12 @@ class DataPlane:
         )
         interval_s = config.blob.gc_interval / 1000
         expire = partial(self.references.expire, self._review_due)
+        runs = RunRetention(commit_loop, clock, config.retention.runs, self.tasks)
         self.sweepers = (
             Sweeper("expired references", expire, min(interval_s, EXPIRE_S)),
             Sweeper("unfinished uploads", self.references.sweep_root, interval_s),
             Sweeper("payloads", self.payloads.expire, interval_s),
-            Sweeper(
-                "ended runs",
-                RunRetention(commit_loop, clock, config.retention.runs, self.tasks).sweep,
-            ),
+            Sweeper("ended runs", runs.sweep),
         )
         self.collectors = (
             Sweeper("leases", self._sync, SYNC_S),
@@ -190,13 +188,15 @@ class DataPlane:
             )
         await self._review.review([each for each in due if each.owner != UPLOADS])
 
-    def _check_upload(self, project: str, size: int, stored: int, pending: int) -> None:
-        region, limit = self._config.region, self._config.gateway.max_stored
-        if project != region and stored + pending + max(size, MIN_BLOB_BYTES) > limit:
-            raise error(
-                Reason.QUOTA_EXCEEDED,
-                f"Project {project} has {format_size(stored)} of uploads at {region}, and "
-                f"{format_size(pending)} of unfinished or failed uploads; {format_size(size)} more "
-                f"would exceed the limit of {format_size(limit)}.",
-                remedy="Delete old tasks, or ask the operator to raise `gateway.max_stored`.",
-            )
+
+def check_upload(config: Config, project: str, size: int, stored: int, pending: int) -> None:
+    """Raise QUOTA_EXCEEDED if a guest would exceed `gateway.max_stored`. See `CheckQuota`."""
+    region, limit = config.region, config.gateway.max_stored
+    if project != region and stored + pending + max(size, MIN_BLOB_BYTES) > limit:
+        raise error(
+            Reason.QUOTA_EXCEEDED,
+            f"Project {project} has {format_size(stored)} of uploads at {region}, and "
+            f"{format_size(pending)} of unfinished or failed uploads; {format_size(size)} more "
+            f"would exceed the limit of {format_size(limit)}.",
+            remedy="Delete old tasks, or ask the operator to raise `gateway.max_stored`.",
+        )

@@ -29,7 +29,9 @@ class QuietStops:
 
     def stop(self, request: StopProcess) -> None:
         """Stop a run now, or when its save has ended. A repetition can only shorten the times."""
-        key, now_ns, notice_ns = request.key, boot_ns(), request.notice_ms * NS_PER_MS
+        key = request.key
+        now_ns = boot_ns()
+        notice_ns = request.notice_ms * NS_PER_MS
         may_wait = request.may_wait and request.notice_ms >= _MIN_NOTICE_MS and self._is_saving(key)
         if not may_wait and key not in self._waiting:
             self._driver.stop(request)

@@ -180,7 +180,7 @@ class InputStep:
                 raise invalid(f"{field}.uri", f"the tree must have only a regular file, {name!r}")
             await self._write(files, target, entries)
 
-        spec = DirectorySpec(field, [item.uri], owner=digest)
+        spec = DirectorySpec(field, [item.uri], owner=run.command.task)
         return await self._cache.get(run, spec, build) / name
 
     async def _task_output(self, run: StagingContext, field: str, item: DataItem) -> Path:
@@ -195,7 +195,8 @@ class InputStep:
             if (target / INPUT_ROOT).is_symlink():
                 raise error(Reason.INVALID_FIELD, f"{field}: the input is a symbolic link.")
 
-        return await self._cache.get(run, DirectorySpec(field, [item.uri]), build) / INPUT_ROOT
+        spec = DirectorySpec(field, [item.uri], owner=run.command.task)
+        return await self._cache.get(run, spec, build) / INPUT_ROOT
 
     async def _write(self, files: FileStager, target: Path, entries: Sequence[FileRef]) -> None:
         """Write entries into the cache, readable by every run's user."""

@@ -144,10 +144,6 @@ def task_environment(
         port: The rendezvous port, used if the task has no ranks on other nodes.
     """
     env = command.execution.env
-    master, _, master_port = (command.master or f"127.0.0.1:{port}").rpartition(":")
-    # torchrun reads the PET_ names and other launchers read the plain ones, so keep both equal.
-    master = env.get("MASTER_ADDR", env.get("PET_MASTER_ADDR", master.strip("[]")))
-    master_port = env.get("MASTER_PORT", env.get("PET_MASTER_PORT", master_port))
     workers = processes_per_node(command)
     warnings = prepared.warnings + _command_warning(command.execution, prepared.image)
     return {
@@ -167,16 +163,7 @@ def task_environment(
         **({WARNINGS_VARIABLE: warnings} if warnings else {}),
         **share_variables(command, devices),
         **format_variables(command, devices),
-        "MASTER_ADDR": master,
-        "MASTER_PORT": master_port,
-        "NODE_RANK": str(command.rank),  # Without it, Lightning makes every node rank 0.
-        "PET_NNODES": str(command.nodes),
-        "PET_NODE_RANK": str(command.rank),
-        "PET_NPROC_PER_NODE": str(workers),
-        "PET_MASTER_ADDR": master,
-        "PET_MASTER_PORT": master_port,
-        # torchrun would kill its workers 30 s after SIGTERM. The supervisor ends the notice.
-        "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": "86400",
+        **_launcher_variables(command, port, workers),
         **env,
         **_library_path(env, prepared),
         **_data_variables(env, directories.work),
@@ -191,6 +178,26 @@ def task_environment(
             name: "" if env.get(name) == "" else value  # a task may only hide its devices
             for name, value in device_variables.items()
         },
+    }
+
+
+def _launcher_variables(command: StartRun, port: int, workers: int) -> dict[str, str]:
+    env = command.execution.env
+    master, _, master_port = (command.master or f"127.0.0.1:{port}").rpartition(":")
+    # torchrun reads the PET_ names and other launchers read the plain ones, so keep both equal.
+    master = env.get("MASTER_ADDR", env.get("PET_MASTER_ADDR", master.strip("[]")))
+    master_port = env.get("MASTER_PORT", env.get("PET_MASTER_PORT", master_port))
+    return {
+        "MASTER_ADDR": master,
+        "MASTER_PORT": master_port,
+        "NODE_RANK": str(command.rank),  # Without it, Lightning makes every node rank 0.
+        "PET_NNODES": str(command.nodes),
+        "PET_NODE_RANK": str(command.rank),
+        "PET_NPROC_PER_NODE": str(workers),
+        "PET_MASTER_ADDR": master,
+        "PET_MASTER_PORT": master_port,
+        # torchrun would kill its workers 30 s after SIGTERM. The supervisor ends the notice.
+        "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": "86400",
     }
 
 

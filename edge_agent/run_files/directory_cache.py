@@ -75,7 +75,7 @@ class DirectorySpec:
             errors, and lets the scheduler prefer this node for similar tasks.
         identity: Everything that determines the content, such as a digest.
         family: Names the project's entries that may have equal files. The default is `identity`.
-        owner: The name of a task, or the digest of an upload, whose deletion makes it stale.
+        owner: The name of the task that asks. If it writes the entry, its deletion makes it stale.
         is_shared: Other projects may use it. Only for public content that no tenant made.
         is_private: No run can reach it, so it may have setuid files.
         is_resumable: A draft that is not committed is kept for the next writer.

@@ -7,7 +7,7 @@ import os
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
 from itertools import count
 from pathlib import Path
@@ -45,7 +45,7 @@ from edge_agent.run_files.snapshot_tree import (
 )
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.disk_swap import remove_borrowed
-from edge_agent.staging.snapshot_capture import DiskCapture, Freeze
+from edge_agent.staging.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
 from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.staging.snapshot_upload import SnapshotUploader
 from edge_agent.supervisor.machine.process import NOTICE_FILE
@@ -320,8 +320,9 @@ class Snapshotter:
         replace = self._uploader.begin()
         deadline = _Deadline()
         while (first := await self._wait_for_moment(request, deadline)) is not None:
-            pins = await asyncio.to_thread(self._open_pins)
+            cleanup = ExitStack()
             try:
+                pins = await in_thread_to_end(self._open_pins, cleanup)
                 if (scan := await self._take(first, pins, deadline)) is None:
                     continue
                 saved = self._describe(request, scan)
@@ -333,20 +334,22 @@ class Snapshotter:
                         self._copies_all = True
                     raise
             finally:
-                await asyncio.to_thread(pins.close)  # Freeing large files can take seconds.
+                await in_thread_to_end(cleanup.close)  # Freeing large files can take seconds.
             is_needed = request.is_forced or self._command.nodes > 1
             if is_needed or scan.problems or saved.manifest != request.offered:
                 return saved, abbreviated(scan.problems)
             break
         return None, ""
 
-    def _open_pins(self) -> PinnedFiles:
-        return PinnedFiles(
+    def _open_pins(self, cleanup: ExitStack) -> PinnedFiles:
+        pins = PinnedFiles(
             **asdict(self._disk.reader),
             spool=Spool(self._disk.reader.root.parent),
             copies_all=self._copies_all,
             has_quota=ProjectQuota.of(self._disk.directories.checkpoint) is not None,
         )
+        cleanup.callback(pins.close)
+        return pins
 
     async def _wait_for_moment(self, request: TakeSnapshot, deadline: _Deadline) -> DiskScan | None:
         """Return the scan of a good moment, or None if there is nothing to wait for."""

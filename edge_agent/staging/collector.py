@@ -133,9 +133,11 @@ class Collector:
         start, snapshotter = request.command, self._checkpoints.for_run(request.snapshot)
         resumes = request.is_evicted and await asyncio.to_thread(snapshotter.has_checkpoint)
         must_wait = resumes or start.workspace is not None
-        headroom = (
-            0 if must_wait else await asyncio.to_thread(self._result_bytes, start, directories, out)
-        )
+        headroom = 0
+        if not must_wait:
+            # A bug here must not cost the snapshot. Collecting the results meets it again.
+            with self._bulkhead.catch(request.key, "outputs", lambda _: None):
+                headroom = await asyncio.to_thread(self._result_bytes, start, directories, out)
         with nullcontext() if must_wait else fail_if_full(headroom):
             saved, problems = await snapshotter.upload_final(
                 request.snapshot, request.end, is_moving=request.is_moving

@@ -71,7 +71,7 @@ async def _write_large(
     # A task with the agent's user could change the cache through a hard link.
     copy = partial(writer.copy, ref, link=run.uid is not None or command.is_preparation)
     try:
-        cached = await cache.get(run, DirectorySpec(field, [ref.sha256], owner=ref.sha256), build)
+        cached = await cache.get(run, DirectorySpec(field, [ref.sha256], owner=command.task), build)
     except IntertieError as exc:
         if exc.reason is not Reason.CACHE_FULL or command.is_preparation:
             raise

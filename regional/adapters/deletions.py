@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from intertie.model.agent_session import PurgeCache
 from intertie.model.dependencies import input_tasks
 from intertie.model.federation_session import DeleteData
-from intertie.model.inputs import digest_of, items_of, uploaded_digests
+from intertie.model.inputs import uploaded_digests
 from regional.adapters.copies.holder import CopyHolder
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.secrets import CiphertextFiles
@@ -23,12 +23,10 @@ from regional.storage.task_data import (
     TaskData,
     stored_ranks,
 )
-from serverlib.blobs.client_uploads import UPLOADS
-from serverlib.blobs.references import Reference
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.open import scrub
 
-_MAX_DIGESTS = 10_000
+_MAX_TASKS = 10_000
 
 
 class Deleter:
@@ -89,21 +87,21 @@ class Deleter:
         if project == self._region or not references.may_collect():
             return project == self._region  # Native tasks belong to the operator.
         runs: list[RegionRun] = []
-        digests: set[str] = set()
         for name in names:
             async with self._data.lock(name):
                 for kind in (DONE, PREPARED):
                     runs += await stored_ranks(store, name, kinds=[kind])
-                digests |= await self._drop(await self._data.owned(name))
-        digests |= await self._drop_inputs(request, runs)
+                for reference in await self._data.owned(name):
+                    await references.drop(reference)
+        await self._drop_inputs(request, runs)
         await references.collect(project)
-        self._purge_nodes(runs, sorted(digests - set(await references.held_as(project, digests))))
+        self._purge_nodes(runs)
         await self._commit_loop.call(lambda id_: PurgeRuns(correlation_id=id_, runs=tuple(runs)))
         await asyncio.to_thread(scrub, self._store_url)
         return True
 
-    async def _drop_inputs(self, request: DeleteData, runs: Sequence[RegionRun]) -> set[str]:
-        """Delete the payloads of some runs and what was fetched for them. Return those digests."""
+    async def _drop_inputs(self, request: DeleteData, runs: Sequence[RegionRun]) -> None:
+        """Delete the payloads of some runs and what was fetched for them."""
         references, project = self._data.references, request.project
         live = [
             run.spec
@@ -118,36 +116,21 @@ class Deleter:
             cached += [
                 each for each in await references.below(project, upstream) if INPUT in each.name
             ]
-        # Nodes know an unpacked directory by the digest of its input.
-        digests = {digest_of(item) for run in runs for _, item in items_of(run.spec)} - {""}
-        for sha256 in named:
-            digests.update(
-                [sha256], await references.blobs_of(references.new(project, UPLOADS, sha256))
-            )
         # A copy of a payload is only a cache. The federation decides about the originals.
         refs = filter(None, (run.spec.payload for run in runs))
         copies = {ref.sha256 for ref in refs if not self._payloads.is_original(project, ref)}
         copies -= {spec.payload.sha256 for spec in live if spec.payload}
         for payload in {*request.payloads, *copies}:
             await self._payloads.delete(project, payload)
-        return digests | await self._drop(cached)
+        for reference in cached:
+            await references.drop(reference)
 
-    async def _drop(self, dropped: Sequence[Reference]) -> set[str]:
-        digests: set[str] = set()
-        for reference in dropped:
-            digests.update(await self._data.references.blobs_of(reference))
-            await self._data.references.drop(reference)
-        return digests
-
-    def _purge_nodes(self, runs: Sequence[RegionRun], digests: Sequence[str]) -> None:
+    def _purge_nodes(self, runs: Sequence[RegionRun]) -> None:
         tasks: dict[str, set[str]] = {}
         for run in runs:
             for node in (run.node, *(failure.node for failure in run.attempts.failures)):
                 tasks.setdefault(node, set()).add(run.task)
         for node, names in tasks.items():
             ordered = sorted(names)
-            for start in range(0, max(len(digests), len(ordered)), _MAX_DIGESTS):
-                part = slice(start, start + _MAX_DIGESTS)
-                self._send(
-                    node, PurgeCache(digests=tuple(digests[part]), tasks=tuple(ordered[part]))
-                )
+            for start in range(0, len(ordered), _MAX_TASKS):
+                self._send(node, PurgeCache(tasks=tuple(ordered[start : start + _MAX_TASKS])))

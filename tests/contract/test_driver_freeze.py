@@ -171,8 +171,9 @@ async def test_the_death_of_the_agent_thaws(harness: SupervisorHarness) -> None:
     run = Writer(harness)
     connection = harness.connect()
     started_ns = linux.boot_ns()
-    state = FreezerState(**connection.request("freeze", **run.fields))
-    await eventually(lambda: connection.request("freeze", **run.fields) and state.is_frozen())
+    fields = {**run.fields, "max_ms": MAX_MS}
+    state = FreezerState(**connection.request("freeze", **fields))
+    await eventually(lambda: connection.request("freeze", **fields) and state.is_frozen())
     agent = await asyncio.create_subprocess_exec("sleep", "60", stdin=connection.sock.fileno())
     connection.close()
     assert state.is_frozen()

@@ -76,13 +76,13 @@ async def test_ordinary_names_survive_an_eviction_without_a_checkpoint_section(
     assert await output(each_user, task) == ["a", "b", "c", "d", "empty"]
 
 
-async def test_a_file_that_was_open_when_its_writer_died_does_not_replace_a_good_one(
+async def test_a_truncated_archive_does_not_replace_a_good_one(
     each_cluster: RealCluster, each_user: User
 ) -> None:
     script = """
     case $INTERTIE_RUN in
     1) echo good > last.pt; exit 1;;
-    2) exec 3> last.pt; echo half >&3; sleep 2; echo ready; sleep 600;;
+    2) exec 3> last.pt; printf 'PK\\3\\4' >&3; sleep 2; echo ready; sleep 600;;
     3) cat last.pt;;
     esac
     """
@@ -92,10 +92,10 @@ async def test_a_file_that_was_open_when_its_writer_died_does_not_replace_a_good
     await each_user.wait_for_log(task, b"ready")
     await evict(each_cluster, task)
     assert await output(each_user, task) == ["good"]
-    assert "'last.pt' is incomplete" in (await each_user.wait(task)).runs[1].message
+    assert "while it was writing 'last.pt'" in (await each_user.wait(task)).runs[1].message
 
 
-async def test_outputs_and_paths_follow_the_task_and_other_files_do_not(
+async def test_the_whole_disk_follows_the_task_except_what_is_ignored(
     each_cluster: RealCluster, each_user: User
 ) -> None:
     script = """
@@ -110,7 +110,7 @@ async def test_outputs_and_paths_follow_the_task_and_other_files_do_not(
     )
     await each_user.wait_for_log(task, b"ready")
     await evict(each_cluster, task)
-    assert await output(each_user, task) == ["row1", "row2", "./best.pt", "./out/state"]
+    assert await output(each_user, task) == ["row1", "row2", "./best.pt", "./clone", "./out/state"]
     assert (await each_user.wait(task)).state is TaskState.SUCCEEDED
 
 

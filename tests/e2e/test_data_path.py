@@ -317,7 +317,8 @@ async def test_no_canary_of_an_eu_task_reaches_china(
     assert found_in(await published(cluster, "berlin", names), marks) == set()
     assert leaked(cluster, marks) == set()
     assert found(received(cluster, ["berlin", "berlin-1"]), marks) >= set(KINDS) - {"secret"}
-    in_snapshot = {"checkpoint", "checkpoint-name", "output", "output-name"}
+    in_snapshot = {"checkpoint", "output", "workdir"}
+    in_snapshot |= {f"{kind}-name" for kind in in_snapshot}
     assert found(received(cluster, ["paris"]), marks) == in_snapshot
 
 

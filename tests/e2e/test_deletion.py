@@ -11,7 +11,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.model.spec import CheckpointSpec, DataItem, Residency
 from intertie.model.states import TaskState
 from intertie.model.task import Task
-from tests.support.canaries import files_with
+from tests.support.canaries import files_with, wait_until_gone
 from tests.support.cluster import RealCluster, User
 from tests.support.waiting import eventually_sync
 
@@ -34,14 +34,6 @@ async def run_with(user: User, canary: str, directory: Path, **fields: object) -
     return task
 
 
-def wait_until_gone(cluster: RealCluster, canary: str) -> None:
-    def is_gone() -> bool:
-        assert files_with(cluster.layout.root, canary) == []
-        return True
-
-    eventually_sync(is_gone, what="the deletion of the canary")
-
-
 @pytest.mark.parametrize("within", [(), (JURISDICTION,)], ids=["federation", "gateway"])
 async def test_delete_removes_everything_except_shared_content(
     cluster: RealCluster, user: User, ids: SystemIds, tmp_path: Path, within: tuple[str, ...]
@@ -54,7 +46,7 @@ async def test_delete_removes_everything_except_shared_content(
 
     deleted = cluster.cli("task", "delete", task.id)
     assert (deleted.returncode, deleted.stdout) == (0, f"deleted {task.name}\n"), deleted.stderr
-    wait_until_gone(cluster, first)
+    wait_until_gone(cluster.layout.root, first)
     with pytest.raises(IntertieError) as gone:
         await user.client.get_task(str(task.name))
     assert gone.value.reason is Reason.NOT_FOUND
@@ -65,8 +57,8 @@ async def test_delete_removes_everything_except_shared_content(
     with pytest.raises(IntertieError, match="member of an array"):
         await user.client.delete_tasks([str(member.name)])
     await user.client.delete_tasks([str(array.name)])
-    wait_until_gone(cluster, second)
-    wait_until_gone(cluster, shared)
+    wait_until_gone(cluster.layout.root, second)
+    wait_until_gone(cluster.layout.root, shared)
 
 
 async def test_running_task_is_not_deleted(user: User) -> None:

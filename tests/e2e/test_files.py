@@ -183,8 +183,10 @@ async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_p
     checkpoint = await user.client.get_checkpoint(str(first.name))
     await user.client.download_checkpoint(checkpoint, tmp_path / "checkpoint")
     await user.client.download_outputs(str(second.name), tmp_path / "outputs")
-    for copy in ("checkpoint", "outputs"):
-        diff = ["diff", "-r", "--no-dereference", "--exclude=outputs", "work", copy]
+    for name in ("work", "outputs"):
+        (tmp_path / "checkpoint" / name).rename(tmp_path / f"saved-{name}")
+    for copy in ("checkpoint", "saved-work", "saved-outputs", "outputs"):
+        diff = ["diff", "-r", "--no-dereference", "work", copy]
         await asyncio.to_thread(subprocess.run, diff, cwd=tmp_path, check=True)
 
 

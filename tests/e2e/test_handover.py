@@ -10,7 +10,7 @@ from intertie.model.spec import Kind, Residency, ServiceSpec
 from intertie.model.states import TaskState
 from tests.e2e.test_copies import ABROAD, EAST, LATER, WEST, cli, destroy, federation
 from tests.e2e.test_workspaces import Lab
-from tests.support.canaries import files_with
+from tests.support.canaries import files_with, wait_until_gone
 from tests.support.waiting import eventually
 
 IN_GERMANY = Residency(within=("DE",))
@@ -81,7 +81,8 @@ async def test_restricted_work_outlives_its_only_region(tmp_path: Path) -> None:
         west, abroad = cluster.layout.process("west"), cluster.layout.process("abroad")
         assert not files_with(abroad, "confidential-")
         assert not list(abroad.rglob("secrets/demo/*"))
-        await cli(cluster, "task", "delete", done.id, sweep.id, failed.id)
+        # The resumed task has the disk of the failed one, and so its uploaded file.
+        await cli(cluster, "task", "delete", done.id, sweep.id, failed.id, resumed.id)
         await client.delete_secret("STORED")
         await eventually(lambda: not list(west.rglob("secrets/demo/*")), what="no ciphertext")
-        await eventually(lambda: not files_with(west, "confidential-"), every_s=1)
+        await asyncio.to_thread(wait_until_gone, west, "confidential-")

@@ -5,6 +5,8 @@ import contextlib
 import os
 from pathlib import Path
 
+from tests.support.waiting import eventually_sync
+
 
 def files_with(root: Path, canary: str) -> list[Path]:
     """Return the files under `root` that contain the canary, in clear or as base64 in JSON."""
@@ -18,3 +20,14 @@ def files_with(root: Path, canary: str) -> list[Path]:
                 if any(each in content for each in (data, *encoded)):
                     found.append(path)
     return found
+
+
+def wait_until_gone(root: Path, canary: str) -> None:
+    """Wait until no file under `root` contains the canary."""
+
+    def is_gone() -> bool:
+        found = files_with(root, canary)
+        assert not found, found
+        return True
+
+    eventually_sync(is_gone, every_s=0.25, what="the deletion of the canary")

@@ -348,7 +348,6 @@ class CheckpointVerdict(Value, frozen=True, kw_only=True):
 class PurgeCache(Value, frozen=True, kw_only=True):
     """Asks the agent to drop the blobs and builds of deleted tasks, and compact its journal."""
 
-    digests: tuple[str, ...] = ()
     tasks: tuple[str, ...] = ()
 
 

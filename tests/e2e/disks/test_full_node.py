@@ -27,7 +27,7 @@ cd "$INTERTIE_CHECKPOINT_DIR"
 [ $INTERTIE_RUN = 1 ] || exec sha256sum -c sums
 for n in $(seq $1); do head -c $2 /dev/urandom > part-$n; done
 sha256sum part-* > sums
-sleep 2; exit 1  # A file that was open just before a failure would count as incomplete.
+exit 1
 """
 WRITER = """
 [ $INTERTIE_RUN = 1 ] || exit 0
@@ -170,12 +170,12 @@ async def test_caches_shrink_and_a_saved_task_waits_for_space(nodes: SmallNodes)
         task = await user.wait(await user.submit(SCRIPT, "1", "40M", checkpoint=checkpoint))
         used = nodes.disks[last_run(task).node]
         await eventually(lambda: not any(used.path.glob("runs/*")))
-        assert any(used.path.glob("trees/*"))
+        assert any(used.path.glob("cache/*"))
         for name, disk in nodes.disks.items():
             with (disk.path / "filler").open("wb") as filler:
                 os.posix_fallocate(filler.fileno(), 0, 200 * MIB)
             await nodes.wait(name, lambda node: 0 < node.free_disk < 64 * MIB)
-        await eventually(lambda: not any(used.path.glob("trees/*")))
+        await eventually(lambda: not any(used.path.glob("cache/*")))
         await user.client.retry_task(str(task.name))
         await user.wait_until(task, lambda t: "disk" in str(t.wait), "the wait for space", 60)
         used.free()

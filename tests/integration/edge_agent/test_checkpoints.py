@@ -190,9 +190,10 @@ async def test_without_an_exact_snapshot_the_last_one_stays_and_the_user_is_told
 ) -> None:
     monkeypatch.setattr(ProcessDriver, "_freeze", AsyncMock(return_value=None))
     monkeypatch.setattr(Spool, "has_space", lambda _, size: lack != "no space" or size < 1 << 20)
-    busy = (
-        'fd = os.open("model", os.O_RDWR)\nwhile os.pwrite(fd, os.urandom(8), 0): time.sleep(1e-4)'
-    )
+    # A file that never rests would give the second reason in both cases.
+    rest_s = 600 if lack == "no space" else 1e-4
+    busy = 'fd = os.open("model", os.O_RDWR)\n'
+    busy += f"while os.pwrite(fd, os.urandom(8), 0): time.sleep({rest_s})"
     command = await start_with_a_save(site, agent, busy, 100)
     await eventually(lambda: lack in reported(site, ConditionKind.CHECKPOINT_FAILING))
     site.region.stop_run("n1", command)

@@ -64,7 +64,9 @@ def write_safetensors(path: Path, tensors: int, missing_bytes: int = 0) -> None:
 
 def scan(root: Path) -> list[bool]:
     """Return whether each file is intact."""
-    work = Mock(directories=Mock(root=root, checkpoint=root), tree=TreeReader(root))
+    directories = Mock(root=root, checkpoint=root, upload=root / "missing")
+    work = Mock(directories=directories, tree=TreeReader(root))
+    work.lower_layers.return_value = ((), "")
     disk = TaskDisk(Mock(), work)
     disk.reader = SnapshotReader(root)
     files = disk_scan.DiskScanner(disk, 0, (), SystemClock()).scan().files

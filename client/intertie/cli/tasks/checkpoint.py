@@ -32,6 +32,12 @@ FILES: View[FileRef] = View(
     lambda file: file.path,
     json_of,
 )
+LastDisk = Annotated[
+    bool,
+    typer.Option(
+        "--last-disk", help="Use what a run left and no run restores, such as a torn save."
+    ),
+]
 
 
 def checkpoint(
@@ -45,12 +51,7 @@ def checkpoint(
     previous: Annotated[
         bool, typer.Option("--previous", help="Use the snapshot before the newest.")
     ] = False,
-    last_disk: Annotated[
-        bool,
-        typer.Option(
-            "--last-disk", help="Use what a run left and no run restores, such as a torn save."
-        ),
-    ] = False,
+    last_disk: LastDisk = False,
     run_number: Annotated[
         int | None,
         typer.Option("--run", min=1, help="Use what this run wrote last, as before a restart."),

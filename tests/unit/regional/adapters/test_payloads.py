@@ -13,6 +13,7 @@ from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.wire.payloads import encode_payload
 from regional.adapters.payloads import PayloadStore
 from regional.config import Config
+from regional.data_plane import check_upload
 from serverlib.blobs.client_uploads import ClientUploads
 from serverlib.blobs.space import StoreSpace
 from serverlib.store.memory import MemoryStore
@@ -28,6 +29,7 @@ class Region:
     def __init__(self, path: Path) -> None:
         self.config = Config.model_validate(
             {"region": "eu", "jurisdiction": "DE", "trust_domain": "x.example", "state_dir": path}
+            | {"gateway": {"max_stored": 5 * SIZE}}
         )
         self.rows = MemoryStore()
         self.utc_ms = path.stat().st_mtime_ns // 1_000_000
@@ -43,7 +45,7 @@ class Region:
 
     async def restart(self) -> None:
         self.table = await open_table(self.config.state_dir / "blobs", self, self.rows)
-        self.uploads = ClientUploads(StoreSpace(self.table), lambda *_: None)
+        self.uploads = ClientUploads(StoreSpace(self.table), partial(check_upload, self.config))
         self.store = PayloadStore(self.config, self.uploads, self, self.check)
         await self.store.load()
 
@@ -105,6 +107,19 @@ async def test_the_retention_of_files_starts_when_their_task_ends(
     for days, left in ((12, {file}), (3, set())):
         region.utc_ms += days * DAY_MS
         assert await region.files(file) == left
+
+
+async def test_stored_and_unfinished_uploads_count_against_the_limit(region: Region) -> None:
+    for fill in range(4):
+        await region.submit(fill)
+    await region.restart()
+    left = 5 * SIZE - region.uploads.stored_bytes("ada")
+    assert left < SIZE
+    await region.uploads.admit("ada", left)
+    await region.uploads.admit("bob", SIZE)
+    for size, pending in ((left + 1, 0), (left, 1)):
+        with pytest.raises(IntertieError, match=r"gateway\.max_stored"):
+            await region.uploads.admit("ada", size, pending=pending)
 
 
 async def test_unclaimed_upload_expires_after_a_day(region: Region) -> None:

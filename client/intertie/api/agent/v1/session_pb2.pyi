@@ -551,12 +551,10 @@ class AgentRead(_message.Message):
     def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class PurgeCache(_message.Message):
-    __slots__ = ("digests", "tasks")
-    DIGESTS_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("tasks",)
     TASKS_FIELD_NUMBER: _ClassVar[int]
-    digests: _containers.RepeatedScalarFieldContainer[str]
     tasks: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, digests: _Optional[_Iterable[str]] = ..., tasks: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, tasks: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PrepareRun(_message.Message):
     __slots__ = ("command", "limit_ms", "awaits_checkpoint")
