@@ -149,7 +149,7 @@ def _read_processes(pids: Iterable[int]) -> dict[int, ProcessActivity]:
         process.pid: ProcessActivity(
             process.state,
             process.cpu_ticks * 1000 // procfs.TICKS_PER_SECOND,
-            sum(map(int, _IO_COUNTER.findall(procfs.read(f"/proc/{process.pid}/io")))),
+            sum(map(int, _IO_COUNTER.findall(procfs.read_private(process.pid, "io")))),
         )
         for process in filter(None, map(procfs.read_proc, pids))
     }

@@ -112,6 +112,6 @@ def _deleted_files(processes: Sequence[procfs.Proc]) -> set[str]:
     """Return the names of the deleted files that processes have open."""
     names = set[str]()
     for process in processes:
-        with suppress(OSError):
+        with suppress(OSError), procfs.inspecting(process.pid):
             names.update(link.readlink().name for link in Path(f"/proc/{process.pid}/fd").iterdir())
     return {name.removesuffix(" (deleted)") for name in names if name.endswith(" (deleted)")}

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from edge_agent.domain.snapshot import ChangedFile, quoted
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.writers import FileWriters
+from edge_agent.supervisor.machine import linux
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import FileRef
 from intertie.model.units import format_size
@@ -69,8 +70,8 @@ class Spool:
         for offset, end in _data_ranges(fd, size):
             while offset < end:
                 try:
-                    count = os.copy_file_range(fd, self.fd, end - offset, offset, start + offset)
-                except (OSError, AttributeError):  # Not all kernels and builds of Python have it.
+                    count = linux.copy_range(fd, self.fd, end - offset, offset, start + offset)
+                except OSError:  # Not all file systems support it.
                     data = os.pread(fd, min(CHUNK_BYTES, end - offset), offset)
                     count = os.pwrite(self.fd, data, start + offset)
                 offset = offset + count if count else end

@@ -4,10 +4,12 @@ import fcntl
 import os
 import re
 import signal
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
+from edge_agent.supervisor.machine import procfs
 from intertie.tree.reader import TreeReader
 
 _FLAGS = re.compile(rb"flags:\s+(\d+)")
@@ -51,10 +53,18 @@ class FileWriters:
             with suppress(OSError):  # It has ended.
                 if (uid := process.stat().st_uid) != self._uid and uid not in self._other_uids:
                     continue
-                mapped.update(map(int, _SHARED_MAPPING.findall((process / "maps").read_bytes())))
-                for link in (process / "fd").iterdir():
-                    with suppress(OSError):
-                        found = _FLAGS.search((process / "fdinfo" / link.name).read_bytes())
-                        if found and (flags := int(found[1], 8)) & os.O_ACCMODE != os.O_RDONLY:
-                            by_name.setdefault(link.readlink().name, []).append(flags)
+                with procfs.inspecting(int(process.name)):
+                    maps = (process / "maps").read_bytes()
+                    mapped.update(map(int, _SHARED_MAPPING.findall(maps)))
+                    for name, flags in _writable_files(process):
+                        by_name.setdefault(name, []).append(flags)
         return by_name, mapped
+
+
+def _writable_files(process: Path) -> Iterator[tuple[str, int]]:
+    """Yield the name and the flags of each file that a process has open for writing."""
+    for link in (process / "fd").iterdir():
+        with suppress(OSError):
+            found = _FLAGS.search((process / "fdinfo" / link.name).read_bytes())
+            if found and (flags := int(found[1], 8)) & os.O_ACCMODE != os.O_RDONLY:
+                yield link.readlink().name, flags

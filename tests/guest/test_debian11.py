@@ -9,7 +9,7 @@ import pytest
 
 from devcluster.ports import free_ports
 from intertie.base.values import changed
-from intertie.model.spec import PythonSpec
+from intertie.model.spec import CheckpointSpec, Gang, PythonSpec
 from intertie.model.states import TaskState
 from intertie.sdk.pool import PoolClient
 from tests.e2e.services.test_service import SERVICE, call
@@ -18,8 +18,25 @@ from tests.support.guest.bundle import UNPACK_TIMEOUT_S, guest_with_bundle
 from tests.support.guest.image import DEBIAN_11
 from tests.support.guest.machine import TIMEOUT_S, USER, Guest
 from tests.support.guest.nodes import GuestNode, GuestNodes, Launch
-from tests.support.registry import Registry, busybox_layer, running_registry, write_wheel
+from tests.support.registry import (
+    Registry,
+    busybox_layer,
+    entry,
+    layer,
+    running_registry,
+    write_wheel,
+)
 from tests.support.waiting import eventually_sync
+
+RANK = """
+import os, socket, time
+address = os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"])
+if os.environ["INTERTIE_NODE_RANK"] == "0":
+    print(socket.create_server(address).accept()[1][0])
+else:
+    while socket.socket().connect_ex(address):
+        time.sleep(1)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -58,6 +75,22 @@ async def output_of(user: User, script: str, base: Path | None = None, **run: An
     return (await user.logs(task)).decode().strip()
 
 
+async def resumed_output(user: User, cluster: RealCluster, work: str, **run: Any) -> list[str]:
+    """Evict a task after a periodic snapshot. Return its files, and the content of `state`."""
+    script = f"""
+        [ $INTERTIE_RUN = 1 ] || {{ ls; exec cat state; }}
+        trap 'echo final > state; exit 0' TERM; {work}
+    """
+    spec = user.spec(script, checkpoint=CheckpointSpec(interval=5_000))
+    task = await user.create(changed(spec, run=changed(spec.run, **run)))
+    await user.wait_until(task, lambda each: bool(each.checkpoint), "a snapshot", TIMEOUT_S)
+    async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
+        await pool.evict_run(str(task.name), "test")
+    task = await user.wait(task, TIMEOUT_S)
+    assert task.state is TaskState.SUCCEEDED, task.message
+    return (await user.logs(task)).decode().split()
+
+
 def test_the_host_is_old_and_bare(guest: Guest) -> None:
     assert guest.output("uname -r").startswith("5.10.")
     programs = "python3 crun catatonit nft ip slirp4netns skopeo haproxy busybox"
@@ -68,10 +101,7 @@ def test_the_host_is_old_and_bare(guest: Guest) -> None:
 class TestRootUnit:
     async def test_image(self, user: User, registry: Registry) -> None:
         registry.push("shell:1", busybox_layer())
-        script = "id -u app; ip -o address"
-        text = await output_of(user, script, image=f"{registry.address}/shell:1")
-        assert text.startswith("1234\n")
-        assert " 169.254." in text, "it has the veth that gangs need"
+        assert await output_of(user, "id -u app", image=f"{registry.address}/shell:1") == "1234"
 
     async def test_build(self, user: User, tmp_path: Path) -> None:
         write_wheel(tmp_path, "greeting", "1.5")
@@ -84,16 +114,13 @@ class TestRootUnit:
         await output_of(user, "echo weights > ~/models/w", caches=("~/models",))
         assert await output_of(user, "cat ~/models/w", caches=("~/models",)) == "weights"
 
-    async def test_resume(self, user: User, cluster: RealCluster) -> None:
-        task = await user.submit("""
-            cd "$INTERTIE_CHECKPOINT_DIR"; [ $INTERTIE_RUN = 1 ] || exec cat state
-            trap 'echo final > state; exit 0' TERM; echo ready; sleep 3000 & wait
-        """)
-        await user.wait_for_log(task, b"ready", TIMEOUT_S)
-        async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
-            await pool.evict_run(str(task.name), "test")
-        assert (await user.wait(task, TIMEOUT_S)).state is TaskState.SUCCEEDED
-        assert await user.logs(task) == b"final\n"
+    async def test_resume(self, user: User, cluster: RealCluster, registry: Registry) -> None:
+        files = layer(entry("app/kept"), entry("app/gone"), entry("app/state", b"image"))
+        registry.push("app:1", busybox_layer(), files, WorkingDir="/app")
+        busy = "rm gone built; while :; do echo x > state; done"  # It needs the freezer.
+        image = f"{registry.address}/app:1"
+        found = await resumed_output(user, cluster, busy, image=image, setup="touch built")
+        assert found == ["kept", "state", "final"]
 
     def test_service(self, cluster: RealCluster, tmp_path: Path) -> None:
         file = tmp_path / "service.yaml"
@@ -107,9 +134,16 @@ class TestRootUnit:
         eventually_sync(lambda: call(curl, key) == "hello 200", what="an answer")
         cluster.cli("service", "delete", "hello")
 
+    async def test_gang(self, user: User, nodes: GuestNodes) -> None:
+        nodes.join(Launch.ROOT_LOGIN, environment={"INTERTIE_AGENT_UID_BASE": "62000"})
+        spec = user.spec("", command=("python3", "-c", RANK), gang=Gang(nodes=2), attempts=1)
+        task = await user.wait(await user.create(spec), TIMEOUT_S)
+        assert task.state is TaskState.SUCCEEDED, task.message
+        assert b"169.254.201.2" in await user.logs(task), "the address in the private network"
+
 
 async def test_a_plain_user_runs_a_read_only_copy_in_a_path_with_spaces(
-    guest: Guest, nodes: GuestNodes, user: User
+    guest: Guest, nodes: GuestNodes, user: User, cluster: RealCluster
 ) -> None:
     copy = """
         cd /opt/intertie; mkdir ~/'my tools'
@@ -123,3 +157,5 @@ async def test_a_plain_user_runs_a_read_only_copy_in_a_path_with_spaces(
     )
     prefix = await output_of(user, "python3 -c 'import sys, ssl; print(sys.prefix)'")
     assert prefix.startswith(f"/home/{USER}/my tools/")
+    work = "echo early > state; sleep 3000 & wait"
+    assert (await resumed_output(user, cluster, work))[-1] == "final"

@@ -64,7 +64,9 @@ def add_python(root: Path, architecture: str) -> list[Component]:
     _create(root, architecture, *options, "libstdcxx", "micromamba=2.*=0")
     components = [_describe_conda(path, root) for path in sorted(root.glob("conda-meta/*.json"))]
     kept = ("python", "python3", f"python{VERSION}", "micromamba")
-    _remove(root, [f"bin/{path.name}" for path in root.glob("bin/*") if path.name not in kept])
+    for path in list((root / "bin").iterdir()):
+        if path.name not in kept:
+            path.unlink()
     _remove(root, _UNUSED)
     for pattern, addition in _RELOCATIONS.items():
         for path in (root / _LIBRARY).glob(pattern):

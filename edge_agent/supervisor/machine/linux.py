@@ -23,6 +23,7 @@ for _name in ("prctl", "sigprocmask", "unshare", "mount"):
     getattr(_LIBC, _name)  # Resolve the symbol once, not in every forked child.
 
 _PR_SET_PDEATHSIG: Final = 1
+_PR_GET_PDEATHSIG: Final = 2
 _PR_SET_DUMPABLE: Final = 4
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _PR_SET_NO_NEW_PRIVS: Final = 38
@@ -91,6 +92,17 @@ def become_subreaper() -> None:
 def die_with_parent(signal_number: int) -> None:
     """Request a signal when the parent dies. A change of user clears it, so call this later."""
     _prctl(_PR_SET_PDEATHSIG, signal_number)
+
+
+def set_file_user(uid: int, gid: int) -> None:
+    """Change whose rights this thread has for files (setfsuid(2)). `die_with_parent` remains."""
+    parent, number = os.getppid(), ctypes.c_int()
+    _LIBC.prctl(_PR_GET_PDEATHSIG, ctypes.byref(number), 0, 0, 0)
+    _LIBC.setfsgid(gid)
+    _LIBC.setfsuid(uid)
+    die_with_parent(number.value)
+    if os.getppid() != parent:
+        os.kill(os.getpid(), number.value)
 
 
 def set_not_dumpable() -> None:
@@ -183,6 +195,14 @@ def cached_status(path: str) -> os.stat_result:
     links, uid, gid, mode, inode, size, blocks, major, minor = _STATX.unpack(buffer.raw)
     fields = (mode, inode, os.makedev(major, minor), links, uid, gid, size, 0, 0, 0)
     return os.stat_result(fields, {"st_blocks": blocks})
+
+
+def copy_range(source: int, target: int, size: int, source_offset: int, target_offset: int) -> int:
+    """Copy up to `size` bytes, as a reflink if possible, and return their number."""
+    read_at = ctypes.byref(ctypes.c_int64(source_offset))
+    write_at = ctypes.byref(ctypes.c_int64(target_offset))
+    count = ctypes.c_size_t(min(size, 1 << 30))  # The result must fit into an int.
+    return _check(_LIBC.copy_file_range(source, read_at, target, write_at, count, 0), "copy")
 
 
 def quotactl(fd: int, command: int, identifier: int, data: bytes) -> bytes:

@@ -11,6 +11,7 @@ from edge_agent.supervisor.machine import procfs
 
 _RSS: Final = re.compile(rb"^Rss(?:Anon|Shmem):\s+(\d+) kB", re.MULTILINE)
 _PSS: Final = re.compile(rb"^Pss_(?:Anon|Shmem):\s+(\d+) kB", re.MULTILINE)
+_PSS_WITH_FILES: Final = re.compile(rb"^Pss:\s+(\d+) kB", re.MULTILINE)
 
 
 def sample(processes: list[procfs.Proc], limit_bytes: int, now_ns: int) -> dict[procfs.Proc, int]:
@@ -25,15 +26,20 @@ def sample(processes: list[procfs.Proc], limit_bytes: int, now_ns: int) -> dict[
     sizes = {proc: _rss_bytes(proc.pid) for proc in counted}
     if sum(sizes.values()) <= limit_bytes:
         return sizes
-    return {
-        proc: _sum_bytes(_PSS, f"/proc/{proc.pid}/smaps_rollup") or _rss_bytes(proc.pid)
-        for proc in counted
-    }
+    return {proc: _pss_bytes(proc.pid) for proc in counted}
+
+
+def _pss_bytes(pid: int) -> int:
+    """Before Linux 5.3, the proportional size always includes mapped files."""
+    text = procfs.read_private(pid, "smaps_rollup")
+    pss = _sum_bytes(_PSS, text) or _sum_bytes(_PSS_WITH_FILES, text)
+    rss = _rss_bytes(pid)
+    return min(pss, rss) if pss else rss
 
 
 def _rss_bytes(pid: int) -> int:
-    return _sum_bytes(_RSS, f"/proc/{pid}/status")
+    return _sum_bytes(_RSS, procfs.read(f"/proc/{pid}/status"))
 
 
-def _sum_bytes(fields: re.Pattern[bytes], path: str) -> int:
-    return 1024 * sum(map(int, fields.findall(procfs.read(path))))
+def _sum_bytes(fields: re.Pattern[bytes], text: bytes) -> int:
+    return 1024 * sum(map(int, fields.findall(text)))

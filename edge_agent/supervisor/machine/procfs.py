@@ -8,6 +8,7 @@ to runs.
 import contextlib
 import os
 import re
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.machine import linux
@@ -32,6 +33,7 @@ _RSS = 21
 
 _SMALL_BYTES: Final = 4096
 """Most files fit. A large buffer costs an mmap(2) and page faults for each read."""
+_CAP_SYS_PTRACE: Final = 1 << 19
 _PF_FORKNOEXEC: Final = 0x40
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
@@ -72,6 +74,31 @@ def read(path: str) -> bytes:
         return b""
     finally:
         os.close(fd)
+
+
+@contextlib.contextmanager
+def inspecting(pid: int) -> Iterator[None]:
+    """Let this thread read a process's private files in /proc. Raises OSError if it is gone.
+
+    Root in a container lacks CAP_SYS_PTRACE, so it must read them as their owner (ptrace(2)).
+    """
+    capabilities = read("/proc/self/status").partition(b"CapEff:")[2].split()
+    if os.geteuid() or not capabilities or int(capabilities[0], 16) & _CAP_SYS_PTRACE:
+        yield
+        return
+    owner = os.stat(f"/proc/{pid}")
+    linux.set_file_user(owner.st_uid, owner.st_gid)
+    try:
+        yield
+    finally:
+        linux.set_file_user(0, os.getegid())
+
+
+def read_private(pid: int, name: str) -> bytes:
+    """Like `read`, for a file of a process that needs `inspecting`."""
+    with contextlib.suppress(OSError), inspecting(pid):
+        return read(f"/proc/{pid}/{name}")
+    return b""
 
 
 def read_proc(pid: int) -> Proc | None:

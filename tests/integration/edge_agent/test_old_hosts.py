@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -16,6 +18,29 @@ from tests.support.s3_server import S3Server
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can imitate these hosts")
+
+INSPECT_A_TASK = """
+import os, pathlib, subprocess
+from edge_agent.run_files.writers import FileWriters
+from edge_agent.supervisor.machine import memory, procfs
+from intertie.tree.reader import TreeReader
+
+workers = "$d = 'x'; $d x= 50e6; fork or last for 1..3; syswrite STDOUT, 1; <STDIN>"
+pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": open("log", "a")}
+os.chown("log", 4321, 4321)
+with subprocess.Popen(["perl", "-e", workers], user=4321, group=4321, **pipes) as task:
+    task.stdout.read(4)
+    sizes = memory.sample(procfs.tree(procfs.read_proc(task.pid)), 0, 1 << 62)
+    writers = FileWriters(TreeReader(pathlib.Path(), 4321))
+    print(sum(sizes.values()) // 50_000_000, writers.is_open(os.open("log", os.O_RDONLY), "log"))
+pathlib.Path("own").touch()
+"""
+
+
+def test_a_rented_container_sees_shared_memory_and_open_files(tmp_path: Path) -> None:
+    command = (*RENTED_CONTAINER, sys.executable, "-c", INSPECT_A_TASK)
+    assert subprocess.check_output(command, cwd=tmp_path) == b"1 True\n"
+    assert (tmp_path / "own").owner() == "root"
 
 
 async def test_a_task_runs_and_stops_with_the_system_calls_of_linux_4_18(site: Site) -> None:
