@@ -1,7 +1,7 @@
 """Let a save end before SIGTERM, because most programs die of the signal at once.
 
-The wait takes at most half of the notice, and does not move its end. The supervisor knows both
-times, so the deadline also holds if the agent dies.
+The wait does not move the end of the notice. The supervisor knows both times, so the deadline also
+holds if the agent dies.
 """
 
 import asyncio
@@ -17,6 +17,8 @@ _POLL_S = 0.1
 _LAG_NS = 500 * NS_PER_MS
 """The supervisor waits this much longer, so that the request with the reason is first."""
 _MIN_NOTICE_MS = 2_000
+_MIN_LEFT_NS = 10_000 * NS_PER_MS
+"""What looks like a save may never end, and the program may need some time after SIGTERM."""
 
 
 class QuietStops:
@@ -36,8 +38,9 @@ class QuietStops:
         if not may_wait and key not in self._waiting:
             self._driver.stop(request)
             return
-        term_at_ns = now_ns + notice_ns // 2 + _LAG_NS if may_wait else now_ns
         kill_at_ns = now_ns + notice_ns
+        left_ns = min(notice_ns // 2, max(notice_ns // 5, _MIN_LEFT_NS))
+        term_at_ns = kill_at_ns - left_ns + _LAG_NS if may_wait else now_ns
         if key in self._waiting:
             earlier, timer = self._waiting[key]
             timer.cancel()

@@ -122,6 +122,8 @@ class SnapshotPolicy:
         """The files of the current save."""
         self._interrupted_ms = math.inf
         self._torn_ms = math.inf
+        self._active_ms = 0.0
+        """When the unfinished save last showed that it may still end."""
         self._abandoned: set[str] = set()
 
     @property
@@ -185,7 +187,6 @@ class SnapshotPolicy:
         self._quiet_ms = self._at_ms
 
     def _find_unfinished(self, finished: Collection[str]) -> None:
-        """Evidence stops counting once the program has gone on beside it for several intervals."""
         files = self._files
         found = {
             path
@@ -199,21 +200,32 @@ class SnapshotPolicy:
             found |= unfinished_saves(changed_ms, finished, self._interrupted_ms)
         self._abandoned &= found
         self.unfinished = found - self._abandoned
+        if self.unfinished and self._has_gone_on():
+            self._abandoned = found
+            self.unfinished = set()
         if not self.unfinished:
             self._torn_ms = math.inf
-            return
+
+    def _has_gone_on(self) -> bool:
+        """Return whether the program works beside the unfinished files, so that they are no save.
+
+        That takes several intervals, unless it has closed them and has saved other files since.
+        """
         inside, beside = list[float](), list[float]()
-        for path, file in files.items():
+        for path, file in self._files.items():
             if not self.unfinished.isdisjoint((path, path.rpartition("/")[0])):
                 inside.append(file.changed_ms)
+                is_closed_archive = file.is_truncated and not file.is_open
+                active_ms = file.changed_ms if is_closed_archive else self._at_ms
+                self._active_ms = max(self._active_ms, active_ms)
             elif file.entry.is_file:
                 beside.append(file.changed_ms)
         self._torn_ms = min(self._torn_ms, max(inside, default=self._at_ms))
-        limit_ms = max(_TORN_INTERVALS * self._interval_ms, 2 * self.write_ms, _MIN_TORN_MS)
-        if max(beside, default=0) > self._torn_ms + limit_ms:
-            self._abandoned = found
-            self._torn_ms = math.inf
-            self.unfinished = set()
+        save_ms = max(2 * self.write_ms, _MIN_TORN_MS)
+        if self.saved_ms > self._active_ms + save_ms:
+            return True
+        limit_ms = max(_TORN_INTERVALS * self._interval_ms, save_ms)
+        return max(beside, default=0) > self._torn_ms + limit_ms
 
 
 def _has_grown(before: ChangedFile | None, file: ChangedFile) -> bool:

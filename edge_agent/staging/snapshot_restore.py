@@ -196,6 +196,8 @@ def _in_order(files: Sequence[FileRef], ranks: Sequence[Manifest]) -> tuple[File
 
 def _merge_own(trees: list[list[FileRef]], start: StartRun) -> list[FileRef]:
     """Where the outputs of a removed rank conflict, they move to `rank-N/`, as in a download."""
+    if len(trees) == 1:
+        return trees[0]  # Merging only this part would cut its hard links to uploaded files.
     merged = merge_trees(trees)
     kept = {(entry.path, entry.sha256) for entry in merged}
     patterns = [f"{OUTPUTS_PREFIX}*", *(WORK_PREFIX + pattern for pattern in start.outputs)]

@@ -128,10 +128,14 @@ class DataReview:
         return []
 
     async def announce_drop(self, disk: Reference) -> bool:
-        """Give a task the event that its last disk is dropped. Return False if that fails."""
+        """Give a task the event that its last disk is dropped. Return False to keep it."""
         if disk.project == self._region:
             return True
         with suppress(IntertieError):
+            if disk.name.startswith(OF_RUN):
+                (status,) = await self._statuses([disk])
+                if status.is_live and not status.is_superseded:
+                    return False  # Its success was too late, so the task may yet resume from it.
             stored = StoredRun(task=task_of(disk), run=disk.run, drops_last_disk=True)
             return bool(await self._check_runs([stored]))
         return False

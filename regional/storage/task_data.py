@@ -210,6 +210,9 @@ class TaskData:
             )
             await self._put(head, kept, (disk.snapshots[0].manifests,), {})
         of_run = changed(resumable, name=f"{OF_RUN}{n}")
+        if has_succeeded and not (head.native or head.spec.workspace):
+            # It expires later than other last disks, and so is dropped after them.
+            of_run = changed(of_run, storage_class=StorageClass.LAST_DISK)
         if not (snapshots := _snapshots_of(ranks)):
             await self.references.drop(of_run)  # It may have the offers that became the last disk.
         elif await self._put(head, of_run, snapshots, {}):

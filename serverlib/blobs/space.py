@@ -23,6 +23,10 @@ SMALL_BYTES = 1 << 20
 PROJECT_SHARE = 0.8
 """The part of a store that one project may fill with data that cannot be dropped."""
 _DROP_ORDER = (StorageClass.CACHE, StorageClass.SPARE, StorageClass.COPY, StorageClass.LAST_DISK)
+_DELETE_TASKS = (
+    "Find large tasks (intertie project show --storage) and delete them (intertie task delete)"
+)
+_STORE_LESS = "Store less (for a snapshot, list data sets in checkpoint.ignore)"
 
 _log = logger(__name__)
 
@@ -150,6 +154,8 @@ class StoreSpace:
         if is_copy:
             kept += usage[StorageClass.COPY]
         limit = int(capacity * PROJECT_SHARE)
+        if size > max(limit, SMALL_BYTES):
+            raise _full(size, f"one project may use only {format_size(limit)}", _STORE_LESS)
         if kept + (size if size > SMALL_BYTES else 0) > limit:
             has = f"project {project} has {format_size(kept)}"
             raise _full(size, f"{has} of the {format_size(limit)} that one project may use")
@@ -199,10 +205,9 @@ class StoreSpace:
         return self._reservations.values()
 
 
-def _full(size: int, why: str) -> IntertieError:
+def _full(size: int, why: str, remedy: str = _DELETE_TASKS) -> IntertieError:
     return error(
         Reason.QUOTA_EXCEEDED,
         f"The store is full: {format_size(size)} are needed, and {why}.",
-        remedy="Find large tasks (intertie project show --storage) and delete them "
-        "(intertie task delete), or ask the operator for more space.",
+        remedy=f"{remedy}, or ask the operator for more space.",
     )

@@ -10,7 +10,7 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(300)]
 
-SCRIPT = """head -c 600K /dev/urandom > "$INTERTIE_OUTPUT_DIR/result"
+SCRIPT = """head -c 1200K /dev/urandom > "$INTERTIE_OUTPUT_DIR/result"
     head -c 600K /dev/urandom > "$INTERTIE_CHECKPOINT_DIR/state" """
 
 
@@ -25,8 +25,8 @@ async def test_project_at_the_limit_waits_across_a_restart_until_it_deletes_a_ta
         assert large.state is TaskState.SUCCEEDED, large.message
 
         async def is_refused() -> bool:
-            # The output counts a second time, as a part of the snapshot.
-            assert "keeps 1.8MiB" in repr(await user.client.plan_task(user.spec("true")))
+            # The snapshot of a task that has succeeded can be dropped, so it does not count.
+            assert "keeps 1.2MiB" in repr(await user.client.plan_task(user.spec("true")))
             return True
 
         await eventually(is_refused, 60, 0.2, what="the refusal")

@@ -1,15 +1,15 @@
-"""Change a disk at random, one system call at a time, and print its state after each.
+"""Change a disk at random, one system call at a time, and print what each call changes.
 
 The argument is a seed. Without one, only print the state. A state has each entry's type, mode,
 links, size, time and content.
 """
 
-import hashlib
 import mmap
 import os
 import random
 import stat
 import sys
+import zlib
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,6 +17,7 @@ ROOTS = [Path(os.environ[f"INTERTIE_{name}_DIR"]) for name in ("WORK", "CHECKPOI
 OFFSETS = (0, 3, 2 << 20, 9 << 20)
 """Writes are only here and at the end, so that a state needs few reads. The rest are holes."""
 NAMES = ("a", "b", "c", "step-1", "step-2", "step-1/a", "step-1/b", "step-2/a", "upload")
+printed = set()
 
 
 def describe(path):
@@ -27,17 +28,20 @@ def describe(path):
         return status.st_mode, status.st_mtime_ns
     with path.open("rb", buffering=0) as file:
         offsets = (*OFFSETS, max(0, status.st_size - 512))
-        content = [os.pread(file.fileno(), 512, offset) for offset in offsets]
+        content = zlib.crc32(b"".join(os.pread(file.fileno(), 512, at) for at in offsets))
     is_sparse = status.st_blocks * 512 < 1 << 20
     return status.st_mode, status.st_nlink, status.st_size, status.st_mtime_ns, is_sparse, content
 
 
 def print_state():
-    state = [
-        [(str(path.relative_to(root)), describe(path)) for path in sorted(root.rglob("*"))]
+    """Print a line with the entries that have come or gone."""
+    changes = printed ^ {
+        f"{path.relative_to(root.parent)}={describe(path)}".replace(" ", "")
         for root in ROOTS
-    ]
-    print(hashlib.sha256(repr(state).encode()).hexdigest()[:12], flush=True)
+        for path in root.rglob("*")
+    }
+    printed.symmetric_difference_update(changes)
+    print(*changes, flush=True)
 
 
 def step(rng, files, maps):
@@ -48,6 +52,8 @@ def step(rng, files, maps):
     def store():
         mapped = rng.choice(maps)
         if mapped.size():
+            mapped[0] = mapped[0]  # The page fault sets the file's time, before any byte changes.
+            print_state()
             mapped[0] = rng.randrange(256)
 
     actions = [

@@ -1,5 +1,7 @@
 """A restored disk equals the program's disk at one instant, whatever the program does."""
 
+from itertools import accumulate
+from operator import xor
 from pathlib import Path
 
 import pytest
@@ -23,7 +25,8 @@ async def test_every_snapshot_restores_a_state_that_the_program_had(
     site.region.send("n1", writer)
     await site.region.committed(writer, 4)
     agent.directory(writer).joinpath("scratch", "end").touch()
-    states = (await site.output(writer)).split()
+    lines = (await site.output(writer)).splitlines()
+    states = list(accumulate((frozenset(line.split()) for line in lines), xor))
     offers = {offer.step: offer for offer in site.region.record(writer).offers}
     restored = []
     for step, offer in offers.items():
@@ -32,7 +35,8 @@ async def test_every_snapshot_restores_a_state_that_the_program_had(
         )
         reader = site.python(PROGRAM, checkpoint=ref, **fields)
         site.region.send("n1", reader)
-        restored.append((await site.output(reader)).strip())
-    assert [state in states for state in restored] == [True] * len(offers)
+        restored.append(frozenset((await site.output(reader)).split()))
+        difference = min((state ^ restored[-1] for state in states), key=len)
+        assert not difference, f"snapshot {step} and the nearest state: {sorted(difference)}"
     assert restored[-1] == states[-1]
     assert len(set(restored)) > 3

@@ -29,10 +29,11 @@ WORK = """
 mkdir done repo/runs; mv todo/a done; rm -r again gone kind temporary; mkdir -p again/sub
 echo file > kind; echo more >> code; echo 1 > repo/runs/save; ln repo/runs/save hard
 ln -s nowhere link; dd if=/dev/null of=sparse bs=1M seek=9; chmod 600 hard; chmod 555 done
+ln todo/b todo/c
 for n in 9 23 10; do mkdir epoch_$n; touch -t 2001010101 epoch_$n; sleep 0.02; done
 """
 DESCRIBE = """
-find * | sort | xargs stat -c '%N %F %a %y'; stat -c %h hard; du sparse
+find * | sort | xargs stat -c '%N %F %a %y'; stat -c %h hard todo/c; du sparse
 cat code kind hard; ls -dct epoch_*
 """
 

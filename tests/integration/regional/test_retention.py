@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -184,6 +184,7 @@ async def test_a_writer_waits_for_space_until_its_task_is_cancelled(job: Job) ->
     refused = await refusal_of(blobs.reserve(9 * MIB))
     assert refused.reason is Reason.STORE_UNAVAILABLE
     assert "The store is full: 9.0MiB are needed" in refused.message
+    assert "checkpoint.ignore" in refused.message
     assert (await refusal_of(blobs.reserve(1 << 50))).reason is Reason.TOO_LARGE
     job.agent._stop = lambda command: None  # type: ignore[method-assign] # it is still uploading
     for evict in (True, False):
@@ -195,6 +196,24 @@ async def test_a_writer_waits_for_space_until_its_task_is_cancelled(job: Job) ->
 
     await eventually(is_refused)
     await blobs.put(b"its log")
+
+
+async def test_the_checkpoint_of_a_succeeded_task_gives_way_to_a_writer(job: Job) -> None:
+    saved = await job.save(1)
+    job.agent.end(job.task)
+    await eventually(lambda: stored_ranks(commit_loop_of(job.region).store, job.task, kinds=[DONE]))
+    await job.data.tasks.sync(job.task, 1)
+    status, space = StoredRunStatus(is_live=True), job.data.space
+    job.data._review._check_runs = check = AsyncMock(return_value=[status])
+    space._max_bytes = space.used()
+    lease = job.data.references.new("other", "writer", "upload")
+    with pytest.raises(IntertieError, match="The store is full"):
+        await space.reserve(lease, 1)
+    await job.stores(saved)
+    status.is_live = False
+    await space.reserve(lease, 1)
+    await job.stores(set())
+    check.assert_any_call([StoredRun(task=job.task, run=1, drops_last_disk=True)])
 
 
 async def test_a_manifest_does_not_give_the_file_of_a_colleague(job: Job, spec: TaskSpec) -> None:

@@ -89,10 +89,21 @@ def test_an_early_stage_of_a_save_is_known_from_earlier_saves_or_from_a_kill(
 @pytest.mark.parametrize("keeps_writing", [False, True])
 def test_an_archive_stops_counting_when_the_program_goes_on_beside_it(keeps_writing: bool) -> None:
     program = Program()
-    program.write("frames.zip", is_truncated=True)
+    program.write("frames.zip", is_truncated=True, is_open=True)
     for seconds, is_torn in ((170, True), (20, False)):
         program.wait(seconds)
         if keeps_writing:
             program.write("frames.zip", seconds, is_truncated=True)
         assert bool(program.write("position").unfinished) == is_torn
     assert program.write("model.pt", is_truncated=True).unfinished == {"model.pt"}
+
+
+def test_a_closed_archive_stops_counting_at_a_later_save_but_not_at_a_log_line() -> None:
+    program = Program()
+    program.write("log")
+    program.write("samples.zip", is_truncated=True)
+    program.wait(9)
+    assert program.write("position").unfinished
+    program.wait(2)
+    assert program.write("log", 2).unfinished
+    assert not program.write("position").unfinished

@@ -94,7 +94,7 @@ def test_a_full_spec_of_this_version_is_valid() -> None:
             ),
             gang=Gang(nodes=1),
             placement=Placement(only=("eu", "cn-1"), prefer=("eu",), never=("us",)),
-            checkpoint=CheckpointSpec(interval=1000, write_time=10, size=5),
+            checkpoint=CheckpointSpec(write_time=10, size=5),
             outputs=(OutputSpec(path="model.npz"), OutputSpec(path="logs/x")),
             residency=Residency(within=("CN", "DE/DE-HE/fra1"), not_within=("CN/CN-SH",)),
             tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE, move_after=0, max_attempts=100),

@@ -192,6 +192,8 @@ TASK: View[Task] = View(
         Column("depends on", lambda task: ", ".join(upstreams_of(task.spec) if task.spec else ())),
         Column("labels", lambda task: _pairs(task.spec.labels if task.spec else {})),
         Column("cancel reason", lambda task: task.cancel_reason),
+        # It can have warnings, such as a disk that was not saved.
+        Column("last message", lambda task: task.message if task.cancel_reason else ""),
     ),
     lambda task: str(task.name),
     json_of,

@@ -191,8 +191,6 @@ def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
             f"{checkpoint.copies} is not between 1 and {limits.MAX_CHECKPOINT_COPIES};"
             " the region that writes a snapshot counts as one",
         )
-    if checkpoint.write_time and not checkpoint.interval:
-        violations.contradiction("checkpoint.write_time", "requires checkpoint.interval to be set")
     if 0 < checkpoint.interval <= checkpoint.write_time:
         violations.contradiction(
             "checkpoint.write_time",
