@@ -25,6 +25,7 @@ from edge_agent.domain.events import (
     ScheduleProcessStop,
     SnapshotBlocked,
     Stage,
+    StagingAdvanced,
     StagingFailed,
     StartProcess,
     StartRejected,
@@ -34,7 +35,12 @@ from edge_agent.domain.events import (
 )
 from edge_agent.drivers.base import TaskDriver
 from edge_agent.run_files.blobs import enter_run
-from edge_agent.run_files.progress import TransferWatch, current_watch
+from edge_agent.run_files.progress import (
+    ProgressReporter,
+    ProgressSink,
+    TransferWatch,
+    current_watch,
+)
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.trees import RunTrees
 from edge_agent.run_files.workers import ProjectWorkers, current_workers
@@ -196,9 +202,9 @@ class EffectDispatcher:
             await self._check_host(effect.key)  # After a change, the next agent stages it again.
         self._post(result)
 
-    def _report_waits(self, key: RunKey) -> None:
+    def _report_waits(self, key: RunKey, progress: ProgressSink = lambda _: None) -> None:
         current_watch.set(
-            TransferWatch(lambda why: self._post(SnapshotBlocked(key=key, reason=why)))
+            TransferWatch(lambda why: self._post(SnapshotBlocked(key=key, reason=why)), progress)
         )
 
     async def _take_snapshot(self, effect: TakeSnapshot) -> None:
@@ -206,13 +212,17 @@ class EffectDispatcher:
         self._post(await self._checkpoints.for_run(effect).upload_next(effect))
 
     async def _collect(self, effect: Collect) -> None:
-        self._report_waits(effect.key)
         self._remote.limit(effect.key, _FINAL_UPLOAD_FACTOR * FINISH_MS)
         # Ask before the uploads, which can take long.
         problem = None if effect.succeeded else await self._disk_problem(effect.key)
         outage = "" if problem else await self._site_outage(effect)
+        reporter = ProgressReporter(
+            lambda latest: self._post(StagingAdvanced(key=effect.key, progress=latest))
+        )
         try:
-            collected = await self._collector.collect(effect)
+            with reporter as progress:
+                self._report_waits(effect.key, progress)
+                collected = await self._collector.collect(effect)
         except OSError as exc:
             message = self._bulkhead.report(str(effect.key), "collection", exc)
             collected = Collected(key=effect.key, internal_error=message, warning=message)

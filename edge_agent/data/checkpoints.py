@@ -16,6 +16,7 @@ from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.files import FileStager
+from edge_agent.run_files.progress import report_uploading
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import remove_tree
@@ -24,7 +25,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest
 from intertie.model.names import TaskName
-from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.run_conditions import CHECKPOINT_FIELD, ProgressStep, StagingProgress
 from intertie.model.task import KeepSnapshots
 from intertie.model.variables import expand_uri
 from intertie.tree.packer import PackedTree
@@ -48,7 +49,7 @@ async def upload_snapshot(
     """Upload a snapshot. Raises as `Transfers.run`, or RefusedError if a file has changed."""
     jobs = _put_jobs(command, tree, snapshot)
     while job := await asyncio.to_thread(next, jobs, None):
-        await transfers.run(command, "checkpoint.uri", job)
+        await transfers.run(command, "checkpoint.uri", job, progress=report_uploading)
 
 
 def _put_jobs(
@@ -97,7 +98,7 @@ class SnapshotStager(FileStager):
         run: StagingContext,
         scratch: Path,
     ) -> None:
-        super().__init__(cache, region, run, "checkpoint", is_snapshot=True)
+        super().__init__(cache, region, run, CHECKPOINT_FIELD, is_snapshot=True)
         self._transfers = transfers
         self._command = run.command
         self._directory = scratch / f".restore-{secrets.token_hex(16)}"
@@ -119,7 +120,7 @@ class SnapshotStager(FileStager):
                 # The task may resume from one that had no `checkpoint.uri`.
                 if exc.reason is not Reason.NOT_FOUND:
                     raise
-        self._progress(StagingProgress(ProgressStep.WAITING_FOR_REGION, "checkpoint"))
+        self._progress(StagingProgress(ProgressStep.WAITING_FOR_REGION, CHECKPOINT_FIELD))
         ranks = []
         for digest in digests:
             data = await self._region.get(digest, MAX_BYTES, self._command.task)

@@ -159,10 +159,11 @@ class Staged(Value, frozen=True, kw_only=True):
 
     key: RunKey
     resumed_step: int
+    restore_bytes_per_s: int = 0
 
 
 class StagingAdvanced(Value, frozen=True, kw_only=True):
-    """What the staging of a run is doing, for the user."""
+    """What the staging or the last upload of a run is doing, for the user."""
 
     key: RunKey
     progress: StagingProgress
@@ -255,6 +256,7 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     starts_clean: bool = False
     write_ms: int = 0
     upload_ms: int = 0
+    upload_bytes_per_s: int = 0
 
 
 class SnapshotWanted(Value, frozen=True):
@@ -511,4 +513,5 @@ def checkpoint_offer(
         starts_clean=saved.starts_clean,
         write_ms=saved.write_ms,
         upload_ms=saved.upload_ms,
+        upload_bytes_per_s=saved.upload_bytes_per_s,
     )

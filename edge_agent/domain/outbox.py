@@ -97,9 +97,9 @@ class AgentOutbox:
             self._send(changed(run_update(run), evidence={Evidence.UNKILLABLE: "1"}))
 
     def send_progress(self, key: RunKey, progress: StagingProgress) -> None:
-        """Report what a staging run is doing. This is neither stored nor resent."""
+        """Report the progress of staging or collecting. This is neither stored nor resent."""
         run = self._runs.get(key)
-        if run is not None and run.phase is Phase.STAGING:
+        if run is not None and run.phase in (Phase.STAGING, Phase.COLLECTING):
             progress = changed(progress, detail=reportable(progress.detail))
             self._send(changed(run_update(run), progress=progress))
 

@@ -130,6 +130,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     started_ns: int = 0
     started_ms: int = 0
     resumed_step: int = 0
+    restore_bytes_per_s: int = 0
     image_digest: str = ""
     stop: Stop | None = None
     end: End | None = None
@@ -250,6 +251,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
             pid=run.pid,
             started_ms=run.started_ms,
             resumed_step=run.resumed_step,
+            restore_bytes_per_s=run.restore_bytes_per_s,
             image_digest=run.image_digest,
             diagnosis=run.stall,
             conditions=run.conditions,

@@ -92,13 +92,21 @@ class ChunkCache:
             self._index.move_to_end(key)
             return
         others_bytes = self.max_bytes - len(data) - ENTRY_BYTES
-        if others_bytes < 0 or sum(map(len, self._unwritten.values())) >= _MAX_UNWRITTEN_BYTES:
+        if others_bytes < 0 or self._is_behind():
             return
         self._evict(others_bytes)
         self._add(owner, sha256, len(data))
         self._unwritten[key] = data
         written = asyncio.wrap_future(self._writer.submit(_write, self._path(key), data))
         written.add_done_callback(lambda _: self._unwritten.pop(key, None))
+
+    async def wait_for_disk(self) -> None:
+        """Wait until `put` will not skip a blob because of earlier writes."""
+        while self._is_behind():
+            await asyncio.wrap_future(self._writer.submit(lambda: None))
+
+    def _is_behind(self) -> bool:
+        return sum(map(len, self._unwritten.values())) >= _MAX_UNWRITTEN_BYTES
 
     async def trim(self, free_bytes: int = 0) -> None:
         """Evict until the limit holds and the disk has `free_bytes`. Wait for all writes."""

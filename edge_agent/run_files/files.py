@@ -69,6 +69,9 @@ class FileStager:
         self._progress = run.progress
         self._field = field
         self._contents = TreeContents()
+        self.written_bytes = 0
+        self.fetched_bytes = 0
+        """Counts only whole chunks, because small files say little about the link."""
 
     async def fetch(self, sha256: str, size: int) -> bytes:
         """Download and verify a blob. A subclass may have another source."""
@@ -79,6 +82,8 @@ class FileStager:
 
     async def read(self, sha256: str, size: int) -> bytes:
         """Return a blob from the cache or from the source."""
+        if size == CHUNK_BYTES and not self._cache.has(self._owner, sha256):
+            self.fetched_bytes += size
         return await self._cache.get(self._owner, self.fetch, sha256, size)
 
     async def open(self, digest: str) -> list[FileRef]:
@@ -114,7 +119,9 @@ class FileStager:
                 remedy="Raise resources.disk.",
             )
         self.expect(await asyncio.to_thread(self._contents.blobs, writer.files))
-        await self._contents.unpack(writer, self.meter(sum(ref.size for ref in writer.files)))
+        total = sum(ref.size for ref in writer.files)
+        await self._contents.unpack(writer, self.meter(total))
+        self.written_bytes += max(size, total)
         await asyncio.to_thread(writer.finish)
 
     def meter(self, total: int) -> Callable[[int], None]:

@@ -6,6 +6,7 @@ from contextvars import ContextVar
 
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Clock
+from intertie.base.values import changed
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 
 MIN_INTERVAL_S, MAX_INTERVAL_S = 1.0, 30.0
@@ -52,7 +53,7 @@ class ProgressReporter:
 class TransferWatch:
     """Follows the blob transfers of one run.
 
-    `report` shows its user why they cannot go on, and `progress` how far the region has come.
+    `report` shows its user why they cannot go on, and `progress` how far they have come.
     """
 
     def __init__(
@@ -89,6 +90,12 @@ def report_fetching(done_bytes: int) -> None:
         watch.progress(StagingProgress(ProgressStep.FETCHING, done_bytes=done_bytes))
 
 
+def report_uploading(progress: StagingProgress) -> None:
+    """Show how much of the current run's snapshot is uploaded."""
+    if (watch := current_watch.get()) is not None:
+        watch.progress(changed(progress, step=ProgressStep.UPLOADING))
+
+
 def report_blocked(reason: str) -> None:
     """Show the user of the current run why its transfer cannot go on."""
     if (watch := current_watch.get()) is not None:
@@ -96,7 +103,7 @@ def report_blocked(reason: str) -> None:
 
 
 class TransferMeter:
-    """Measures the rate of one download for a field of the spec."""
+    """Measures the rate of one transfer for a field of the spec."""
 
     def __init__(self, field: str, clock: Clock | None = None) -> None:
         self._field = field

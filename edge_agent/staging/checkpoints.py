@@ -455,12 +455,18 @@ class Snapshotter:
     # -- after its end -----------------------------------------------------------------------------
 
     async def upload_final(
-        self, request: TakeSnapshot, end: RunEnding, *, is_moving: bool = False
+        self,
+        request: TakeSnapshot,
+        end: RunEnding,
+        *,
+        is_moving: bool = False,
+        is_evicted: bool = False,
     ) -> _FinalResult:
         """Upload the disk that an ended run left. Also returns warnings for the user."""
         self.close()
         self.policy.on_end(end)
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
+        self._uploader.waits_for_cache = not is_evicted
         # Collecting then adds to the output directory, so a restarted agent must not look again.
         record = Path(self._disk.directories.final_snapshot)
         with suppress(OSError, msgspec.DecodeError):
@@ -523,7 +529,7 @@ class Snapshotter:
             starts_clean=not is_restorable,
             logs_only=saved.logs_only or (fails_at_once and not self._disk.is_home),
         )
-        saved = await self._upload(saved, scan, self._disk.reader)
+        saved = await self._upload(saved, scan, self._disk.reader, may_be_torn=is_torn or in_gang)
         if not is_restorable or (end.is_success and not self._disk.is_home):
             self._uploader.keep_cached(())
         if is_restorable and is_torn:
@@ -583,15 +589,20 @@ class Snapshotter:
         files: SnapshotReader,
         *,
         replace: bool = False,
+        may_be_torn: bool = False,
     ) -> SavedCheckpoint:
         started_ns = self._clock.now().boot_ns
         tree = await self._uploader.upload(scan, files, replace=replace)
+        # After a torn snapshot, which may be another rank's, the next run restores the one before.
+        if not may_be_torn:
+            self._uploader.keep_cached(tree.blobs)
         self._stored_ms = scan.at_ms
         self._stored_digest = scan.digest
         if self._scanner is not None:
             self._scanner.on_stored(scan)
         upload_ms = 1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS
-        return changed(saved, manifest=tree.manifest.sha256, upload_ms=upload_ms)
+        saved = changed(saved, upload_ms=upload_ms, upload_bytes_per_s=self._uploader.bytes_per_s)
+        return changed(saved, manifest=tree.manifest.sha256)
 
     def _with_remedy(self, error: Exception) -> str:
         if isinstance(error, RefusedError) and not self._disk.is_home:

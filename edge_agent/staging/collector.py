@@ -140,7 +140,10 @@ class Collector:
                 headroom = await asyncio.to_thread(self._result_bytes, start, directories, out)
         with nullcontext() if must_wait else fail_if_full(headroom):
             saved, problems = await snapshotter.upload_final(
-                request.snapshot, request.end, is_moving=request.is_moving
+                request.snapshot,
+                request.end,
+                is_moving=request.is_moving,
+                is_evicted=request.is_evicted,
             )
             is_alone = start.nodes == 1 and not (start.checkpoint_uri or start.workspace)
             is_lost = is_alone and snapshotter.has_lost_disk

@@ -44,6 +44,7 @@ class Restored(Value, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     home_bytes: int = 0
     """The disk usage of a workspace's home, as the supervisor counts it."""
+    bytes_per_s: int = 0
 
     @property
     def borrowed_bytes(self) -> int:

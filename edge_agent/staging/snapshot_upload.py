@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import Container
+from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -10,9 +12,12 @@ from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.disk_scan import DiskScan
+from edge_agent.run_files.progress import TransferMeter, report_uploading
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
+from intertie.model.checkpoint_rates import measured_rate
+from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import MAX_BYTES
 from intertie.model.task import KeepSnapshots
 from intertie.tree.packer import PackedTree, Packer, PackMemo, plan_tree
@@ -22,10 +27,30 @@ from intertie.tree.sources import Bytes
 _ATTEMPTS_PER_LEASE = 3
 
 
+@dataclass(slots=True)
+class _UploadCount:
+    """`new_bytes` leaves out cached blobs and small files, which say little about the link."""
+
+    total_bytes: int
+    meter: TransferMeter
+    done_bytes: int = 0
+    new_bytes: int = 0
+
+    def add(self, size: int, *, is_new: bool) -> None:
+        self.done_bytes += size
+        if is_new and size == CHUNK_BYTES:
+            self.new_bytes += size
+        if self.total_bytes > CHUNK_BYTES:
+            report_uploading(self.meter(self.done_bytes, self.total_bytes))
+
+
 class SnapshotUploader:
     """Uploads the snapshots of one run. The methods raise RefusedError, IntertieError or OSError.
 
-    `cpu_s` is the CPU time that hashing has taken.
+    Attributes:
+        cpu_s: The CPU time that hashing has taken.
+        bytes_per_s: The `measured_rate` of the last upload.
+        waits_for_cache: Whether to wait for a slow disk, so that a restart downloads nothing.
     """
 
     def __init__(
@@ -40,7 +65,9 @@ class SnapshotUploader:
         self._stored_memo: PackMemo = {}
         self._attempts = 0
         self.fills_cache = True
+        self.waits_for_cache = True
         self.cpu_s = 0.0
+        self.bytes_per_s = 0
 
     def begin(self) -> bool:
         """Count a periodic attempt. Return whether to release what earlier ones sent."""
@@ -62,11 +89,14 @@ class SnapshotUploader:
         plan.disk = scan.notes
         plan.new_bytes += len(msgspec.json.encode(scan.notes))
         in_s3 = bool(self._command.checkpoint_uri)
-        if not in_s3:  # The plan counts holes.
-            await self._blobs.reserve(
-                min(plan.new_bytes, scan.disk_bytes + MAX_BYTES), replace=replace
-            )
-        packer = Packer(files, self._send)
+        size = min(plan.new_bytes, scan.disk_bytes + MAX_BYTES)  # The plan counts holes.
+        count = _UploadCount(size, TransferMeter(""))
+        count.add(0, is_new=False)
+        if not in_s3:
+            await self._blobs.reserve(size, replace=replace)
+        now_s = asyncio.get_running_loop().time
+        started_s = now_s()
+        packer = Packer(files, partial(self._send, count))
         try:
             tree = await packer.pack(plan, snapshot_location(self._command) if in_s3 else "")
         finally:
@@ -81,14 +111,18 @@ class SnapshotUploader:
             raise
         self._stored_memo = self.memo
         self._attempts = 0
-        self.keep_cached(tree.blobs)
+        self.bytes_per_s = measured_rate(count.new_bytes, plan.new_bytes, now_s() - started_s)
         return tree
 
-    async def _send(self, blob: Bytes) -> None:
+    async def _send(self, count: _UploadCount, blob: Bytes) -> None:
+        is_new = not self._cache.has(self._owner, blob.sha256)
         if self.fills_cache:
+            if is_new and self.waits_for_cache:
+                await self._cache.wait_for_disk()
             self._cache.put(self._owner, blob.sha256, blob.data)
         if not self._command.checkpoint_uri:
             await self._blobs.send_chunk(blob)
+            count.add(blob.size, is_new=is_new)
 
     async def delete_superseded(self, kept: KeepSnapshots) -> None:
         """Delete the task's other snapshots below `checkpoint.uri`."""

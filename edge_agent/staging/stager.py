@@ -61,13 +61,14 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
+from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.evidence import Evidence
 from intertie.model.manifest import (
     MAX_SNAPSHOT_FILES,
     Manifest,
     tree_size,
 )
-from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.run_conditions import CHECKPOINT_FIELD, ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
@@ -121,7 +122,9 @@ class Stager:
         try:
             with reporter as progress:
                 waiting = StagingProgress(ProgressStep.WAITING_FOR_REGION)
-                watch = TransferWatch(lambda why: progress(changed(waiting, detail=why)), progress)
+                watch: TransferWatch = TransferWatch(
+                    lambda why: watch.progress(changed(waiting, detail=why)), progress
+                )
                 current_watch.set(watch)
                 return await with_time_limit(
                     self._stage(request, progress, post),
@@ -225,7 +228,9 @@ class Stager:
             message = f"the checkpoint could not be restored; {why}"
             return StagingFailed(key=request.key, message=message, evidence=Evidence.CHECKPOINT)
         await in_thread_to_end(self._finish_restore, context, restored)
-        return Staged(key=request.key, resumed_step=restored.step)
+        return Staged(
+            key=request.key, resumed_step=restored.step, restore_bytes_per_s=restored.bytes_per_s
+        )
 
     def _record_upload(self, run: StagingContext, files: Sequence[FileRef]) -> list[FileRef]:
         """Return what the user has put on the disk, and remember it for snapshots. Blocks."""
@@ -251,6 +256,8 @@ class Stager:
         self, run: StagingContext, ref: CheckpointRef, upload: Sequence[FileRef]
     ) -> Restored:
         """Download the newest snapshot that is complete. Raise NOT_FOUND if there is none."""
+        if watch := current_watch.get():  # The region bills a restore differently.
+            watch.progress = lambda latest: run.progress(changed(latest, field=CHECKPOINT_FIELD))
         warnings: list[str] = []
         for snapshot in ref.restorable(run.command.nodes):
             try:
@@ -275,7 +282,11 @@ class Stager:
             digests = {digest for rank in ranks for digest in rank.blobs}
             self._cache.discard({ChunkOwner(start.task, is_snapshot=True)}, keep=digests)
             if start.workspace is None:
-                return await self._download(run, snapshot, ranks, files, upload)
+                now_s = asyncio.get_running_loop().time
+                started_s = now_s()
+                restored = await self._download(run, snapshot, ranks, files, upload)
+                rate = measured_rate(files.fetched_bytes, files.written_bytes, now_s() - started_s)
+                return changed(restored, bytes_per_s=rate)
             await restore_home(run, ranks, files)
         home_bytes = await asyncio.to_thread(lambda: max(scan((run.directories.checkpoint,))))
         return Restored(step=snapshot.step, home_bytes=home_bytes)

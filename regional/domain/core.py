@@ -75,6 +75,7 @@ from regional.domain.events import (
     FenceRun,
     GridChanged,
     ImportEnded,
+    ImportMeasured,
     ImportProgressed,
     LinkChanged,
     LinkTrafficCounted,
@@ -107,6 +108,7 @@ from regional.domain.health.score import HealthRecord
 from regional.domain.health.store import Quarantined
 from regional.domain.moves.delayed_stops import DelayedStops
 from regional.domain.moves.planner import PreparationPlanner
+from regional.domain.moves.rates import RateTracker
 from regional.domain.nodes.circuit_breaker import NodeCircuitBreaker
 from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.controller import NodeController
@@ -212,8 +214,9 @@ class RegionCore:
         controller = self._controller = RunController(
             timing, effects, runs, pool, session, fencing, site.region, residency.zone_paths
         )
+        self._rates = RateTracker(effects, runs)
         self._stops = DelayedStops(
-            timing.notice_ms, effects, runs, pool, self.queue, session, controller
+            timing.notice_ms, effects, runs, pool, self.queue, session, controller, self._rates
         )
         self.lender = Lender(timing, effects, pool, self._stops, site.lending)
         self._preparations = PreparationPlanner(
@@ -463,6 +466,8 @@ class RegionCore:
                 self.session.send_summary_soon()
             case ImportProgressed():
                 self._imports.on_progress(event)
+            case ImportMeasured():
+                self._rates.on_import(event)
             case ImportEnded():
                 self._imports.on_ended(event)
                 self._preparations.active.on_import_ended(event)
@@ -555,14 +560,7 @@ class RegionCore:
             case DeviceReport():
                 self.health.on_device_report(node, message)
             case AgentRunUpdate():
-                if message.state is not RunState.STAGING:
-                    self._overhead.before_report(node, message.task, message.token)
-                self._fencing.on_run_update(node.id, message)
-                self._in_doubt.on_run_update(node, message)
-                if self.removal.accept_update(node, message):
-                    self._drains.before_run_update(node, message)
-                    self._reconciler.on_run_update(node, message)
-                self._drains.close_if_drained(node)
+                self._on_run_update(node, message)
             case PreparationUpdate():
                 self._preparations.active.on_update(node.id, message)
             case PilotStatus():
@@ -571,11 +569,25 @@ class RegionCore:
                 self._overhead.before_report(node, message.task, message.token)
                 self._progress.on_sample(node, message, self.grid)
             case CheckpointOffer():
+                self._rates.on_report(node.id, message)
                 self._progress.on_checkpoint_offer(node, message)
             case AgentHello() | AgentByteChunk():
                 raise AssertionError(f"the server must handle {type(message).__name__}")
             case _:
                 assert_never(message)
+
+    def _on_run_update(self, node: PoolNode, message: AgentRunUpdate) -> None:
+        if message.state is not RunState.STAGING:
+            self._overhead.before_report(node, message.task, message.token)
+        self._rates.on_report(node.id, message)
+        self._fencing.on_run_update(node.id, message)
+        self._in_doubt.on_run_update(node, message)
+        if self.removal.accept_update(node, message):
+            self._drains.before_run_update(node, message)
+            self._reconciler.on_run_update(node, message)
+        if message.progress is not None:
+            self.lender.update_reclaims()
+        self._drains.close_if_drained(node)
 
     def _bill_overhead(self, node: PoolNode) -> None:
         for run, unrecorded_ms in self._overhead.on_heartbeat(node):
@@ -715,6 +727,7 @@ class RegionCore:
             cpu_pressure=self.forecasts.pressure["cores"],
             device_pressure=self.forecasts.pressure["devices"],
             grid=self.grid and self.grid.since(self.now.utc_ms - _GRID_SKEW_MS),
+            checkpoint_rates=self._rates.current(),
         )
 
     def classes(self) -> tuple[NodeClass, ...]:

@@ -188,6 +188,14 @@ class ImportProgressed(Value, frozen=True, kw_only=True):
     problem: str = ""
 
 
+class ImportMeasured(Value, frozen=True, kw_only=True):
+    """The rate at which a large snapshot has arrived from the region `source`."""
+
+    project: str
+    source: str
+    bytes_per_s: int
+
+
 class ImportEnded(Value, frozen=True, kw_only=True):
     """The region has fetched `snapshot` for a run, or it cannot because of `problem`."""
 
@@ -368,6 +376,7 @@ RegionEvent = (
     | ProviderObserved
     | ImportProgressed
     | ImportEnded
+    | ImportMeasured
     | PurgeRuns
     | SchedulerChanged
     | GridChanged

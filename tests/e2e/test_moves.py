@@ -239,3 +239,18 @@ async def test_preparation_gets_only_the_secrets_for_staging(
     finally:
         await node.close()
     assert [secret.name for secret in response.secrets] == ["HF_TOKEN"]
+
+
+@pytest.mark.heavy
+async def test_plan_uses_the_rates_of_a_real_move(cluster: RealCluster, user: User) -> None:
+    task = await train(user, (), TRAINING.replace("20000000", "50000000"))
+    async with reclaimed(cluster, immediate=True):
+        await user.wait(task)
+    placement = Placement(only=("west", "east"), prefer=("west",))
+    spec = user.spec("true", placement=placement, checkpoint=OFTEN)
+
+    async def is_measured() -> bool:
+        pause = (await user.client.plan_task(spec)).move_pause
+        return "from west to east" in pause and pause.count("assumed") == 0
+
+    await eventually(is_measured, what="measured rates in the plan")

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from federation.domain.effects import SendAssignment
-from federation.domain.routing.duration import ASSUMED_BANDWIDTH
+from federation.domain.routing.move_time import ASSUMED_BANDWIDTH
 from federation.domain.routing.prices import NO_PRICES
 from federation.domain.routing.quote import quote
 from federation.domain.routing.savings_moves import seeks_savings

@@ -54,6 +54,7 @@ STEP_TEXTS: Mapping[ProgressStep, str] = {
     ProgressStep.UNPACKING: "unpacking",
     ProgressStep.BUILDING: "installing",
     ProgressStep.WRITING: "writing files",
+    ProgressStep.UPLOADING: "uploading the last snapshot",
 }
 
 

@@ -101,6 +101,7 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     diagnosis: Diagnosis | None = None
     conditions: tuple[RunCondition, ...] = ()
     progress: StagingProgress | None = None
+    restore_bytes_per_s: int = 0
 
 
 class UsageSample(Value, frozen=True, kw_only=True):
@@ -146,6 +147,7 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     write_ms: int = 0
     upload_ms: int = 0
     """How long the rank's saves took to write, and to upload. 0 is unknown."""
+    upload_bytes_per_s: int = 0
 
 
 class PreparationUpdate(Value, frozen=True, kw_only=True):

@@ -5,7 +5,10 @@ whole pool. A reclaim reduces the lent resources, gives guest runs notice, and l
 cancelled or expires.
 """
 
+from collections.abc import Mapping
 from enum import StrEnum
+
+from msgspec import field
 
 from intertie.base.values import Value
 from intertie.model.spec import Bytes, Milli, Millis
@@ -156,3 +159,5 @@ class Reclaim(Value, frozen=True, kw_only=True):
     until_ms: int = 0
     guests: int = 0
     guests_left: int = 0
+    uploads: Mapping[str, int] = field(default_factory=dict)
+    """The nodes from which stopped guests still upload, and the bytes left (0 if unknown)."""

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Self
 
 from intertie.base.values import Value, field
+from intertie.model.checkpoint_rates import CheckpointRates
 from intertie.model.forecast import Pressure
 from intertie.model.grid import GridData
 
@@ -285,3 +286,4 @@ class Summary(Value, frozen=True, kw_only=True):
     cpu_pressure: Pressure = Pressure()
     device_pressure: Pressure = Pressure()
     grid: GridData | None = None
+    checkpoint_rates: CheckpointRates | None = None

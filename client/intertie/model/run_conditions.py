@@ -55,7 +55,7 @@ class RunCondition(Value, frozen=True, kw_only=True):
 
 
 class ProgressStep(StrEnum):
-    """What is being done to prepare a run."""
+    """What is being done to prepare a run, or after its processes have ended."""
 
     RESOLVING = "RESOLVING"
     WAITING_FOR_REGION = "WAITING_FOR_REGION"
@@ -66,6 +66,11 @@ class ProgressStep(StrEnum):
     UNPACKING = "UNPACKING"
     BUILDING = "BUILDING"
     WRITING = "WRITING"
+    UPLOADING = "UPLOADING"
+
+
+CHECKPOINT_FIELD = "checkpoint"
+"""The `StagingProgress.field` of a restore."""
 
 
 class StagingProgress(Value, frozen=True):

@@ -685,6 +685,7 @@ class Plan(Value, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     on_disconnect: str = ""
     sizes: tuple[str, ...] = ()
+    move_pause: str = ""
     copies: str = ""
     callers: str = ""
     moves: tuple[str, ...] = ()

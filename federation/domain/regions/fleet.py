@@ -8,6 +8,7 @@ assumes that the longest lease in the region's record was granted at its own sta
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value, changed
+from intertie.model.checkpoint_rates import CheckpointRates
 from intertie.model.federation_session import RegionHello
 from intertie.model.forecast import Pressure
 from intertie.model.grid import GridData
@@ -52,6 +53,11 @@ class FleetMember(Value, frozen=True, kw_only=True):
     def grid(self) -> GridData | None:
         """The region's grid feed, if it has one."""
         return self.summary.grid if self.summary is not None else None
+
+    @property
+    def rates(self) -> CheckpointRates:
+        """The rates as the region reports them. Read each through `bounded_rate`."""
+        return (self.summary and self.summary.checkpoint_rates) or CheckpointRates()
 
     def pressure(self, *, devices: bool) -> Pressure:
         """Return the region's forecast for tasks with or without devices."""

@@ -7,6 +7,8 @@ snapshots excludes a region (`filters.py`).
 import math
 from collections.abc import Iterator, Mapping
 
+from federation.domain.regions.fleet import FleetMember
+from federation.domain.routing.move_time import UNMEASURED_NODE_BYTES_PER_S, upload_time
 from intertie.model.federation_session import Offer
 from intertie.model.spec import CheckpointSpec, RestoreScope, TaskSpec
 from intertie.model.texts import abbreviated
@@ -16,8 +18,6 @@ from intertie.model.validate.requests import max_written_bytes
 from intertie.model.variants import max_nodes, variant_specs, with_variant
 
 _LARGE_DISK_BYTES = 512 << 30
-_ASSUMED_BYTES_PER_S = 1 << 30
-"""How fast one node writes or uploads. It is optimistic, so that a warning is rarely wrong."""
 
 
 def checkpoint_warnings(spec: TaskSpec) -> tuple[str, ...]:
@@ -52,7 +52,9 @@ def _warnings(spec: TaskSpec) -> tuple[str, ...]:
     return tuple(warnings)
 
 
-def region_warnings(spec: TaskSpec, offers: Mapping[str, Offer]) -> tuple[str, ...]:
+def region_warnings(
+    spec: TaskSpec, offers: Mapping[str, Offer], members: Mapping[str, FleetMember]
+) -> tuple[str, ...]:
     """Return the warnings about the regions that made these offers. Equal ones are combined."""
     checkpoint = spec.checkpoint or CheckpointSpec()
     if spec.checkpoint is None and max_nodes(spec) == 1:  # A large gang usually saves anyway.
@@ -61,23 +63,27 @@ def region_warnings(spec: TaskSpec, offers: Mapping[str, Offer]) -> tuple[str, .
         return ("checkpoint.size: set it to check the regions' limits on storage and notice time",)
     regions: dict[str, list[str]] = {}
     for region, offer in sorted(offers.items()):
-        if offer.variant >= 0 or not offer.refusal:
+        if region in members and (offer.variant >= 0 or not offer.refusal):
             nodes = max_nodes(with_variant(spec, offer.variant))
-            for warning in _exceeded(checkpoint, nodes, offer):
+            for warning in _exceeded(checkpoint, nodes, offer, members[region]):
                 regions.setdefault(warning, []).append(region)
     return tuple(f"in {abbreviated(names)}: {warning}" for warning, names in regions.items())
 
 
-def _exceeded(checkpoint: CheckpointSpec, nodes: int, offer: Offer) -> Iterator[str]:
-    transfer_ms = 1000 * math.ceil(checkpoint.size / nodes / _ASSUMED_BYTES_PER_S)
-    takes = f"at least {format_millis(transfer_ms)}"
-    if not checkpoint.write_time and 0 < offer.notice_ms < transfer_ms:
+def _exceeded(
+    checkpoint: CheckpointSpec, nodes: int, offer: Offer, member: FleetMember
+) -> Iterator[str]:
+    # How fast a program writes depends on the program, so the rates of others do not apply.
+    write_ms = 1000 * math.ceil(checkpoint.size / nodes / UNMEASURED_NODE_BYTES_PER_S)
+    takes = f"at least {format_millis(write_ms)}"
+    if not checkpoint.write_time and 0 < offer.notice_ms < write_ms:
         yield (
             f"an evicted run gets {format_millis(offer.notice_ms)} to save, which takes {takes}; "
             "set checkpoint.write_time"
         )
     task_ms = offer.pilot_grace_ms * 2 // 3
     upload_ms = offer.pilot_grace_ms - task_ms
+    transfer_ms = write_ms if checkpoint.uri else upload_time(checkpoint.size, nodes, member).ms
     is_too_slow = checkpoint.write_time > task_ms or transfer_ms > upload_ms
     if offer.pilot_grace_ms > 0 and is_too_slow:
         yield (

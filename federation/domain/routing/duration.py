@@ -10,7 +10,9 @@ so that a plan can print them.
 
 import math
 
+from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
+from federation.domain.routing.move_time import bandwidth_of, resume_steps, steps_ms
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
 from intertie.base.values import Value, changed
 from intertie.model.pool import NodeClass, Summary
@@ -18,8 +20,6 @@ from intertie.model.units import HOUR_MS
 from intertie.rules.capability.matching import model_matches
 from intertie.rules.capability.performance import relative_speed
 
-ASSUMED_BANDWIDTH = 125_000_000.0
-"""Bytes per second (1 Gbit/s) to a region whose bandwidth is neither measured nor declared."""
 SPREAD_GANG_SLOWDOWN = 1.25
 """The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
@@ -35,12 +35,14 @@ class TimeEstimate(Value, frozen=True):
     rework: float
     assumed: tuple[str, ...]
     interruption_ms: float = 0.0
+    resume_ms: float = 0.0
+    """The part of the transfer that brings the task's checkpoint. It is not in `transfer_ms`."""
 
     def total_ms(self, wait_ms: float) -> float:
         """Return E for a given wait."""
         assert wait_ms >= 0, "a wait cannot be negative"
         total_ms = wait_ms + self.transfer_ms + self.run_ms * self.rework + self.interruption_ms
-        return min(total_ms, MAX_ESTIMATE_MS)
+        return min(total_ms + self.resume_ms, MAX_ESTIMATE_MS)
 
     def miss_probability(self, wait_ms: float, deadline_ms: float) -> float:
         """Return the probability of missing a deadline (log-normal, wider with assumptions)."""
@@ -69,12 +71,6 @@ def stated_run_ms(scheduling_class: SchedulingClass, node: NodeClass | None) -> 
     return min(scheduling_class.work.ms / speed, MAX_ESTIMATE_MS)
 
 
-def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
-    """Return the bandwidth to a region in bytes per second, and whether it is assumed."""
-    known = facts.latencies.bandwidth(region)
-    return (known, False) if known else (ASSUMED_BANDWIDTH, True)
-
-
 def speed_of(scheduling_class: SchedulingClass, node: NodeClass | None) -> tuple[float, bool]:
     """Return a node's speed relative to the task's estimate, and whether it is assumed.
 
@@ -101,12 +97,13 @@ def _format_duration(ms: int) -> str:
 
 def estimate_time(
     scheduling_class: SchedulingClass,
-    region: str,
+    member: FleetMember,
     node: NodeClass | None,
     facts: RoutingInputs,
     ends_ms: int = 0,
 ) -> TimeEstimate:
     """Estimate a run on a node class of a region. Lending ends after `ends_ms` (0: never)."""
+    region = member.hello.region
     assumed: list[str] = []
     transfer_bytes = bytes_to_move(scheduling_class.inputs, region)
     bandwidth, is_assumed = bandwidth_of(region, facts)
@@ -122,7 +119,12 @@ def estimate_time(
     assert run_ms > 0, "the run time must be positive"
     interval_ms = scheduling_class.checkpoint_ms or run_ms
     rate = facts.history.reliability(region, scheduling_class.kind, facts.now.utc_ms).rate
-    restart_ms = RESTART_MS + scheduling_class.checkpoint_bytes / bandwidth * 1000.0
+    restart_ms = float(RESTART_MS)
+    resume_ms = 0.0
+    if size := scheduling_class.checkpoint_bytes:
+        restart_ms += steps_ms(resume_steps(scheduling_class, size, region, member, facts))
+    if source := scheduling_class.checkpoint_region:
+        resume_ms = steps_ms(resume_steps(scheduling_class, size, source, member, facts))
     write_overhead = (
         scheduling_class.write_ms / scheduling_class.checkpoint_ms
         if scheduling_class.checkpoint_ms
@@ -137,4 +139,4 @@ def estimate_time(
             scheduling_class.checkpoint_ms / 2 if scheduling_class.checkpoint_ms else float(ends_ms)
         )
         interruption_ms = min(lost_ms, ends_ms) + restart_ms
-    return TimeEstimate(transfer_ms, run_ms, rework, tuple(assumed), interruption_ms)
+    return TimeEstimate(transfer_ms, run_ms, rework, tuple(assumed), interruption_ms, resume_ms)

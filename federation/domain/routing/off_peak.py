@@ -59,7 +59,7 @@ def possible_starts(
     if len(scheduling_class.requests) > 1:
         variant = best_variant(scheduling_class, member, facts).variant
     node = fitting.first_fit(scheduling_class.requests[variant], member.classes)
-    estimate = estimate_time(scheduling_class.of_variant(variant), region, node, facts)
+    estimate = estimate_time(scheduling_class.of_variant(variant), member, node, facts)
     needed_ms = round(SAFETY_FACTOR * estimate.total_ms(0)) + SAFETY_MS
     if scheduling_class.work.is_guess:
         unknown_ms = scheduling_class.timeout_ms or scheduling_class.deadline_ms // 2

@@ -15,6 +15,7 @@ from federation.domain.routing.checkpoint_limits import region_warnings
 from federation.domain.routing.device_notes import describe_drivers, describe_sizes, tcp_warnings
 from federation.domain.routing.fitting import format_request
 from federation.domain.routing.loss import risk_wait_ms
+from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.off_peak import StartTimes, best_regions, may_wait
 from federation.domain.routing.offers import clamp_offer, for_variants
 from federation.domain.routing.ranking import rank
@@ -164,11 +165,17 @@ class Planner:
 
     def _reply(self, pending: _PendingPlan) -> None:
         with self._router.errors.contain():
-            self._effects.reply(pending.correlation_id, self._plan_of(pending))
+            self._effects.reply(
+                pending.correlation_id, self._with_pause(pending, self._plan_of(pending))
+            )
             return
         remedy = "Ask an administrator to report the error in the federation's log."
         failure = error(Reason.INTERNAL, "The plan caused an internal error.", remedy=remedy)
         self._effects.fail(pending.correlation_id, failure)
+
+    def _with_pause(self, pending: _PendingPlan, plan: Plan) -> Plan:
+        facts = self._router.facts(self._effects.now)
+        return with_move_pause(plan, pending.scheduling_class, self._fleet.members, facts)
 
     def _plan_of(self, pending: _PendingPlan) -> Plan:
         verdicts = tuple(
@@ -176,7 +183,7 @@ class Planner:
         )
         sizes = describe_sizes(pending.spec)
         sizes += describe_drivers(pending.spec, verdicts, self._fleet.members)
-        warnings = region_warnings(pending.spec, pending.offers)
+        warnings = region_warnings(pending.spec, pending.offers, self._fleet.members)
         warnings += tcp_warnings(pending.scheduling_class.requests, verdicts, self._fleet.members)
         warnings += _unused_variants(pending.scheduling_class, verdicts)
         warnings += price_warnings(verdicts)

@@ -458,6 +458,12 @@ class Router:
             if units > 0
         ]
 
+    def resume_ms(self, scheduling_class: SchedulingClass, region: str, now: Now) -> float:
+        """Return the expected time to bring a task's checkpoint to the nodes of a region."""
+        variant, member = scheduling_class.variants[0], self._fleet.members[region]
+        _, estimate = estimate_variant(scheduling_class, variant, member, self.facts(now))
+        return estimate.resume_ms
+
     def input_revisions(self) -> str:
         """Describe the revisions of all decision inputs other than summaries."""
         return (

@@ -7,8 +7,9 @@ of the first variant. Both regions are compared for the same amount of work.
 from collections.abc import Mapping
 
 from federation.domain.regions.fleet import FleetMember
-from federation.domain.routing.duration import RESTART_MS, bandwidth_of, lending_ends_ms
+from federation.domain.routing.duration import RESTART_MS, lending_ends_ms
 from federation.domain.routing.facts import RoutingInputs
+from federation.domain.routing.move_time import move_steps, steps_ms
 from federation.domain.routing.off_peak import SAFETY_FACTOR, SAFETY_MS
 from federation.domain.routing.quote import quote_class
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -68,7 +69,8 @@ class SavingsEstimator:
         self._class = scheduling_class
         self._members = members
         self._facts = facts
-        self._bytes = max(task.checkpoint.size, scheduling_class.checkpoint_bytes)
+        declared = task.spec.checkpoint if task.spec else None
+        self._bytes = max(task.checkpoint.size, declared.size if declared else 0)
         self._work_ms = self._whole_work_ms(task.run)
         self.left_ms = self._left_ms()
         """The expected remaining run time in the current region."""
@@ -146,10 +148,11 @@ class SavingsEstimator:
 
     def _move_ms(self, region: str, option: VariantOption) -> float:
         """Return the time without progress: saving, copying, staging and repeated work."""
-        bandwidth = min(bandwidth_of(each, self._facts)[0] for each in (region, self._run.region))
-        start_ms = self._bytes / bandwidth * 1000 + option.estimate.transfer_ms + RESTART_MS
+        single, old = self._class.of_variant(option.variant), self._members[self._run.region]
+        steps = move_steps(single, self._bytes, old, self._members[region], self._facts)
+        pause_ms = steps_ms(steps) + option.estimate.transfer_ms + RESTART_MS
         observed_ms = min(self._run.started_ms - self._run.assigned_ms, _MAX_STARTUP_MS)
-        return self._class.write_ms + MAX_UNSAVED_MS + max(start_ms, observed_ms)
+        return MAX_UNSAVED_MS + max(pause_ms, self._class.write_ms + observed_ms)
 
     def _egress_nanos(self) -> float:
         if self._class.objective is not Objective.COST:

@@ -13,6 +13,7 @@ from federation.domain.routing.history import RunHistory
 from federation.domain.routing.links import LinkPeer
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
+from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.dependencies import with_input_locations
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.money import Money
@@ -27,6 +28,7 @@ from intertie.model.spec import (
     Placement,
     Priority,
     Resources,
+    RestoreScope,
     RunSpec,
     TaskSpec,
 )
@@ -122,6 +124,10 @@ class SchedulingClass:
     checkpoint_ms: int = 0
     write_ms: int = 0
     checkpoint_bytes: int = 0
+    checkpoint_region: str = ""
+    """Where a large checkpoint is stored that the next run restores."""
+    saves_to_s3: bool = False
+    restores_own: bool = False
     interruptible: bool = False
     deadline_ms: int = 0
     timeout_ms: int = 0
@@ -273,7 +279,20 @@ class SchedulingClasses:
             pinned=required_variant(task),
             task_id=task.id,
         )
+        shared = self._with_checkpoint(shared, task)
         return self.of_user(shared, task.principal, self.limited_user(task))
+
+    def _with_checkpoint(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
+        """Replace `checkpoint.size` with the real size, in steps of 10%. No filter reads it."""
+        origin = task.checkpoint_origin
+        if origin is None or task.checkpoint is None or task.checkpoint.size < MIN_MEASURED_BYTES:
+            return shared
+        size = _round_duration(task.checkpoint.size)
+        own = self._interned.get((shared, size, origin.region))
+        if own is None:
+            own = replace(shared, checkpoint_bytes=size, checkpoint_region=origin.region)
+            self._interned.put((shared, size, origin.region), own)
+        return own
 
     def of_user(self, shared: SchedulingClass, principal: str, user: str = "") -> SchedulingClass:
         """Return a class of their own for a submitter who is banned somewhere, or has a limit."""
@@ -430,6 +449,8 @@ def _new_class(
         checkpoint_ms=checkpoint.interval,
         write_ms=checkpoint.write_time,
         checkpoint_bytes=checkpoint.size,
+        saves_to_s3=bool(checkpoint.uri),
+        restores_own=checkpoint.restore is RestoreScope.OWN,
         interruptible=spec.tolerance.interruptible,
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,

@@ -71,7 +71,7 @@ def estimate_variant(
     (request,) = single.requests
     node = fitting.first_fit(request, member.classes)
     ends_ms = lending_ends_ms(member.summary)
-    estimate = estimate_time(single, member.hello.region, node, facts, ends_ms)
+    estimate = estimate_time(single, member, node, facts, ends_ms)
     if node is not None and fitting.misses_preference(request, member.classes):
         estimate = without_preferred_topology(estimate)
     return node, estimate

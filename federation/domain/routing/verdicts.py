@@ -7,13 +7,11 @@ from collections.abc import Iterator, Sequence
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting, weights
-from federation.domain.routing.duration import (
-    bandwidth_of,
-)
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
 from federation.domain.routing.latency import round_trip
 from federation.domain.routing.loss import class_loss_probability, reclaim_exposure
+from federation.domain.routing.move_time import bandwidth_of
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
 from federation.domain.routing.variants import (
     VariantOption,

@@ -6,6 +6,7 @@ from federation.domain.regions.registry import RegionRegistry, membership_error
 from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.decisions import changed_inputs, replay_differences
+from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
@@ -146,7 +147,7 @@ class Explainer:
             if task.runs and wait and wait.reason is WaitReason.NO_MATCHING_REGION:
                 remedy = f"{_RAN_BEFORE} {remedy}"
             verdicts = tuple(changed(v, units_now=0) for v in verdicts)
-        return Plan(
+        plan = Plan(
             verdicts=verdicts,
             chosen=task.region,
             remedy=remedy,
@@ -160,6 +161,7 @@ class Explainer:
                 *(price_warnings(verdicts) if task.state is not TaskState.RUNNING else ()),
             ),
         )
+        return with_move_pause(plan, scheduling_class, self._fleet.members, self._router.facts(now))
 
     def explain_decision(self, task: Task, decision: Decision) -> Plan:
         """Replay a stored routing decision, and list the inputs that have changed since."""

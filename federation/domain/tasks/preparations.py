@@ -153,12 +153,18 @@ class TaskPreparations:
         placement = lifecycle.spec_of(task).placement
         scheduling_class = router.classes.of_task(changed(task, attempts=task.attempts - 1))
         holders = {copy.region for copy in task.copies}
+
+        def rank(region: str) -> tuple[float, bool]:
+            """The holder of a copy is assumed to have half of the last snapshot."""
+            resume_ms = router.resume_ms(scheduling_class, region, now)
+            return (resume_ms / 2, False) if region in holders else (resume_ms, True)
+
         # The last round accepts any risk, because the safest region may be the one that it leaves.
         for is_preferred, waited_ms in ((True, 0), (False, 0), (False, sys.maxsize)):
             sample = router.sample(
                 scheduling_class, now, preferred=is_preferred, busy=tried, waited_ms=waited_ms
             )
-            for region in sorted(sample.regions, key=lambda region: region not in holders):
+            for region in sorted(sample.regions, key=rank):
                 if placement.spill_after and region not in placement.prefer:
                     continue  # The task would rather wait.
                 for variant in router.variants_to_ask(scheduling_class, region, router.facts(now))[

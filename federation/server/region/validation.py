@@ -14,6 +14,7 @@ from intertie.billing.metering.log.note import ED25519_NOTE, NoteKey
 from intertie.billing.metering.log.rotation import MAX_ROTATIONS
 from intertie.errors import IntertieError, PeerError, Reason, error, invalid
 from intertie.identity.identity import Identity
+from intertie.model.checkpoint_rates import MAX_RATE_SOURCES
 from intertie.model.copies import CopyStatus
 from intertie.model.federation_session import (
     AssignAck,
@@ -272,6 +273,9 @@ def _check_summary(summary: Summary) -> None:
         raise _protocol_error("summary: counts must not be negative")
     if not is_valid_summary(summary.cached):
         raise _protocol_error("summary.cached: too many keys, or an invalid key or size")
+    sources = summary.checkpoint_rates.fetch if summary.checkpoint_rates else {}
+    if len(sources) > MAX_RATE_SOURCES or any(len(source) > MAX_ID for source in sources):
+        raise _protocol_error("summary.checkpoint_rates: too many sources, or a name is too long")
     terms = summary.lending
     if terms is not None:
         left = (terms.left_cpu, terms.left_memory, terms.left_devices, terms.left_share)

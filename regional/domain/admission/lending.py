@@ -6,7 +6,7 @@ lending hours and a reclaim therefore all work the same way. Native runs are nev
 """
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import reduce
 
@@ -228,13 +228,20 @@ class Lender:
             self.stops.give_notice(run, intent)
 
     def update_reclaims(self) -> None:
-        """Update the progress of the reclaims that still wait for guests to end."""
-        pending = [r for r in self.reclaims.values() if r.state is ReclaimState.RECLAIMING]
+        """Update the progress of the reclaims whose guests still run or upload."""
+        pending = [
+            r for r in self.reclaims.values() if r.state is ReclaimState.RECLAIMING or r.uploads
+        ]
         if not pending:
             return
         excess = len(self._excess_guests(self.lent()))
         for reclaim in pending:
-            after = changed(reclaim, guests_left=excess)
+            if reclaim.state is ReclaimState.RECLAIMED:
+                if (uploads := self._uploads_on(reclaim.uploads)) != reclaim.uploads:
+                    self._save_reclaim(changed(reclaim, uploads=uploads))
+                continue
+            uploads = self._uploads_on(self.pool.allocations)
+            after = changed(reclaim, guests_left=excess, uploads=uploads)
             if not excess:
                 now_ms = self.effects.now.utc_ms
                 after = changed(after, state=ReclaimState.RECLAIMED, reclaimed_ms=now_ms)
@@ -242,6 +249,16 @@ class Lender:
                     watcher(after)
             if after != reclaim:
                 self._save_reclaim(after)
+
+    def _uploads_on(self, node_ids: Iterable[str]) -> dict[str, int]:
+        """Return `Reclaim.uploads` for some nodes."""
+        uploads: dict[str, int] = {}
+        for node_id in node_ids:
+            for run in self.pool.runs_on(node_id):
+                if run.holds_only_disk and not run.native:
+                    left = run.progress.total_bytes - run.progress.done_bytes if run.progress else 0
+                    uploads[node_id] = uploads.get(node_id, 0) + max(0, left)
+        return uploads
 
     def _reconcile(self) -> None:
         by_policy = lent_quantity(self.policy, self._pool_size(), [], self.effects.now.utc_ms)
@@ -297,7 +314,9 @@ class Lender:
 
     def _end_reclaim(self, reclaim: Reclaim) -> Reclaim:
         now_ms = self.effects.now.utc_ms
-        after = changed(reclaim, state=ReclaimState.RETURNED, returned_ms=now_ms, guests_left=0)
+        after = changed(
+            reclaim, state=ReclaimState.RETURNED, returned_ms=now_ms, guests_left=0, uploads={}
+        )
         self._save_reclaim(after)
         del self.reclaims[reclaim.name]
         self._reclaim_expiries_ns.pop(reclaim.name, None)

@@ -14,8 +14,10 @@ from intertie.model.agent_session import ScheduleStop
 from intertie.model.federation_session import PreparationRequest, StartMove
 from intertie.model.preparations import has_slow_staging
 from intertie.model.run_conditions import ConditionKind
+from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.effects import EffectBuffer
+from regional.domain.moves.rates import RateTracker
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.controller import RunController
@@ -31,20 +33,26 @@ _NODE_LAG_MS = 500
 """A node waits this much longer, so that the region's command, which has the reason, is first."""
 
 
-def save_time_ms(ranks: Sequence[RegionRun], notice_ms: int, *, with_upload: bool) -> int | None:
-    """Return how much of a notice a run needs to save, or None if that is unknown."""
-    spec = ranks[0].spec.checkpoint
+def save_time_ms(
+    ranks: Sequence[RegionRun], notice_ms: int, upload_bytes_per_s: int, *, with_upload: bool
+) -> int | None:
+    """Return how much of a notice a run needs to save, or None if that is unknown.
+
+    Other tenants influence the region's `upload_bytes_per_s`, so it can only add time.
+    """
+    spec = ranks[0].spec.checkpoint or CheckpointSpec()
     offers = [rank.placement.offer for rank in ranks if rank.placement.offer is not None]
-    if spec is not None and spec.write_time:
-        needed_ms = 2 * spec.write_time
-    elif write_ms := max((offer.write_ms for offer in offers), default=0):
-        # The node sees only the writing. A program usually finishes its step first.
-        needed_ms = max(2 * write_ms, notice_ms // 4)
-    else:
+    write_ms = max((offer.write_ms for offer in offers), default=0)
+    if not (spec.write_time or write_ms):
         return None
+    # The node sees only the writing. A program usually finishes its step first.
+    needed_ms = max(2 * write_ms, 2 * spec.write_time or notice_ms // 4)
     if not with_upload:
         return needed_ms
     upload_ms = max((offer.upload_ms for offer in offers), default=0)
+    if upload_ms and upload_bytes_per_s:  # The snapshots so far may have had little that was new.
+        size = max(spec.size // len(ranks), *(offer.size for offer in offers))
+        upload_ms = max(upload_ms, 1000 * size // upload_bytes_per_s)
     return needed_ms + upload_ms if upload_ms else None
 
 
@@ -59,6 +67,7 @@ class DelayedStops:
     queue: RunQueue
     session: FederationSession
     controller: RunController
+    rates: RateTracker
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
@@ -77,7 +86,7 @@ class DelayedStops:
         if earlier := self._stops.get(run.key):
             self._stop_again(run, earlier, intent, within_ms)
             return
-        save_ms = save_time_ms(ranks, within_ms, with_upload=node_ends)
+        save_ms = save_time_ms(ranks, within_ms, self.rates.current().upload, with_upload=node_ends)
         lead_ms = max(save_ms or within_ms, self.min_notice_ms)
         delay_ms = within_ms - lead_ms - _NODE_LAG_MS
         is_useful = delay_ms > 0 and has_slow_staging(run.variant_spec, run.checkpoint)

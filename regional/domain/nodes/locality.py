@@ -60,7 +60,7 @@ class Locality:
         return {node: size / max(total, FULL_PREFERENCE_BYTES) for node, size in held.items()}
 
     def prefer(self, task: str, nodes: tuple[str, ...]) -> None:
-        """Prefer the nodes on which a task is prepared."""
+        """Prefer the nodes on which a task is prepared, or has taken its last snapshot."""
         self._prepared.pop(task, None)
         self._prepared[task] = nodes
         if len(self._prepared) > _MAX_TASKS:

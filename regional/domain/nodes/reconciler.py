@@ -170,7 +170,7 @@ class RunReconciler:
         unkillable = placement.unkillable or bool(update.evidence.get(Evidence.UNKILLABLE))
         awaits_launch = Evidence.AWAITS_LAUNCH in update.evidence
         progress = None
-        if state is RunState.STAGING and not awaits_launch:
+        if placement.exited or (state is RunState.STAGING and not awaits_launch):
             progress = bounded_progress(update.progress) or run.progress
         after = run.with_node_conditions(update.conditions, self.effects.now.utc_ms)
         is_same = (state, unkillable, progress) == (run.state, placement.unkillable, run.progress)

@@ -13,13 +13,16 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import split_intervals
 from intertie.model.agent_session import UsageSample
-from intertie.model.run_conditions import ProgressStep
+from intertie.model.checkpoint_rates import MAX_OVERLAP_MS
+from intertie.model.run_conditions import CHECKPOINT_FIELD, ProgressStep
 from intertie.model.states import RunState
 from intertie.model.token import Token
+from intertie.model.units import GIB
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs import usage
+from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.credits import (
     RUNS_WITH_ALLOWANCE,
     RUNS_WITH_RECLAIM_ALLOWANCE,
@@ -33,6 +36,8 @@ from regional.domain.settings import Timing
 _START_MS = 1_000
 """Enough to start and end a run that has nothing to stage."""
 _RECORD_EVERY_MS = 10_000
+_FREE_RESTORE_MS_PER_GIB = 120_000
+"""Enough for a link of 100 Mbit/s. It is not measured, so that no other party changes a bill."""
 
 
 @dataclass(slots=True)
@@ -40,6 +45,7 @@ class _Timer:
     """The overhead of a rank. `counted` is None while the rank has none."""
 
     free_ms: int
+    free_restore_ms: int
     counted: Now | None = None
     unrecorded_ms: int = 0
 
@@ -63,7 +69,9 @@ class OverheadMeter:
             self._timers.pop(run.key, None)
             return
         if run.key not in self._timers:
-            self._timers[run.key] = _Timer(self._allowance_ms(run))
+            self._timers[run.key] = _Timer(
+                self._allowance_ms(run), _restore_allowance_ms(run, self.region)
+            )
         timer = self._timers[run.key]
         if _has_overhead(run):
             timer.counted = timer.counted or self.effects.now
@@ -118,11 +126,20 @@ class OverheadMeter:
             self._record(run, timer, node)
         elif _has_renewed_allowance(run) and _is_building(run):
             timer.unrecorded_ms += elapsed_ms  # A build runs the tenant's code.
+        elif timer.free_restore_ms >= elapsed_ms and self._is_restoring(run):
+            timer.free_restore_ms -= elapsed_ms
+            self._record(run, timer, node)
         else:
             free_ms = min(elapsed_ms, timer.free_ms)
             timer.free_ms -= free_ms
             timer.unrecorded_ms += elapsed_ms - free_ms
         timer.counted = now
+
+    def _is_restoring(self, run: RegionRun) -> bool:
+        """Return whether a rank restores its snapshot, or is ready and waits for one that does."""
+        ranks = self.runs.ranks(run) if run.placement.awaits_launch else (run,)
+        fields = (rank.progress.field for rank in ranks if rank.progress)
+        return not run.has_started and CHECKPOINT_FIELD in fields
 
     def _waits_for_region(self, run: RegionRun) -> bool:
         """Return whether a restore, a lease, or an unreachable node or input holds the rank up."""
@@ -175,6 +192,18 @@ def _has_renewed_allowance(run: RegionRun) -> bool:
     """Return whether a run has an allowance only because an owner made it stage again."""
     is_in_range = RUNS_WITH_ALLOWANCE < run.token.epoch.n <= RUNS_WITH_RECLAIM_ALLOWANCE
     return is_in_range and run.request.follows_reclaim
+
+
+def _restore_allowance_ms(run: RegionRun, region: str) -> int:
+    """Return the free time for a restore that an owner has caused, or that waits for a fetch."""
+    if run.checkpoint is None or run.token.epoch.n > RUNS_WITH_RECLAIM_ALLOWANCE:
+        return 0
+    # Another region has reported the size.
+    size = min(run.checkpoint.size, run.resources.disk * run.resources.nodes)
+    free_ms = size * _FREE_RESTORE_MS_PER_GIB // GIB
+    if run.request.follows_reclaim:
+        return free_ms
+    return min(free_ms, MAX_OVERLAP_MS) if needs_import([run], region) else 0
 
 
 def _is_building(run: RegionRun) -> bool:

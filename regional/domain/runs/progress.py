@@ -16,6 +16,7 @@ from intertie.model.agent_session import (
     CheckpointVerdict,
     UsageSample,
 )
+from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.grid import GridData
 from intertie.model.task import KeepSnapshots, manifests_of
 from regional.domain.effects import EffectBuffer
@@ -182,6 +183,9 @@ class RunProgress:
         choice = SnapshotChoice(last_disk=run.last_disk)
         if not must_repeat:
             choice = choose_snapshot(run, offers, self.region, now.utc_ms)
+        is_large = choice.checkpoint is not None and choice.checkpoint.size >= MIN_MEASURED_BYTES
+        if is_large and run.placement.delayed_stop is None:  # Else another node is prepared.
+            self.pool.locality.prefer(run.task, tuple(rank.node for rank in ranks))
         written_ms = max(offer.written_boot_ms for offer in offers) if choice.checkpoint else 0
         for rank, offer in zip(ranks, offers, strict=True):
             if not rank.is_live:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from edge_agent.run_files import chunk_cache
 from intertie.model.agent_session import PurgeCache
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import DataItem, WorkspaceSpec
@@ -133,3 +134,19 @@ async def test_an_input_is_updated_from_its_last_version(site: Site, tmp_path: P
     damage(agent.live.directories.cache)
     (data / "77").write_text("new")
     assert await downloaded_bytes() > 14_000_000
+
+
+async def test_a_crash_within_a_save_leaves_the_last_good_one_on_a_slow_disk(
+    site: Site, agent: Agent, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chunk_cache, "_MAX_UNWRITTEN_BYTES", 1)
+    traffic = await use_store(site, str(tmp_path / "store"), tmp_path)
+    task, saved = site.task(), None
+    scripts = ("head -c 17000000 /dev/urandom > m", r"printf 'PK\3\4' > m", ":")
+    for n, script in enumerate(scripts, 1):
+        code = f"cd $INTERTIE_CHECKPOINT_DIR; {script}; exit 1"
+        command = site.command(code, shell=True, task=task, n=n, checkpoint=saved)
+        site.region.send("n1", command)
+        assert (await site.region.ended(command)).resumed_step == min(n - 1, 1)
+        saved = saved or site.region.record(command).checkpoint
+        assert traffic["out"] < 10_000

@@ -46,6 +46,13 @@ def format_quantity(quantity: Quantity) -> str:
     return ", ".join(part for part in parts if part) or "nothing"
 
 
+def _format_uploads(reclaim: Reclaim) -> str:
+    return ", ".join(
+        f"{node} ({format_size(left)} left)" if left else node
+        for node, left in sorted(reclaim.uploads.items())
+    )
+
+
 def _format_cap(cap: ProjectCap) -> str:
     """Show every limited resource. A limit of 0 matters most, because it blocks tasks."""
     texts = {
@@ -97,6 +104,7 @@ RECLAIMS: View[Reclaim] = View(
         Column("STATE", lambda reclaim: reclaim.state.value),
         Column("AMOUNT", lambda reclaim: format_quantity(reclaim.quantity)),
         Column("REMAINING", lambda reclaim: f"{reclaim.guests_left} of {reclaim.guests}"),
+        Column("UPLOADING", _format_uploads),
         Column("DEADLINE", lambda reclaim: format_duration(reclaim.deadline_ms), wide=True),
         Column("AGE", lambda reclaim: format_age(reclaim.created_ms), wide=True),
         Column("UNTIL", lambda reclaim: format_time(reclaim.until_ms) or "give-back"),
@@ -244,7 +252,13 @@ def reclaim(
             )
             return created if no_wait else await _wait_with_progress(client, created)
 
-    view.print_one(run(call(), lambda: "The reclaim continues: intertie pool lending"), output)
+    result = run(call(), lambda: "The reclaim continues: intertie pool lending")
+    view.print_one(result, output)
+    if result.uploads:
+        print_notice(
+            f"Leave {_format_uploads(result)} on: guests are still uploading their files. "
+            "To see the progress: intertie pool lending"
+        )
 
 
 def _check(quantity: Quantity) -> None:

@@ -77,6 +77,8 @@ def show_plan(plan: Plan, output: Format) -> None:
         _show_all(plan)
     notes = [*_weight_note(plan), *_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
     notes += [*_staging_estimates(plan.verdicts), *_staging_note(plan.verdicts)]
+    if plan.move_pause:
+        notes.append(plan.move_pause)
     if notes:
         print_text(["", *notes])
     if plan.remedy:

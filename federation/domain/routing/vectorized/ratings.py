@@ -2,7 +2,6 @@
 
 import numpy as np
 
-from federation.domain.routing.duration import bandwidth_of
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.history import CACHE_MS
 from federation.domain.routing.loss import (
@@ -11,6 +10,7 @@ from federation.domain.routing.loss import (
     reclaim_exposure,
     with_reclaims,
 )
+from federation.domain.routing.move_time import bandwidth_of
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.vectorized.columns import Columns
 from federation.domain.routing.weights import Floats

@@ -18,6 +18,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.federation_session import AssignAck, CancelRun, Offer, OfferRequest, RunUpdate
 from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import Accelerators, Residency, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.sdk.resources import LENDING
@@ -544,3 +545,20 @@ def test_a_proposed_policy_is_rehearsed_with_the_active_reclaims(pool: Region) -
     assert pool.core.lender.with_reclaims(proposed) == proposed
     reclaim(pool, 2)
     assert pool.core.lender.with_reclaims(proposed).floor.devices == 1 + 2
+
+
+def test_the_owner_and_the_user_see_the_last_upload(pool: Region) -> None:
+    (start,) = guests(pool, 1, devices=4)
+    pool.report_running("n1", start)
+    reclaim(pool, 4)
+    reclaims = pool.core.lender.reclaims.values()
+    report_upload(pool, start)
+    assert [(r.state, r.uploads) for r in reclaims] == [(ReclaimState.RECLAIMED, {"n1": 0})]
+    progress = StagingProgress(ProgressStep.UPLOADING, done_bytes=GIB, total_bytes=3 * GIB)
+    update = AgentRunUpdate(
+        task=start.task, token=start.token, state=RunState.STOPPING, progress=progress
+    )
+    assert sent(pool.from_node("n1", update), RunUpdate)[-1].progress == progress
+    assert [r.uploads for r in reclaims] == [{"n1": 2 * GIB}]
+    pool.report_ended("n1", start, exit_code=143)
+    assert [r.uploads for r in reclaims] == [{}]

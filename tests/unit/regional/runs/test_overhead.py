@@ -12,7 +12,8 @@ from intertie.model.federation_session import CancelRun, GrantRenewal, GrantRequ
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.token import Epoch
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Epoch, Token
 from intertie.rules.failure.recovery import plan_recovery
 from regional.domain.events import CreateNative
 from serverlib.runtime.effects import Tick
@@ -289,3 +290,31 @@ def test_a_command_that_fails_in_an_outage_is_free(
     recovery = plan_recovery(failure, spec, 0, lambda _: False)
     assert recovery.is_free
     assert recovery.spec == changed(spec, requires=("reaches_proxy",))
+
+
+@pytest.mark.parametrize(
+    ("size", "field", "follows_reclaim", "expected_s"),
+    [
+        (1 << 30, "checkpoint", True, 20),
+        (1 << 29, "checkpoint", True, 80),
+        (1 << 40, "checkpoint", True, 20),  # The disk has 1 GiB.
+        (1 << 30, "data[0]", True, 140),
+        (1 << 30, "checkpoint", False, 140),
+    ],
+)
+def test_the_restore_after_a_reclaim_is_free_within_a_cap(
+    connected: Region, spec: TaskSpec, size: int, field: str, follows_reclaim: bool, expected_s: int
+) -> None:
+    saved = CheckpointRef(
+        step=1, manifest="ab" * 32, size=size, token=Token(Epoch(1, 1), 1), committed_ms=1
+    )
+    _, out = connected.assign(
+        spec, epoch=Epoch(1, 2), follows_reclaim=follows_reclaim, checkpoint=saved
+    )
+    (start,) = sent(out, StartRun)
+    staging = AgentRunUpdate(task=start.task, token=start.token, state=RunState.STAGING)
+    progress = StagingProgress(ProgressStep.DOWNLOADING, field)
+    connected.from_node("n1", changed(staging, progress=progress))
+    wait(connected, 200)
+    end_unstarted(connected, start, staging_user="an input is missing")
+    assert billed_s(connected) == expected_s

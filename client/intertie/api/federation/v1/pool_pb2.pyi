@@ -279,7 +279,7 @@ class NodeClass(_message.Message):
     def __init__(self, architecture: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., nodes: _Optional[int] = ..., max_cpu_millis: _Optional[int] = ..., max_memory_bytes: _Optional[int] = ..., max_disk_bytes: _Optional[int] = ..., max_devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_blocks: _Optional[_Mapping[int, int]] = ..., software: _Optional[_Mapping[str, str]] = ..., tags: _Optional[_Mapping[str, str]] = ..., declared: _Optional[_Iterable[str]] = ..., partition: _Optional[int] = ..., max_linked: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., free_shares: _Optional[_Mapping[int, int]] = ..., locations: _Optional[_Iterable[_Union[NodesAt, _Mapping]]] = ..., is_secondary: bool = ..., saturated: _Optional[int] = ..., startable: _Optional[int] = ..., cpu_per_device: _Optional[int] = ..., memory_per_device: _Optional[int] = ..., disk_per_device: _Optional[int] = ...) -> None: ...
 
 class Summary(_message.Message):
-    __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending", "cached", "profile", "cpu_pressure", "device_pressure", "grid")
+    __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending", "cached", "profile", "cpu_pressure", "device_pressure", "grid", "checkpoint_rates")
     class CachedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -303,6 +303,7 @@ class Summary(_message.Message):
     CPU_PRESSURE_FIELD_NUMBER: _ClassVar[int]
     DEVICE_PRESSURE_FIELD_NUMBER: _ClassVar[int]
     GRID_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_RATES_FIELD_NUMBER: _ClassVar[int]
     region: str
     incarnation: str
     revision: int
@@ -319,7 +320,25 @@ class Summary(_message.Message):
     cpu_pressure: _forecast_pb2.Pressure
     device_pressure: _forecast_pb2.Pressure
     grid: GridData
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., classes: _Optional[_Iterable[_Union[NodeClass, _Mapping]]] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., health: _Optional[float] = ..., accepting: bool = ..., policy_sha256: _Optional[str] = ..., lending: _Optional[_Union[LendingTerms, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., profile: _Optional[str] = ..., cpu_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., device_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., grid: _Optional[_Union[GridData, _Mapping]] = ...) -> None: ...
+    checkpoint_rates: CheckpointRates
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., classes: _Optional[_Iterable[_Union[NodeClass, _Mapping]]] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., health: _Optional[float] = ..., accepting: bool = ..., policy_sha256: _Optional[str] = ..., lending: _Optional[_Union[LendingTerms, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., profile: _Optional[str] = ..., cpu_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., device_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., grid: _Optional[_Union[GridData, _Mapping]] = ..., checkpoint_rates: _Optional[_Union[CheckpointRates, _Mapping]] = ...) -> None: ...
+
+class CheckpointRates(_message.Message):
+    __slots__ = ("upload", "restore", "fetch")
+    class FetchEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    UPLOAD_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_FIELD_NUMBER: _ClassVar[int]
+    FETCH_FIELD_NUMBER: _ClassVar[int]
+    upload: int
+    restore: int
+    fetch: _containers.ScalarMap[str, int]
+    def __init__(self, upload: _Optional[int] = ..., restore: _Optional[int] = ..., fetch: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class GridData(_message.Message):
     __slots__ = ("points", "problem")

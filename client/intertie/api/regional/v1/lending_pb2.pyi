@@ -85,7 +85,14 @@ class Lending(_message.Message):
     def __init__(self, lends: bool = ..., share_millis: _Optional[int] = ..., floor: _Optional[_Union[Quantity, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., caps: _Optional[_Iterable[_Union[ProjectCap, _Mapping]]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., hours: _Optional[_Iterable[_Union[Hours, _Mapping]]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., revision: _Optional[int] = ..., allow_exec: bool = ..., banned_users: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Reclaim(_message.Message):
-    __slots__ = ("name", "quantity", "deadline", "reason", "state", "create_time", "reclaim_time", "return_time", "until_time", "guests", "guests_left")
+    __slots__ = ("name", "quantity", "deadline", "reason", "state", "create_time", "reclaim_time", "return_time", "until_time", "guests", "guests_left", "uploads")
+    class UploadsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     QUANTITY_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_FIELD_NUMBER: _ClassVar[int]
@@ -97,6 +104,7 @@ class Reclaim(_message.Message):
     UNTIL_TIME_FIELD_NUMBER: _ClassVar[int]
     GUESTS_FIELD_NUMBER: _ClassVar[int]
     GUESTS_LEFT_FIELD_NUMBER: _ClassVar[int]
+    UPLOADS_FIELD_NUMBER: _ClassVar[int]
     name: str
     quantity: Quantity
     deadline: _duration_pb2.Duration
@@ -108,4 +116,5 @@ class Reclaim(_message.Message):
     until_time: _timestamp_pb2.Timestamp
     guests: int
     guests_left: int
-    def __init__(self, name: _Optional[str] = ..., quantity: _Optional[_Union[Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., state: _Optional[_Union[ReclaimState, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., reclaim_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., return_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., guests: _Optional[int] = ..., guests_left: _Optional[int] = ...) -> None: ...
+    uploads: _containers.ScalarMap[str, int]
+    def __init__(self, name: _Optional[str] = ..., quantity: _Optional[_Union[Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., state: _Optional[_Union[ReclaimState, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., reclaim_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., return_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., guests: _Optional[int] = ..., guests_left: _Optional[int] = ..., uploads: _Optional[_Mapping[str, int]] = ...) -> None: ...
