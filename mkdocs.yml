@@ -58,6 +58,8 @@ nav:
   - Start:
       - Home: README.md
       - Concepts: start/concepts.md
+      - Set up a lab: start/lab.md
+      - 搭建实验室: start/lab.zh-CN.md
       - Your first GPU: start/first-gpu.md
       - Web console: start/console.md
       - Troubleshooting: start/troubleshooting.md

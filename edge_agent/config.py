@@ -39,6 +39,7 @@ from intertie.rules.logscan.rules import load_rules
 from serverlib.config import (
     NESTED,
     Bytes,
+    EgressRuleText,
     Endpoint,
     ListenAddress,
     Millis,
@@ -207,11 +208,6 @@ class DiagnosisSection(Section):
     )
 
 
-def _egress_rule(text: str) -> str:
-    parse_egress_rule(text)
-    return text
-
-
 def _address_range(text: str) -> str:
     try:
         return str(ip_network(text.strip("[]"), strict=False))
@@ -272,7 +268,7 @@ class SandboxSection(Section):
         default=False,
         description="Run the federation's tasks even if there is no sandbox.",
     )
-    allow_egress: list[Annotated[str, AfterValidator(_egress_rule)]] = Field(
+    allow_egress: list[EgressRuleText] = Field(
         default=[],
         description=(
             "Private destinations that tasks and staging may reach, such as `10.1.0.0/16`, "

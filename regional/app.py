@@ -551,7 +551,7 @@ class Application(BaseApplication):
             from regional.console.site import make_site
             from serverlib.console.server import ConsoleServer  # slow to import
 
-            site = make_site(config.region)
+            site = make_site(config.region, config.state_dir)
             self._console = ConsoleServer(config.console, site, sessions, server, self._clock)
 
     def _make_clients(

@@ -45,8 +45,8 @@ from serverlib.config import (
     Endpoint,
     ListenAddress,
     Millis,
-    MirroredNetworkSection,
     RegionId,
+    RegionNetworkSection,
     Section,
     ServiceSettings,
     TrustDomain,
@@ -635,7 +635,7 @@ class Config(ServiceSettings):
     )
     federation: FederationSection = FederationSection()
     placement: PlacementSection = PlacementSection()
-    network: MirroredNetworkSection = MirroredNetworkSection()
+    network: RegionNetworkSection = RegionNetworkSection()
     grid: GridSection = GridSection()
     health: HealthSection = HealthSection()
     timing: TimingSection = Field(default=TimingSection(), validate_default=True)

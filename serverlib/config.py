@@ -33,15 +33,19 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
+from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.model.changes import MAX_REHEARSAL_MS
+from intertie.model.egress import parse_egress_rule
 from intertie.model.names import REGION, TRUST_DOMAIN
-from intertie.model.site_network import MIRROR_KINDS, NO_INDEX, PACKAGES, SiteNetwork
+from intertie.model.site_network import MIRROR_KINDS, NO_INDEX, PACKAGES, ProjectEgress, SiteNetwork
 from intertie.model.units import format_millis, parse_bytes, parse_millis
 from intertie.transport.proxy import parse_proxy
 
 NESTED = "__"
 """Separates the parts of a key in an environment variable: INTERTIE_FEDERATION_TIMING__LEASE."""
+INSTALLERS_DIRECTORY = "public-installers"
+"""In a region's `state_dir`. `intertie server init` fills it, and the console serves it."""
 UPLOAD_TIMEOUT_MS = 86_400_000
 """Idle time after which an unfinished or unclaimed upload is deleted."""
 DEFAULT_MAX_OUTAGE_MS = 10_000
@@ -265,6 +269,30 @@ class MirroredNetworkSection(NetworkSection):
         default={},
         description='Mirror URLs for `packages`, `conda`, `hub` and registries like `"docker.io"`.',
     )
+
+
+def _egress_rule(text: str) -> str:
+    parse_egress_rule(text)
+    return text
+
+
+EgressRuleText = Annotated[str, AfterValidator(_egress_rule)]
+
+
+class RegionNetworkSection(MirroredNetworkSection):
+    """How the site reaches the internet. Nodes inherit it (docs/operate/closed-sites.md)."""
+
+    project_egress: dict[str, tuple[EgressRuleText, ...]] = Field(
+        default={},
+        description="Private destinations that only one project may reach, such as "
+        '`{vision = ["10.1.0.0/16"]}`. They add to `sandbox.allow_egress` of each node, '
+        "unless its network is `restricted`.",
+    )
+
+    def as_settings(self) -> SiteNetwork:
+        """Convert to plain values. Raises CONFIG_INVALID if the CA file is unusable."""
+        egress = (ProjectEgress(project=p, allow=a) for p, a in self.project_egress.items())
+        return changed(super().as_settings(), project_egress=tuple(egress))
 
 
 class EtcdSection(Section):

@@ -226,6 +226,7 @@ _HEAVY_PARTS: Parts = {
 }
 _HOST_PARTS: Parts = {
     "clusters": ("Slurm and Kubernetes", ("tests/",)),
+    "lab": ("a lab that is set up from the bundle", _files("sites", "lab")),
     "guest": ("nodes on Debian's kernel and systemd", ("tests/guest/",)),
 }
 

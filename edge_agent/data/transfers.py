@@ -28,6 +28,7 @@ from edge_agent.supervisor.masking import mask_text
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun
+from intertie.model.names import project_of
 from intertie.model.variables import expand_variables
 
 VARIABLES = (
@@ -144,7 +145,7 @@ class Transfers:
             # The helper has only the run's own access, so it need not check who owns a file.
             uid = job.uid
             job = changed(job, uid=None)
-        policy = sandbox.policy
+        policy = sandbox.policy.of_project(project_of(command.task))
         request = TransferRequest(
             job=job,
             stall_ms=self._stall_ms * stall_factor,

@@ -58,6 +58,13 @@ class EgressPolicy:
     """The public networks to which the host is directly connected."""
     denied: tuple[IpNetwork, ...] = ()
     """The operator's ranges. An allow rule for a wider range does not open them."""
+    by_project: Mapping[str, "EgressPolicy"] = field(default_factory=dict)
+    """The policies of projects that may reach more. Read them with `of_project`."""
+
+    def of_project(self, project: str) -> "EgressPolicy":
+        """Return the policy for the tasks and the staging of a project."""
+        own = self.by_project.get(project, self)
+        return replace(self, rules=own.rules, resolved=own.resolved)
 
     def allows(self, address: str, port: int, host: str = "") -> bool:
         """Return whether a connection is allowed. `host` is the name that resolved to `address`.

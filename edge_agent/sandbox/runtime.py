@@ -54,8 +54,10 @@ from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.programs import SYSTEM_PATH, find_program, program, python_variables
 from intertie.base.system_trust import write_trusted_cas
+from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.egress import EgressRule, parse_egress_rule
+from intertie.model.names import project_of
 from intertie.model.site_network import CA_VARIABLES, SiteNetwork, proxy_variables
 
 NO_NETWORK, FILTERED, HOST_NETWORK = "none", "filtered", "host"
@@ -193,13 +195,24 @@ class Sandbox:
 
     def _load_policy(self) -> EgressPolicy:
         settings = self.settings
-        mirrors = filter(None, map(site.server_of, self.site.mirrors.values()))
+        projects = () if settings.is_restricted else self.site.project_egress
+        # A registry is its own mirror only to allow HTTP. That must not open a lab's to guests.
+        urls = (
+            url
+            for name, url in self.site.mirrors.items()
+            if not (projects and url.rstrip("/").endswith(f"://{name}"))
+        )
+        mirrors = filter(None, map(site.server_of, urls))
         rules = (*settings.allow_egress, *mirrors, *self._relay_rules)
         policy = host.load_policy(rules, is_restricted=settings.is_restricted)
         denied = list(map(ip_network, settings.deny_egress))
         if proxy := site.server_of(self.site.proxy):  # Tasks must not get around the relay.
             denied += host.load_policy((proxy,)).networks(proxy)
-        return replace(policy, denied=tuple(denied))
+        by_project = {
+            each.project: host.load_policy((*rules, *map(parse_egress_rule, each.allow)))
+            for each in projects
+        }
+        return replace(policy, denied=tuple(denied), by_project=by_project)
 
     @property
     def _relay_rules(self) -> list[EgressRule]:
@@ -227,7 +240,7 @@ class Sandbox:
             direct: Further hosts that it reaches without the proxy.
         """
         env = site.with_mirrors(self.settings.env, self.site)
-        if self.site != SiteNetwork():
+        if changed(self.site, project_egress=()) != SiteNetwork():
             directory = self._directory / "site" if self.unavailable else site.SITE_DIRECTORY
             trust = dict.fromkeys(CA_VARIABLES, f"{directory}/{site.CA_FILE}")
             env = env | trust if self.site.ca_pem else trust | env
@@ -265,10 +278,11 @@ class Sandbox:
                 except OSError as exc:
                     _log.warning("cannot close a subnet yet", sandbox=state, error=str(exc))
 
-    async def policy_for(self, servers: Iterable[EgressRule]) -> EgressPolicy:
-        """Return a policy that allows only some servers, as far as the operator's policy does."""
+    async def policy_for(self, servers: Iterable[EgressRule], project: str) -> EgressPolicy:
+        """Return a policy that allows only some servers, as far as the project's policy does."""
         rules = (*servers, *self._relay_rules)
-        return self.policy.restricted_to(await asyncio.to_thread(host.load_policy, rules))
+        wanted = await asyncio.to_thread(host.load_policy, rules)
+        return self.policy.of_project(project).restricted_to(wanted)
 
     async def probe_veth(self) -> str:
         """Return why the filtered network cannot use veth and NAT, or "" if it can."""
@@ -327,9 +341,9 @@ class Sandbox:
             policy: Replaces the operator's egress policy.
             gang: The ranks that it may also reach. Needs `has_veth`.
             has_range: Whether it has other users than `user`. Needs `has_image_users`.
-            run: The name of the run that its connections are logged for.
+            run: The name of the run, which selects the policy and appears in the connection log.
         """
-        policy = policy or self.policy
+        policy = policy or self.policy.of_project(project_of(run))
         self._closed_subnets[state_dir] = policy.subnets
         config = oci.base_config(
             root=f"{self._mount_dir}/rootfs",

@@ -32,13 +32,13 @@ class Dialer:
         """Release the threads."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    async def route(self, url: SplitResult) -> ServerRoute:
-        """Return the route to the server of a URL. Raises RouteError or ValueError."""
+    async def route(self, url: SplitResult, project: str) -> ServerRoute:
+        """Return a project's route to the server of a URL. Raises RouteError or ValueError."""
         sandbox = self._sandbox
         host = url.hostname or ""
         port = url.port or (80 if url.scheme == "http" else 443)
         network = sandbox.settings.network if sandbox.site.proxy else sandbox.network
-        policy = None if network == HOST_NETWORK else sandbox.policy
+        policy = None if network == HOST_NETWORK else sandbox.policy.of_project(project)
         addresses: list[str] = []
         if policy is not None:
             # In a restricted network, even a DNS query must not carry data out.

@@ -24,6 +24,7 @@ _NO_SERVER = "intertie-probe.invalid"
 async def probe_sources(sandbox: Sandbox, sources: Collection[str]) -> dict[str, str]:
     """Return for each source why it cannot be reached and the remedy, or ""."""
     tls = await asyncio.to_thread(system_tls_context, added_pem=sandbox.site.ca_pem)
+    project = next(iter(sandbox.policy.by_project), "")  # Guests may not reach a lab's registry.
 
     async def probe(source: str) -> str:
         if source == PROXY:
@@ -32,7 +33,7 @@ async def probe_sources(sandbox: Sandbox, sources: Collection[str]) -> dict[str,
         for url in map(urlsplit, _urls_of(source, sandbox)):
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
-                    await _request(await routes.route(url), url, tls)
+                    await _request(await routes.route(url, project), url, tls)
             except ssl.SSLCertVerificationError as exc:
                 if not (sandbox.site.proxy or source in sandbox.site.mirrors):
                     return ""  # Tools can have their own CAs, as in /etc/containers.

@@ -148,7 +148,7 @@ class ProxyRelay:
             stack.callback(self._by_project.subtract, [project])
             # One project's slow name server must not occupy all of the dialer's threads.
             async with self._lookups.setdefault(project, asyncio.Semaphore(_LOOKUPS_PER_PROJECT)):
-                route = await self._dialer.route(url)
+                route = await self._dialer.route(url, project)
             self._record_use(user, url, route)
             stack.callback(self._record_use, user, url, route)  # A download can break hours later.
             await self._record(run_of(user), route)

@@ -538,7 +538,8 @@ class PythonBuilder:
 
     async def _egress_policy(self, build: PythonBuild) -> EgressPolicy | None:
         servers = self._offline_servers(build)
-        return None if servers is None else await self._sandbox.policy_for(servers)
+        project = project_of(build.run.command.task)
+        return None if servers is None else await self._sandbox.policy_for(servers, project)
 
     def sources(self, build: PythonBuild) -> tuple[list[str], dict[str, str]]:
         """Return uv's options and variables for the operator's index and wheel directory.

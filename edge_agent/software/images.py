@@ -41,7 +41,7 @@ from intertie.base.programs import program
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model.images import ImageReference, parse_image
-from intertie.model.names import TaskName
+from intertie.model.names import TaskName, project_of
 from intertie.model.pool import Device
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 
@@ -137,6 +137,8 @@ class ImageStep:
             edits = await asyncio.to_thread(device_edits, devices, self._settings.cdi_directories)
             prepared = changed(prepared, device_edits=edits)
         scope, auths = self._credentials(run, image)
+        if project_of(run.command.task) in self._sandbox.policy.by_project:
+            scope = "project"  # Other projects may be unable to reach the registry.
         limits = HelperLimits.of(run.command, "run.image", MIN_TRANSFER_BYTES)
         env = self._skopeo_variables(run, limits)
         source = _Source(image, json.dumps({"auths": auths}).encode(), limits, env)
@@ -412,9 +414,12 @@ def registry_error(image: ImageReference, output: str, egress_remedy: str = "") 
             return error(reason, message, remedy=remedy)
     if egress_remedy:
         return error(Reason.UNREACHABLE, message, remedy=egress_remedy)
-    if "no such host" in detail:  # A private name may resolve on other nodes.
-        return error(Reason.UNREACHABLE, message, remedy="Check the name of the registry.")
-    remedy = "If the registry has a private address, the operator must allow it in allow_egress."
+    remedy = (
+        "If the registry is private, the operator must allow it in the node's "
+        "sandbox.allow_egress, or in the region's network.project_egress."
+    )
+    if "lookup " in detail:  # A sandbox's /etc/hosts omits the names that it may not reach.
+        return error(Reason.UNREACHABLE, message, remedy=f"Check the name. {remedy}")
     return error(Reason.UNREACHABLE, message, remedy=remedy if "refused" in detail else "")
 
 

@@ -52,6 +52,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     image_digests: Mapping[int, str] = field(default_factory=dict)
     queue: QueueInfo = QueueInfo()
     payer: str = ""
+    names_user: bool = False
     has_other_copy: bool = False
     preparation: int = 0
     session: int = 0
@@ -76,6 +77,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             index=task.index,
             spec=spec,
             principal=task.principal,
+            user=task.user if self.names_user else "",
             submit_user=task.user if task.spec.allow_submit else "",
             cache_scope=f"/{lineage.root}/{','.join(lineage.writers)}" if lineage else "",
             payer=self.payer or task.project,

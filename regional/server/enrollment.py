@@ -193,7 +193,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             )
         )
         _log.info("node token created", token=token.id, uses=token.max_uses, by=creator)
-        message = token_to_pb(token, revealed=join_string.reveal())
+        message = token_to_pb(token, revealed=join_string.reveal(enrollment.site.join_endpoints))
         message.endpoints.extend(enrollment.site.join_endpoints)
         return message
 

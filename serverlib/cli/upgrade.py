@@ -74,7 +74,7 @@ def _own_installation() -> Path:
 
 def _unpack(archive: Path, versions: Path) -> Path:
     """Add the archive's version if it is complete and runs here, and return its directory."""
-    _verify_checksum(archive)
+    verify_checksum(archive)
     scratch = versions / ".unfinished"
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(mode=0o700)
@@ -96,7 +96,7 @@ def _unpack(archive: Path, versions: Path) -> Path:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def _verify_checksum(archive: Path) -> None:
+def verify_checksum(archive: Path) -> None:
     """Without the file beside the archive, only the checksum of gzip finds damage."""
     expected = Path(f"{archive}.sha256")
     if expected.exists():

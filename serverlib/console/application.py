@@ -74,6 +74,8 @@ def make_application(
         Route("/logout", partial(_logout, sessions), methods=["POST"]),
     ]
     steps: dict[str, LoginPage] = {"POST /login": partial(_redeem, sessions), **site.login_pages}
+    if site.installers is not None and site.installers.is_dir():
+        routes.append(Mount("/install", StaticFiles(directory=site.installers)))
     for route, step in steps.items():
         method, path = route.split()
         routes.append(Route(path, partial(_login_step, step), methods=[method]))

@@ -80,12 +80,14 @@ class ConsoleSite:
         templates: The service's own templates. They are searched before the shared ones.
         login_pages: The routes of single sign-on, if there is any. It starts at `/login/oidc`.
         region: The ID of the region that serves the console. Empty for the federation.
+        installers: A directory that anyone may read at `/install`, if it exists at the start.
     """
 
     sections: tuple[NavigationSection, ...]
     templates: Path
     login_pages: Mapping[str, LoginPage] = field(default_factory=dict)
     region: str = ""
+    installers: Path | None = None
 
 
 async def read_form(request: Request) -> dict[str, str]:

@@ -21,7 +21,7 @@ MAX_TTL_MS = dict.fromkeys(Purpose, HOUR_MS) | {Purpose.NODE: DAY_MS}
 RETENTION_MS = 7 * DAY_MS
 """How long an expired token is kept, so that it is reported as expired and not as unknown."""
 
-_REMEDY = "Ask for another token (intertie admin token create)."
+_REMEDY = "Ask for another token (intertie admin token create; in a lab, intertie server init)."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

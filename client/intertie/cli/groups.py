@@ -48,6 +48,7 @@ _ADMIN: Mapping[str, CommandEntry] = {
     ),
 }
 _SERVER: Mapping[str, CommandEntry] = {
+    "init": CommandEntry("serverlib.cli.lab.command", "init", "Set up a lab, and invite to it."),
     "federation": CommandEntry(
         "serverlib.cli.serve", "federation", "Create a federation, or run a replica."
     ),

@@ -25,6 +25,7 @@ app = typer.Typer(no_args_is_help=True, help="Show and configure projects.")
 app.add_typer(members.app, name="member")
 
 Id = Annotated[str, typer.Argument(metavar="PROJECT", help="Project ID.")]
+OwnId = Annotated[str, typer.Argument(help="Project ID. Default: your project.")]
 Weight = Annotated[
     int | None,
     typer.Option(
@@ -105,7 +106,7 @@ def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 @app.command()
 def show(
     ctx: typer.Context,
-    project: Annotated[str, typer.Argument(help="Project ID. Default: your project.")] = "",
+    project: OwnId = "",
     storage: Storage = False,
     output: Output = Format.TABLE,
 ) -> None:
@@ -129,7 +130,8 @@ def show(
 @app.command()
 def trust(
     ctx: typer.Context,
-    project: Id,
+    project: OwnId = "",
+    add: Annotated[str, typer.Option(metavar="REGION", help="Trust one more region.")] = "",
     regions: Annotated[
         str | None, typer.Option(help="The trusted regions, separated by commas, or 'all'.")
     ] = None,
@@ -161,12 +163,15 @@ def trust(
         "allow_relay": allow_relay,
     }
     changes = {name: value for name, value in options.items() if value is not None}
-    if not changes:
+    project = project or open_client(ctx).project
+    if not (changes or add):
         raise invalid("options", "name no change", remedy="See: intertie project trust --help")
 
     async def call(client: ProjectClient) -> Project:
         current = await client.get(project)
         new = changed(current.trust, **changes)
+        if add and new.regions:  # An empty list already trusts all regions.
+            new = changed(new, regions=(*new.regions, add))
         new = await client.set_trust(project, new, stop_runs=stop_runs, reason=reason)
         return changed(current, trust=new)
 

@@ -1,4 +1,4 @@
-"""Join strings, given to a new member: `intertie1.<token id>.<secret>.<pin>`.
+"""Join strings, given to a new member: `intertie1.<token id>.<secret>.<pin>@<host:port>`.
 
 The secret (256 bits, base64url) authenticates the member. The pin (SHA-256 of the root's public
 key, hex) authenticates the server. The ID shows the purpose (`region-...`, `node-<region>-...`), so
@@ -10,6 +10,7 @@ import binascii
 import hashlib
 import hmac
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -40,23 +41,25 @@ class Purpose(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class JoinString:
-    """A parsed join string. `region` is set only for node tokens."""
+    """A parsed join string. `region` is set only for node tokens, and `endpoint` is optional."""
 
     token_id: str
     purpose: Purpose
     region: str
     pin: str
     secret: bytes = field(repr=False)
+    endpoint: str = ""
 
     @property
     def credential_id(self) -> str:
         """The ID of the credential that this string creates or belongs to."""
         return self.token_id.rpartition("-")[2]
 
-    def reveal(self) -> str:
-        """Return the full string, including the secret. Never log it."""
+    def reveal(self, endpoints: Sequence[str] = ()) -> str:
+        """Return the string with the secret and the first of `endpoints`. Never log it."""
         secret = base64.urlsafe_b64encode(self.secret).decode().rstrip("=")
-        return f"{PREFIX}.{self.token_id}.{secret}.{self.pin}"
+        address = f"@{endpoints[0]}" if endpoints else ""
+        return f"{PREFIX}.{self.token_id}.{secret}.{self.pin}{address}"
 
 
 def new_join_string(
@@ -85,7 +88,7 @@ def parse_join_string(text: str, field_name: str = "token") -> JoinString:
     Raises:
         IntertieError: INVALID_FIELD. The message never includes the secret.
     """
-    text = text.strip()
+    text, _, endpoint = text.strip().partition("@")
     if len(text) > MAX_LENGTH:
         raise _invalid(
             field_name, f"has {len(text)} characters, which is too long for a join string."
@@ -104,7 +107,7 @@ def parse_join_string(text: str, field_name: str = "token") -> JoinString:
     purpose, region = _purpose(token_id, field_name)
     if _PIN.fullmatch(pin) is None:
         raise _invalid(field_name, "does not end in a SHA-256 pin of 64 hex digits.")
-    return JoinString(token_id, purpose, region, pin, _secret(secret, field_name))
+    return JoinString(token_id, purpose, region, pin, _secret(secret, field_name), endpoint)
 
 
 def hash_secret(secret: bytes) -> str:

@@ -370,6 +370,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     has_other_copy: bool = False
     follows_reclaim: bool = False
     uncounted_runs: int = 0
+    user: str = ""
     submit_user: str = ""
     cache_scope: str = ""
     fenced_runs: tuple[int, ...] = ()

@@ -73,6 +73,13 @@ SOURCE_TAGS = {
 """The capability tag that is false while a node cannot reach a source."""
 
 
+class ProjectEgress(Value, frozen=True, kw_only=True):
+    """Private destinations that one project may reach, as texts for `parse_egress_rule`."""
+
+    project: str
+    allow: tuple[str, ...] = ()
+
+
 class SiteNetwork(Value, frozen=True, kw_only=True):
     """The `[network]` table, with the content of its CA file. `proxy` may hold a password."""
 
@@ -81,6 +88,7 @@ class SiteNetwork(Value, frozen=True, kw_only=True):
     trust_proxy_dns: bool = False
     ca_pem: str = ""
     mirrors: Mapping[str, str] = field(default_factory=dict)
+    project_egress: tuple[ProjectEgress, ...] = ()
 
     def __repr__(self) -> str:
         return "SiteNetwork(...)"
@@ -94,6 +102,7 @@ class SiteNetwork(Value, frozen=True, kw_only=True):
             trust_proxy_dns=self.trust_proxy_dns or with_proxy.trust_proxy_dns,
             ca_pem=region.ca_pem + self.ca_pem,
             mirrors={**region.mirrors, **self.mirrors},
+            project_egress=region.project_egress,
         )
 
 

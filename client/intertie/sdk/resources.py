@@ -113,6 +113,7 @@ class PoolRun(Value, frozen=True, kw_only=True):
     outcome: Outcome | None = None
     native: bool = False
     principal: str = ""
+    user: str = ""
     node: str = ""
     queued_ms: int = 0
     started_ms: int = 0

@@ -285,6 +285,7 @@ class Assigner:
                 deadline_ms=remaining_ms(task, now.utc_ms),
                 last_seen=last_seen,
                 preparation=preparation,
+                names_user=task.region in self._projects.trust(task.project).regions,
                 has_other_copy=bool(self._checkpoints.other_holder(task)),
                 max_share=task.run.max_share if task.run and has_quota else 0,
                 image_digests=self._image_digests(task),

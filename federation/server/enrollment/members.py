@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from federation.domain.events import CancelTask, ChangeService, SetMember
 from federation.domain.members import role_change_error
+from federation.domain.tasks.billing.payers import project_name_error
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.credentials import (
     CredentialKind,
@@ -60,6 +61,8 @@ class MemberAdmin:
         """
         member = self.member_of(subject, role)
         require_manager(self.tasks, caller, member.project, f"create the identity {subject}")
+        if taken := project_name_error(member.project, self.tasks.core.registry.records):
+            raise taken
         before = self.check_role(member)
         is_person = before in (MemberRole.MEMBER, MemberRole.MANAGER)
         if caller.role is not Role.ADMIN and (is_person or _LOGIN_SUFFIX.search(member.name)):

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from functools import partial
 
+from federation.domain.tasks.billing.payers import region_name_error
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.credentials import CredentialStore
 from federation.server.enrollment.join import JoinHandler
@@ -69,6 +70,8 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             raise invalid("manager", f"must be omitted for a {purpose}.")
         if purpose is Purpose.REGION:
             enrollment.check_region(request.region)
+            if taken := region_name_error(request.region, self._members.tasks.core.projects.exists):
+                raise taken
         request_key = f"{creator}\n{request.request_id}" if request.request_id else ""
         join_string = new_join_string(purpose, issuer.pin, enrollment.ids, request=request_key)
         now_ms = enrollment.clock.now().utc_ms
@@ -88,7 +91,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             )
         )
         _log.info("join token created", token=token.id, subject=subject, by=creator)
-        message = token_to_pb(token, revealed=join_string.reveal())
+        message = token_to_pb(token, revealed=join_string.reveal(enrollment.access.join_endpoints))
         message.warning = warning
         message.endpoints.extend(enrollment.access.join_endpoints)
         return message

@@ -236,6 +236,7 @@ class Assignments:
                 variant=assignment.variant,
                 index=assignment.index,
                 principal=assignment.principal,
+                user=assignment.user,
                 submit_user=assignment.submit_user,
                 cache_scope=assignment.cache_scope,
                 payer=assignment.payer,

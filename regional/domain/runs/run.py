@@ -88,6 +88,7 @@ class RunRequest(Value, frozen=True, kw_only=True):
     index: int = 0
     """The index in a task array."""
     principal: str = ""
+    user: str = ""
     submit_user: str = ""
     cache_scope: str = ""
     payer: str = ""

@@ -12,8 +12,6 @@ Each node has one session, which starts with a hello. The region guarantees:
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
-from msgspec.structs import asdict
-
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
@@ -28,6 +26,7 @@ from intertie.model.agent_session import (
 )
 from intertie.model.requires import SERVICES
 from intertie.model.site_network import SiteNetwork
+from intertie.wire.mapping import mapper
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
 from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.sessions import AgentSession, AgentSessions
@@ -74,7 +73,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         self._before_report = before_report
         self._core = core
         self._barriers = barriers
-        self._network = session_pb2.SiteNetwork(**asdict(network))
+        self._network = mapper(SiteNetwork, session_pb2.SiteNetwork).to_pb(network)
         self._tokens = tokens
         self._has_service_gateway = has_service_gateway
         self._sessions = sessions

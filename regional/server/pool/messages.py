@@ -83,6 +83,7 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
         state=f"RUN_STATE_{run.state.value}",
         outcome=f"OUTCOME_{run.result.outcome.value}" if run.result.outcome is not None else None,
         native=run.native,
+        user=run.request.user,
         principal=run.request.principal,
         node=run.node,
         queue_time=_timestamp(run.request.queued_ms),

@@ -122,6 +122,7 @@ def test_an_unknown_registry_host_gets_another_attempt() -> None:
     assert image is not None
     failure = images.registry_error(image, "dial tcp: lookup registry.lan: no such host")
     assert (failure.reason, "Check the name" in failure.remedy) == (Reason.UNREACHABLE, True)
+    assert "allow_egress" in failure.remedy
 
 
 @pytest.mark.heavy

@@ -93,6 +93,8 @@ def test_removed_region_cannot_join_again(harness: JoinHarness, tmp_path: Path) 
     harness.join_region(
         harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
     )
+    member = ("--role", "client", "--project", "eu", "--name", "ann")
+    assert "name of the region" in harness.cli("admin", "token", "create", *member, expect=6).output
     waiting = harness.token("region", "--region", "eu")
     harness.cli("region", "remove", "eu", "--reason", "gone", "--yes")
     result = harness.join_region(waiting, tmp_path / "eu", expect=6)

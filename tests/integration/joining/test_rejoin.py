@@ -157,7 +157,7 @@ def test_drain_waits_for_guests_and_can_be_cancelled(harness: JoinHarness, tmp_p
     assert started["guests_waited_for"] == 1
     result = harness.cli("region", "drain", "eu", "--reason", "again", "--no-wait", expect=7)
     assert "is being drained" in result.output
-    cancelled = harness.cli("region", "cancel-drain", started["name"], "--reason", "not today")
+    cancelled = harness.cli("region", "drain", "eu", "--cancel", "--reason", "not today")
     assert "CANCELLED" in cancelled.stdout
     assert "1 of 1" not in cancelled.stdout, "a cancelled drain shows no count"
     assert "next: intertie region uncordon eu --reason" in cancelled.stderr

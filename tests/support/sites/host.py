@@ -56,8 +56,25 @@ done
 echo "$2" > /proc/sys/kernel/hostname
 echo 0 > /proc/sys/net/ipv4/ip_forward
 ip link set lo up
+"""
+_INIT = "echo ready; exec catatonit -P"
+# The unit path hides this machine's own units, which would clean /tmp and start its services.
+_BARE_INIT = """
+for path in /opt /usr/local/bin /var/lib /etc/systemd/system; do
+    mkdir -p "$1/disk$path"
+    mount --bind "$1/disk$path" $path
+done
+echo "$2" >/run/hostname; [ ! -e /etc/hostname ] || mount --bind /run/hostname /etc/hostname
+touch /run/machine-id; [ ! -e /etc/machine-id ] || mount --bind /run/machine-id /etc/machine-id
+for target in sysinit basic multi-user; do echo '[Unit]' >/etc/systemd/system/$target.target; done
+mkdir /etc/systemd/system/intertie-.service.d
+{
+    printf '[Service]\\nStandardOutput=append:%s/units.log\\n' "$1"
+    env | sed -n 's/^INTERTIE_/Environment=&/p'
+} >/etc/systemd/system/intertie-.service.d/bed.conf
+export container=test SYSTEMD_UNIT_PATH=/etc/systemd/system
 echo ready
-exec catatonit -P
+exec /lib/systemd/systemd --system --unit=multi-user.target --log-target=null
 """
 _ETC_HOSTS = """\
 127.0.0.1\tlocalhost
@@ -83,7 +100,8 @@ class Host:
 
     service: "HostProcess"
 
-    def __init__(self, stack: ExitStack, site: "Site", name: str, environment: Path) -> None:
+    def __init__(self, stack: ExitStack, site: "Site", name: str, environment: Path | None) -> None:
+        self._is_bare = environment is None
         self.site = site
         self.name = name
         self.dns_name = f"{name}.{DOMAIN}"
@@ -95,7 +113,7 @@ class Host:
             "HOME": HOME,
             "USER": "root",
             "LANG": "C.UTF-8",
-            "PATH": f"{environment}/bin:{SYSTEM_PATH}",
+            "PATH": f"{environment}/bin:{SYSTEM_PATH}" if environment else SYSTEM_PATH,
             **_SHARED_CPUS,
         }
         (self.directory / "home").mkdir(parents=True)
@@ -103,7 +121,8 @@ class Host:
         resolver = f"search {DOMAIN}\nnameserver {site.router.address}\n"
         (self.directory / "resolv.conf").write_text(resolver)
         self._cgroups = stack.enter_context(child_cgroups(f"{site.bed.directory.name}-{name}"))
-        boot = self._cgroups.unshare("sh", "-ec", _BOOT, "sh", str(self.directory), name)
+        script = _BOOT + (_BARE_INIT if self._is_bare else _INIT)
+        boot = self._cgroups.unshare("sh", "-ec", script, "sh", str(self.directory), name)
         self._unshare = stack.enter_context(
             subprocess.Popen(boot, stdout=subprocess.PIPE, env=self._variables)
         )
@@ -113,6 +132,8 @@ class Host:
         parent = self._unshare.pid
         self.pid = int(Path(f"/proc/{parent}/task/{parent}/children").read_text())
         self.home = self.path(HOME)
+        if self._is_bare:
+            eventually_sync(lambda: self.run("systemctl is-system-running"), every_s=0.2)
 
     def path(self, path: str) -> Path:
         """Return a path on the host, absolute or relative to its home, as the test sees it."""
@@ -144,7 +165,7 @@ class Host:
         """Run a Bash script that may fail. It stops at its first failing command."""
         _log.info("%s: %s", self.name, script)
         command = script
-        if _FREQUENT_COMMAND.match(script):
+        if _FREQUENT_COMMAND.match(script) and not self._is_bare:
             command = self._forked_cli + script.removeprefix("intertie")
         process = self.popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         try:

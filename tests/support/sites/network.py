@@ -117,6 +117,8 @@ class Bed:
     def logs(self, lines: int = 40) -> Iterator[tuple[str, str]]:
         """Yield a title and the last lines of output for each background process."""
         for host in self.hosts:
+            for log in host.directory.glob("units.log"):
+                yield f"{host.name}: units", "\n".join(log.read_text().splitlines()[-lines:])
             for process in host.processes:
                 tail = process.output().splitlines()[-lines:]
                 yield f"{host.name}: {process.command}", "\n".join(tail)
@@ -162,9 +164,13 @@ class Site:
             self.router.shell(f"nft '{_NAT}'")
         self.dns = _DnsServer(stack, self.router, bed.directory / f"{name}.names")
 
-    def add_host(self, name: str, *, client_only: bool = False) -> Host:
-        """Boot the host `NAME.example.net`, with both wheels or only the client's on its PATH."""
-        host = Host(self._stack, self, name, installed() / ("client" if client_only else "server"))
+    def add_host(self, name: str, *, client_only: bool = False, bare: bool = False) -> Host:
+        """Boot the host `NAME.example.net`, with both wheels or only the client's on its PATH.
+
+        A `bare` host has no Intertie, but systemd and its own /opt, /usr/local/bin and /var/lib.
+        """
+        wheels = "client" if client_only else "server"
+        host = Host(self._stack, self, name, None if bare else installed() / wheels)
         self.hosts.append(host)
         host.address = self.connect(host, "lan")
         host.run(f"ip route add default via {self.router.address}")

@@ -27,3 +27,10 @@ def test_task_file_is_the_example() -> None:
 def test_translation_is_current() -> None:
     assert _code(CHINESE) == _code(ENGLISH)
     assert _figures(CHINESE) == _figures(ENGLISH)
+
+
+def test_translation_of_the_lab_page_is_current() -> None:
+    english = (ROOT / "docs/start/lab.md").read_text(encoding="utf-8")
+    chinese = (ROOT / "docs/start/lab.zh-CN.md").read_text(encoding="utf-8")
+    assert _code(chinese) == _code(english)
+    assert _figures(chinese) == _figures(english)

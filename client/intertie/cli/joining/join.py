@@ -24,7 +24,7 @@ from intertie.sdk.membership.config_file import CONFIG_FILE, read_config
 from intertie.sdk.membership.features import MemberFeatures, check_endpoint
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.node_setup import default_node, join_node
-from intertie.sdk.membership.region_setup import RegionSettings, join_region
+from intertie.sdk.membership.region_setup import RegionSettings, join_region, trust_hint
 from intertie.sdk.membership.values import Join
 
 STDIN = "-"
@@ -39,7 +39,7 @@ Token = Annotated[
     ),
 ]
 Endpoint = Annotated[
-    str, typer.Option("--endpoint", metavar="HOST:PORT", help="Address of the enrollment service.")
+    str, typer.Option("--endpoint", metavar="HOST:PORT", help="Replaces the token's address.")
 ]
 Directory = Annotated[
     Path | None, typer.Option("--dir", metavar="DIR", help="Directory for keys and configuration.")
@@ -122,7 +122,7 @@ def join(
     A region asks what it lends and at which prices, unless options answer that. Without a token,
     the command turns features of the region or node in --dir on or off, and lists its ports.
 
-    Example: intertie join TOKEN --endpoint scheduler.example.org:7172 --dir ./node --systemd
+    Example: intertie join TOKEN --dir ./node --systemd
     """
     request = _Request(
         token=sys.stdin.readline() if token == STDIN else token,
@@ -176,8 +176,6 @@ class _Request:
 
 
 def _join(ctx: typer.Context, request: _Request) -> dict[str, object]:
-    if not request.endpoint:
-        ctx.fail("Missing option '--endpoint'.")
     purpose = parse_join_string(request.token, "TOKEN").purpose
     directory, region = request.directory, request.region
     join_options = JoinOptions(
@@ -189,7 +187,7 @@ def _join(ctx: typer.Context, request: _Request) -> dict[str, object]:
     async def call() -> Join | None:
         async with await JoinClient.open(request.endpoint, request.token) as joiner:
             if request.is_dry_run:
-                await check_join(joiner, request.endpoint, join_options)
+                await check_join(joiner, joiner.endpoint, join_options)
             elif directory is not None and purpose is Purpose.NODE:
                 await join_node(joiner, directory, request.node, print_lines)
             elif purpose is Purpose.REGION:
@@ -200,6 +198,7 @@ def _join(ctx: typer.Context, request: _Request) -> dict[str, object]:
 
     if approved := run(call(), lambda: INTERRUPTED):
         apply_terms(request.terms, approved)
+        print_lines([trust_hint(approved.region)])
     has_joined = not request.is_dry_run and (purpose is not Purpose.REGION or approved is not None)
     result: dict[str, object] = {"role": purpose.value, "joined": has_joined}
     if has_joined and directory is not None and purpose in (Purpose.REGION, Purpose.NODE):
@@ -241,7 +240,7 @@ def _change_features(ctx: typer.Context, request: _Request) -> dict[str, object]
     config = request.directory / CONFIG_FILE
     current = read_config(config) if config.exists() else {}
     if "region" not in current:
-        remedy = "To join, pass a TOKEN and --endpoint."
+        remedy = "To join, pass a TOKEN."
         raise invalid("--dir", f"no region or node has joined in {config.parent}.", remedy=remedy)
     purpose = Purpose.NODE if "node" in current else Purpose.REGION
     _reject_other_features(ctx, purpose, f"for a {purpose}")

@@ -1,4 +1,4 @@
-"""`intertie region drain|cancel-drain`. A drain runs on the server, not in the CLI."""
+"""`intertie region drain`. A drain runs on the server, not in the CLI."""
 
 import asyncio
 from typing import Annotated
@@ -18,6 +18,7 @@ from intertie.cli.options import (
     Output,
     RegionId,
     Rehearse,
+    reject_options,
 )
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.formats.text import format_age, format_time
@@ -27,6 +28,10 @@ from intertie.sdk.membership.values import Drain, DrainState
 from intertie.sdk.protojson import json_of
 
 POLL_INTERVAL_S = 1.0
+_START_OPTIONS = (
+    *("--deadline", "--leave", "--discard-data", "--now"),
+    *("--no-wait", "--rehearse", "--force", "--dry-run"),
+)
 
 
 def _unless_cancelled(drain: Drain, number: str) -> str:
@@ -66,13 +71,6 @@ DRAINS: View[Drain] = View(
     json_of,
 )
 
-_Drains = Annotated[
-    str,
-    typer.Argument(
-        metavar="ID", help="ID or full name of the region, or the full name of one drain."
-    ),
-]
-
 
 def drain(
     ctx: typer.Context,
@@ -99,6 +97,9 @@ def drain(
         bool,
         typer.Option("--now", help="Signal the guests at once, without preparing their moves."),
     ] = False,
+    cancel: Annotated[
+        bool, typer.Option("--cancel", help="Cancel the running drain. The region stays cordoned.")
+    ] = False,
     no_wait: NoWait = False,
     rehearse: Rehearse = False,
     force: Force = None,
@@ -111,6 +112,10 @@ def drain(
 
     Example: intertie region drain eu --deadline 2h --reason maintenance
     """
+    if cancel:
+        reject_options(ctx, *_START_OPTIONS, why="with --cancel")
+        _cancel(ctx, region, reason, output)
+        return
     wait_ms = parse_millis(deadline, "--deadline") if deadline else 0
     gated = GatedChange(ctx, output, rehearse, force, dry_run)
 
@@ -133,20 +138,10 @@ def drain(
     gated.view(DRAINS).print_one(ended, output)
 
 
-def cancel_drain(
-    ctx: typer.Context,
-    target: _Drains,
-    reason: AuditReason,
-    output: Output = Format.TABLE,
-) -> None:
-    """Cancel the running drain. The region stays cordoned.
-
-    Example: intertie region cancel-drain eu --reason "maintenance postponed"
-    """
-
+def _cancel(ctx: typer.Context, target: str, reason: str, output: Format) -> None:
     async def call() -> Drain | None:
         async with open_admin(ctx) as client:
-            for candidate in await _resolve(client, target):
+            for candidate in [each async for each in client.list_drains(target)]:
                 if candidate.state is DrainState.RUNNING:
                     return await client.cancel_drain(candidate.name, reason)
             return None
@@ -160,13 +155,6 @@ def cancel_drain(
             f"{ended.region} stays cordoned: it gets no new tasks, and its current runs continue."
         )
         print_notice(f"next: intertie region uncordon {ended.region} --reason REASON")
-
-
-async def _resolve(client: AdminClient, text: str) -> list[Drain]:
-    """Return the named drain, or all drains of the named region, newest first."""
-    if "/drains/" in text:
-        return [await client.get_drain(text)]
-    return [item async for item in client.list_drains(text)]
 
 
 async def wait_for_drain(client: AdminClient, drain: Drain) -> Drain:

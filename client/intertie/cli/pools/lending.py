@@ -188,7 +188,9 @@ def lend(
 
 def ban(
     ctx: typer.Context,
-    user: Annotated[str, typer.Argument(metavar="USER", help="A pseudonym from `pool run list`.")],
+    user: Annotated[
+        str, typer.Argument(metavar="USER", help="A pseudonym from `pool run list -o wide`.")
+    ],
     reason: AuditReason,
     lift: Annotated[bool, typer.Option("--lift", help="End the ban instead.")] = False,
     output: Output = Format.TABLE,

@@ -7,7 +7,7 @@ import typer
 
 from intertie.cli.clients import call_api, open_admin, run
 from intertie.cli.options import AuditReason, Format, Output, RegionId, Yes, confirm
-from intertie.cli.pools.drains import cancel_drain, drain
+from intertie.cli.pools.drains import drain
 from intertie.cli.pools.views import REGIONS
 from intertie.cli.printing import Column, View
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -52,7 +52,6 @@ def register_commands(app: typer.Typer) -> None:
     app.command()(cordon)
     app.command()(uncordon)
     app.command()(drain)
-    app.command("cancel-drain")(cancel_drain)
     app.command()(remove)
 
 

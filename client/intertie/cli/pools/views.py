@@ -244,7 +244,8 @@ RUNS: View[PoolRun] = View(
     (
         Column("TASK", lambda run: TaskName.parse(run.task).id),
         Column("PROJECT", lambda run: TaskName.parse(run.task).project),
-        Column("USER", lambda run: run.principal),
+        Column("USER", lambda run: run.user or run.principal),
+        Column("PSEUDONYM", lambda run: run.principal, wide=True),
         Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("STATE", lambda run: run.state),
         Column("OUTCOME", lambda run: run.outcome.value if run.outcome else ""),

@@ -46,7 +46,7 @@ def check_policy(policy: Lending) -> None:
 def _check_pseudonyms(users: tuple[str, ...]) -> None:
     for user in users:
         if not _PSEUDONYM.fullmatch(user):
-            remedy = "Copy it from the column USER of: intertie pool run list -o wide"
+            remedy = "Copy it from the column PSEUDONYM of: intertie pool run list -o wide"
             raise invalid("policy.banned_users", f"{user!r} is not a pseudonym", remedy=remedy)
 
 

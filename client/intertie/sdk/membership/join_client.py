@@ -20,7 +20,7 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
 )
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Clock
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, invalid
 from intertie.identity.join_string import JoinString, Purpose, parse_join_string
 from intertie.identity.spiffe import federation_dns_name, parse, region_trust_domain
 from intertie.sdk.membership.values import ENROLLMENT, JOIN, Enrollment, Join, LogKeyProof
@@ -59,11 +59,18 @@ class JoinClient:
     async def open(cls, endpoint: str, text: str, *, clock: Clock | None = None) -> Self:
         """Connect to `endpoint` (host:port) and verify the server against the token in `text`.
 
+        An empty `endpoint` selects the address in the token.
+
         Raises:
             IntertieError: INVALID_FIELD for a malformed token; UNREACHABLE; IDENTITY_INVALID if the
                 server's root certificate does not match the token.
         """
-        return await cls._open(endpoint, parse_join_string(text), clock)
+        token = parse_join_string(text)
+        endpoint = endpoint or token.endpoint
+        if not endpoint:
+            remedy = "Copy the whole token again, or pass --endpoint HOST:PORT."
+            raise invalid("token", "does not end in @HOST:PORT.", remedy=remedy)
+        return await cls._open(endpoint, token, clock)
 
     @classmethod
     async def open_pinned(cls, endpoint: str, pin: str, *, clock: Clock | None = None) -> Self:

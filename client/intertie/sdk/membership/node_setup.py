@@ -10,7 +10,7 @@ from pathlib import Path
 from intertie.base.programs import commands_directory
 from intertie.errors import Reason, error
 from intertie.identity.issue import create_csr
-from intertie.sdk.membership.config_file import write_config
+from intertie.sdk.membership.config_file import read_config, write_config
 from intertie.sdk.membership.identity_files import load_or_create_identity_key, write_leaf
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.selftest import host_problems
@@ -50,6 +50,17 @@ def _sandbox_warning() -> list[str]:
     return [f"warning: without a sandbox this node takes no guests: {problem}"] if problem else []
 
 
+def _check_same_node(config: Path, node: str, region: str) -> None:
+    """Refuse to replace the certificate of another node."""
+    current = read_config(config)
+    if (current.get("node"), current.get("region")) != (node, region):
+        raise error(
+            Reason.ALREADY_EXISTS,
+            f"--dir: {config.parent} is in use, but not by node {node} of region {region}.",
+            remedy=f"Use another --dir, or run: intertie server uninstall --config {config}",
+        )
+
+
 async def join_node(
     joiner: JoinClient, directory: Path, node: str, report: Callable[[Sequence[str]], None]
 ) -> None:
@@ -61,13 +72,15 @@ async def join_node(
         node: Node ID.
         report: Called with lines of output for the user.
     """
+    config = directory / "config.toml"
+    if config.exists():
+        _check_same_node(config, node, joiner.token.region)
     identity = directory / "identity"
     key, _ = load_or_create_identity_key(identity)
     enrollment = await joiner.enroll(node, create_csr(key))
     if enrollment.credentials is None:
         raise error(Reason.INTERNAL, "The region accepted the node but returned no certificate.")
     write_leaf(identity, key, enrollment.credentials)
-    config = directory / "config.toml"
     base = directory.absolute()
     task_path, python_note = _task_python()
     # A node inherits its region's table. It needs its own only to reach the region.

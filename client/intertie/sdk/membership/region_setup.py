@@ -234,6 +234,14 @@ def operator_context(region: str) -> str:
     return f"{region}-operator"
 
 
+def trust_hint(region: str) -> str:
+    """Return the line that tells a new region how it gets the tasks of a lab."""
+    return (
+        "another lab's project sends no tasks or data here until its manager runs: "
+        f"intertie project trust --add {region}"
+    )
+
+
 def _write_context(plan: RegionSettings, region: str, access: FederationAccess) -> list[str]:
     operator = plan.directory / "operator"
     region_access = RegionAccess(

@@ -122,9 +122,9 @@ def _ordering(service: Service, installed: Sequence[str]) -> list[str]:
     return lines
 
 
-def require_systemd() -> None:
+def require_systemd(remedy: str = "") -> None:
     """Raise CONFIG_INVALID unless this user can manage units. Call it before any change."""
-    _systemctl("show", "--property=Version")
+    _systemctl("show", "--property=Version", remedy=remedy)
 
 
 def start_hint(service: Service, config: Path) -> list[str]:
@@ -201,6 +201,26 @@ def restart_and_wait(unit: Path) -> None:
         IntertieError: WRONG_STATE if it exits or takes too long; CONFIG_INVALID from systemctl.
     """
     _systemctl("restart", unit.name, remedy=_REPEAT)
+    _wait_until_serving(unit, _STABLE_S)
+
+
+def ensure_running(service: Service, name: str, config: Path) -> None:
+    """Install a service's unit unless it runs, and wait. Raises as `restart_and_wait` does."""
+    if not any(_state(unit)["ActiveState"] == "active" for unit in units_of(config)):
+        install_unit(service, name, config)
+    _wait_until_serving(_unit_path(service, name), 1)
+
+
+def check_unit_is_free(service: Service, name: str, config: Path) -> None:
+    """Raise ALREADY_EXISTS if the service's unit exists with another configuration."""
+    unit = _unit_path(service, name)
+    if unit.exists() and unit not in units_of(config):
+        message = f"{unit} belongs to a service in another directory."
+        remedy = "Pass its --dir, or remove it with `intertie server uninstall`."
+        raise error(Reason.ALREADY_EXISTS, message, remedy=remedy)
+
+
+def _wait_until_serving(unit: Path, stable_s: int) -> None:
     pid = _state(unit)["MainPID"]
     served_s = 0
     for _ in range(_START_TIMEOUT_S):
@@ -210,7 +230,7 @@ def restart_and_wait(unit: Path) -> None:
             break
         if state["StatusText"] == SERVING_STATUS:
             served_s += 1
-        if served_s == _STABLE_S:
+        if served_s == stable_s:
             return
     option = "--unit" if os.geteuid() == 0 else "--user-unit"
     message = f"{unit.name} did not start; see `journalctl {option} {unit.name}`."

@@ -48,6 +48,17 @@ def trust(
     )
 
 
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_only_a_listed_region_learns_the_name_of_the_user(is_listed: bool) -> None:
+    harness = CoreHarness()
+    harness.connect()
+    trust(harness, *(["eu"] if is_listed else []))
+    harness.submit()
+    (sent,) = harness.place()
+    assert sent.task.user
+    assert sent.to_assignment(b"").user == (sent.task.user if is_listed else "")
+
+
 def save(harness: CoreHarness, task: Task, step: int) -> None:
     task = harness.task(task)
     ref = CheckpointRef(

@@ -339,7 +339,7 @@ class AgentWelcome(_message.Message):
     def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ..., network: _Optional[_Union[SiteNetwork, _Mapping]] = ...) -> None: ...
 
 class SiteNetwork(_message.Message):
-    __slots__ = ("proxy", "no_proxy", "trust_proxy_dns", "ca_pem", "mirrors")
+    __slots__ = ("proxy", "no_proxy", "trust_proxy_dns", "ca_pem", "mirrors", "project_egress")
     class MirrorsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -352,12 +352,22 @@ class SiteNetwork(_message.Message):
     TRUST_PROXY_DNS_FIELD_NUMBER: _ClassVar[int]
     CA_PEM_FIELD_NUMBER: _ClassVar[int]
     MIRRORS_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_EGRESS_FIELD_NUMBER: _ClassVar[int]
     proxy: str
     no_proxy: _containers.RepeatedScalarFieldContainer[str]
     trust_proxy_dns: bool
     ca_pem: str
     mirrors: _containers.ScalarMap[str, str]
-    def __init__(self, proxy: _Optional[str] = ..., no_proxy: _Optional[_Iterable[str]] = ..., trust_proxy_dns: bool = ..., ca_pem: _Optional[str] = ..., mirrors: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    project_egress: _containers.RepeatedCompositeFieldContainer[ProjectEgress]
+    def __init__(self, proxy: _Optional[str] = ..., no_proxy: _Optional[_Iterable[str]] = ..., trust_proxy_dns: bool = ..., ca_pem: _Optional[str] = ..., mirrors: _Optional[_Mapping[str, str]] = ..., project_egress: _Optional[_Iterable[_Union[ProjectEgress, _Mapping]]] = ...) -> None: ...
+
+class ProjectEgress(_message.Message):
+    __slots__ = ("project", "allow")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    allow: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., allow: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AgentLease(_message.Message):
     __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "long_lease_ms")

@@ -1,0 +1,1 @@
+"""`intertie server init`: set up a lab from the ordinary services (docs/start/lab.md)."""

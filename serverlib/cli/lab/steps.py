@@ -1,0 +1,204 @@
+"""The steps that set up a lab. Each skips what is done, so an interrupted setup can continue.
+
+A lab is a region, and a project that trusts only this region. The first lab also runs the
+federation, and then joins it as any later lab does.
+"""
+
+import io
+import tempfile
+from collections.abc import Sequence
+from contextlib import redirect_stdout
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from babel.numbers import get_territory_currencies
+
+from intertie.cli.clients import call_api, run
+from intertie.cli.joining.terms import LendingOptions, apply_terms
+from intertie.cli.joining.user import join_as_user
+from intertie.cli.printing import print_lines, print_notice
+from intertie.identity.files import write_private
+from intertie.identity.join_string import Purpose
+from intertie.identity.load import CERT
+from intertie.model.project import ProjectTrust
+from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
+from intertie.sdk.membership import systemd
+from intertie.sdk.membership.admin import AdminClient
+from intertie.sdk.membership.config_file import CONFIG_FILE, edit_config, read_config
+from intertie.sdk.membership.federation_setup import REPLICA, FederationSettings, create_federation
+from intertie.sdk.membership.identity_files import write_context
+from intertie.sdk.membership.join_client import JoinClient
+from intertie.sdk.membership.node_setup import default_node, join_node
+from intertie.sdk.membership.ports import InboundPort, federation_ports, region_ports
+from intertie.sdk.membership.region_setup import (
+    LENDING_FILE,
+    RegionSettings,
+    join_region,
+    operator_context,
+)
+from intertie.sdk.membership.site_network import network_settings
+from intertie.sdk.membership.values import FederationAccess, Join
+from intertie.sdk.projects import ProjectClient
+from serverlib.cli.lab.host import subnet_rules
+from serverlib.config import INSTALLERS_DIRECTORY
+
+_PORTS = {
+    "federation": {"listen": 7443, "enrollment.listen": 7444, "console.listen": 8443},
+    "region": {"listen": 7171, "enrollment.listen": 7172, "console.listen": 8444},
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LabSettings:
+    """What the first run has chosen. `name` is the region's ID, and the owner's context."""
+
+    directory: Path
+    name: str
+    host: str
+    jurisdiction: str
+    port_offset: int
+    is_first: bool
+
+    @property
+    def project(self) -> str:
+        """The project of the lab's people."""
+        return project_of_lab(self.name)
+
+    @property
+    def admin_context(self) -> str:
+        """The context of the federation's administrator, in the first lab."""
+        return f"{self.name}-admin"
+
+    @property
+    def installers(self) -> Path:
+        """The directory that the region's console serves."""
+        return self.directory / "region" / "state" / INSTALLERS_DIRECTORY
+
+    def config(self, part: str) -> Path:
+        """Return the configuration file of the `federation`, the `region` or the `node`."""
+        return self.directory / part / CONFIG_FILE
+
+    def listeners(self, part: str) -> dict[str, str]:
+        """Return the listen addresses of the `federation` or the `region`, by setting."""
+        return {key: f"0.0.0.0:{port + self.port_offset}" for key, port in _PORTS[part].items()}
+
+    def console(self, part: str) -> dict[str, str]:
+        """Return the `[console]` table of the `federation` or the `region`."""
+        listen = self.listeners(part)["console.listen"]
+        return {
+            "listen": listen,
+            "url": f"https://{self.host}:{listen.rpartition(':')[2]}",
+            "cert_file": str(self.directory / "console" / "cert.pem"),
+            "key_file": str(self.directory / "console" / "key.pem"),
+        }
+
+    def ports(self) -> list[InboundPort]:
+        """Return the ports that the lab's servers open."""
+        federation = federation_ports(self.listeners("federation")) if self.is_first else []
+        return [*federation, *region_ports(self.listeners("region"))]
+
+
+def project_of_lab(name: str) -> str:
+    """Return the ID of a lab's project, which may not be that of its region."""
+    return f"{name}-team"
+
+
+def start_federation(lab: LabSettings) -> None:
+    """Create and start the federation, and write its administrator's context."""
+    config = lab.config("federation")
+    listeners = lab.listeners("federation")
+    settings = FederationSettings(
+        directory=config.parent,
+        trust_domain=DEFAULT_TRUST_DOMAIN,
+        hosts=(lab.host,),
+        jurisdiction=lab.jurisdiction,
+        currency=next(iter(get_territory_currencies(lab.jurisdiction[:2])), "USD"),
+        listen=listeners["listen"],
+        join_listen=listeners["enrollment.listen"],
+        join_host="",
+        console=lab.console("federation"),
+        network=network_settings((lab.host,), with_mirrors=False)[0],
+    )
+    if not config.exists() and not lab.config("region").exists():
+        if config.parent.exists():  # An interrupted run has left keys that nobody uses yet.
+            config.parent.rename(tempfile.mkdtemp(prefix="unfinished-", dir=lab.directory))
+        create_federation(settings)
+    if not lab.config("region").exists():
+        endpoints = (settings.advertised(settings.listen),)
+        access = FederationAccess(trust_domain=settings.trust_domain, endpoints=endpoints)
+        write_context(lab.admin_context, config.parent / "admin", access)
+    systemd.ensure_running("federation", REPLICA, config)
+
+
+def invite_lab(lab: LabSettings, name: str) -> list[str]:
+    """Return tokens for the region of the lab `name`, and for the manager of its project."""
+
+    async def create(admin: AdminClient) -> list[str]:
+        region = await admin.create_token(Purpose.REGION, region=name, pre_approved=True)
+        owner = await admin.create_token(
+            Purpose.CLIENT,
+            project=project_of_lab(name),
+            member="owner",
+            manager=True,
+            location=lab.jurisdiction if name == lab.name else "",
+        )
+        if owner.warning and name != lab.name:
+            print_notice(f"warning: {owner.warning}")
+        return [region.token, owner.token]
+
+    return call_api(AdminClient.from_context(lab.admin_context), create)
+
+
+def join_federation(lab: LabSettings, tokens: Sequence[str]) -> None:
+    """Create the region and the project with the tokens of `invite_lab`."""
+    region = lab.config("region").parent
+    with redirect_stdout(io.StringIO()):  # The steps would each print their own next step.
+        joined = run(_redeem(lab, *tokens))
+        write_private(region / LENDING_FILE, f"projects: [{lab.project}]\n".encode())
+        apply_terms(LendingOptions(directory=region, lend="", tariff=None, free=True), joined)
+    print_lines(network_settings((lab.host,), with_mirrors=True)[1])
+    contexts = load_contexts()
+    owner = replace(contexts.get(lab.name), region=contexts.get(operator_context(lab.name)).region)
+    contexts.with_context(owner, use=True).save()
+    trust = ProjectTrust(regions=(lab.name,))
+    call_api(ProjectClient.from_context(lab.name), lambda c: c.set_trust(lab.project, trust))
+    console = {f"console.{key}": value for key, value in lab.console("region").items()}
+    rules = subnet_rules()
+    egress = {f"network.project_egress.{lab.project}": rules}
+    edit_config(lab.config("region"), {**console, **egress})
+    print_lines([f"tasks of {lab.project} may reach {', '.join(rules)} (network.project_egress)"])
+
+
+async def _redeem(lab: LabSettings, region_token: str, owner_token: str) -> Join:
+    listeners = lab.listeners("region")
+    settings = RegionSettings(
+        directory=lab.config("region").parent,
+        jurisdiction=lab.jurisdiction,
+        hosts=(lab.host,),
+        listen=listeners["listen"],
+        join_listen=listeners["enrollment.listen"],
+        wait=True,
+        has_lending_file=True,
+    )
+    async with await JoinClient.open("", region_token) as joiner:
+        joined = await join_region(joiner, settings, print_lines, print_notice)
+    assert joined is not None, "it waits for the approval"
+    owner = lab.directory / "owner"
+    if not ((owner / CERT).exists() and lab.name in load_contexts().by_name):
+        async with await JoinClient.open("", owner_token) as joiner:
+            await join_as_user(joiner, owner, lab.name)
+    return joined
+
+
+def start_node(lab: LabSettings, token: str) -> None:
+    """Join this machine to the lab's region, and start its agent."""
+    config = lab.config("node")
+
+    async def join() -> None:
+        async with await JoinClient.open("", token) as joiner:
+            await join_node(joiner, config.parent, default_node(), print_lines)
+
+    if not config.exists():
+        systemd.check_unit_is_free("agent", default_node(), config)
+        run(join())
+    systemd.ensure_running("agent", read_config(config)["node"], config)

@@ -1,0 +1,187 @@
+"""Follow docs/start/lab.md from the bundle, on hosts with systemd and without Intertie."""
+
+import re
+import signal
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from playwright.async_api import expect
+
+from tests.support.browser import open_browser
+from tests.support.guest.bundle import built_bundle
+from tests.support.registry import busybox_layer, running_registry
+from tests.support.sites.host import Host
+from tests.support.sites.network import Bed
+from tests.support.sites.runbook import code_blocks, wait_until_prints
+from tests.support.waiting import eventually_sync
+
+pytestmark = [
+    pytest.mark.heavy,
+    pytest.mark.hosts,
+    pytest.mark.timeout(1_800),  # It may have to build the bundle.
+    pytest.mark.skipif(not Path("/lib/systemd/systemd").exists(), reason="needs systemd"),
+]
+
+PAGE = "start/lab.md"
+STATE = "/var/lib/intertie"
+CLIENT = "~/.local/bin/intertie"
+REGISTRY = "head.example.net:5000"
+
+
+@dataclass(frozen=True)
+class Lab:
+    """The hosts after the first task. `typed` has all lines so far, and `output` is the task's."""
+
+    head: Host
+    workers: list[Host]
+    laptop: Host
+    worker_line: str
+    typed: list[str]
+    output: str
+
+
+def line_after(title: str, output: str) -> str:
+    return output.partition(f"\n{title}")[2].splitlines()[1]
+
+
+def refusal(host: Host, line: str) -> str:
+    done = host.attempt(line)
+    assert done.returncode != 0, done.stdout
+    return " ".join((done.stdout + done.stderr).split())
+
+
+@pytest.fixture(scope="module")
+def lab(module_bed: Bed) -> Lab:
+    campus = module_bed.add_site("campus")
+    head, *workers, laptop = (campus.add_host(n, bare=True) for n in ("head", "w1", "w2", "laptop"))
+    archive = built_bundle("x86_64")
+    head.path(archive.name).write_bytes(archive.read_bytes())
+    typed: list[str] = []
+
+    def type_in(host: Host, *blocks: str) -> str:
+        lines = "".join(blocks).splitlines()
+        typed.extend(lines)
+        return "".join(map(host.run, lines))
+
+    printed = type_in(head, *code_blocks(PAGE, "Start the head"))
+    print(printed)
+    worker_line = line_after("On each worker", printed)
+    for worker in workers:
+        print(type_in(worker, worker_line))
+    print(type_in(laptop, line_after("For ann", printed)))
+    output = type_in(laptop, *code_blocks(PAGE, "Run a task"))
+    return Lab(head, workers, laptop, worker_line, typed, output)
+
+
+@pytest.fixture(scope="module")
+def image(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> str:
+    """Return an image, with its digest, in an HTTP registry on the lab's network."""
+    directory = tmp_path_factory.mktemp("registry")
+    with running_registry(directory) as registry:
+        digest = registry.push("tools:1", busybox_layer())
+    config = directory / "config.yml"
+    lab.head.start(f"REGISTRY_HTTP_ADDR=:5000 docker-registry serve {config}").wait_for_ports(5000)
+    mirrors = {REGISTRY: f"http://{REGISTRY}"}
+    lab.head.configure(f"{STATE}/region/config.toml", {"network.mirrors": mirrors})
+    lab.head.run("systemctl restart intertie-regional-lab")
+    return f"{REGISTRY}/tools@{digest}"
+
+
+def test_six_lines_lead_to_a_metered_task_with_its_users_name(module_bed: Bed, lab: Lab) -> None:
+    assert len(lab.typed) <= 6
+    assert "hello from the lab" in lab.output
+    assert re.search(r"lab-team +ann .*SUCCEEDED +w[12]", lab.head.run("intertie pool run list"))
+    wait_until_prints(lab.head, "intertie pool node list | grep -cw REACHABLE", "2")
+    wait_until_prints(lab.laptop, f"{CLIENT} bill usage", "0.00")
+
+
+async def test_the_console_opens_on_the_laptop(lab: Lab, tmp_path: Path) -> None:
+    # As a user does after the warning, the browser accepts only the head's own certificate.
+    pin = lab.head.run(
+        f"openssl pkey -in {STATE}/console/key.pem -pubout -outform der"
+        " | openssl dgst -sha256 -binary | base64"
+    ).strip()
+    chromium = tmp_path / "chromium"
+    chromium.write_text(
+        f"#!/bin/sh\nexec nsenter --net --mount --target={lab.laptop.pid} chromium "
+        f'--no-proxy-server --ignore-certificate-errors-spki-list={pin} "$@"\n'
+    )
+    chromium.chmod(0o755)
+    async with open_browser(chromium) as browser:
+        page = browser.page
+        await page.goto(lab.laptop.run(code_blocks(PAGE, "Open the console")[0]).strip())
+        await page.get_by_role("button", name="Sign in").click()
+        await page.get_by_role("link", name="Tasks", exact=True).first.click()
+        await expect(page.get_by_role("row").filter(has_text="Succeeded").first).to_be_visible()
+
+
+def test_a_repeated_command_keeps_keys_and_processes(lab: Lab) -> None:
+    state = (
+        f"find {STATE} -name '*key*' -type f -o -name '*.toml' | sort | xargs sha256sum;"
+        "systemctl show --property=MainPID 'intertie-*' | sort"
+    )
+    before = lab.head.run(state)
+    lab.head.run(lab.typed[1])
+    assert "For chen" in lab.head.run(code_blocks(PAGE, "Add people and machines")[0])
+    assert "has DE" in refusal(lab.head, "intertie server init --jurisdiction FR")
+    assert "another directory" in refusal(lab.head, f"{lab.typed[1]} --dir other")
+    assert lab.head.run(state) == before
+    lab.workers[0].run(lab.worker_line)
+    assert "is in use" in refusal(lab.workers[0], f"{lab.worker_line} --node other")
+
+
+def test_bad_downloads_and_tokens_get_a_remedy(lab: Lab) -> None:
+    host = lab.head.site.add_host("w3", bare=True)
+    for pattern in ("*.sh", "*.tar.gz"):
+        file = f"{STATE}/region/state/public-installers/*/{pattern}"
+        lab.head.run(f"printf '\\ntouch /opt/x' >> {file}")
+        try:
+            assert "was altered" in refusal(host, lab.worker_line)
+        finally:
+            lab.head.run(f"truncate --size=-13 {file}")
+        assert not host.run("ls -A /opt")
+    assert "--archive" in refusal(host, f"setarch i686 bash <<'END'\n{lab.worker_line}\nEND")
+    token = lab.head.run("intertie admin token create --role node --ttl 1ms -o name").strip()
+    expired = refusal(lab.laptop, f"{CLIENT} join {token} --check")
+    assert re.search("expired.*intertie server init", expired)
+
+
+def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str) -> None:
+    east = lab.head.site.add_host("east", bare=True)
+    invite, lend, trust = code_blocks(PAGE, "Add a second lab")
+    line = line_after("On the head of east", lab.head.run(invite))
+    line += f" --host {east.address} --jurisdiction FR --worker"
+    east.start("python3 -m http.server 7172").wait_for_ports(7172)
+    assert "--port-offset 100" in refusal(east, line)
+    line += " --port-offset 100"
+    first = east.start(line)
+    eventually_sync(east.path(f"{STATE}/region/config.toml").exists, 120)
+    first.stop(signal.SIGKILL)
+    printed = east.run(line)
+
+    for head, other in ((lab.head, "east"), (east, "lab")):
+        assert "trust" in plan(head, other)
+    east.run(trust)
+    assert "lends only to" in plan(east, "lab")
+    lab.head.run(lend)
+    eventually_sync(lambda: "lends only to" not in plan(east, "lab"))
+
+    lab.head.run("intertie pool node quarantine w2 --reason 'both labs use the cache of w1'")
+    submit = "intertie submit --workdir '' --follow --set 'placement={only: [lab]}'"
+    connect = f"{submit} -- bash -c ': </dev/tcp/{lab.head.address}/5000'"
+    lab.head.run(connect)
+    assert "Connection refused" in refusal(east, connect)
+    lab.head.run(f"{submit} --image {image} -- sh -c :")
+    pull = east.start(f"{submit} --image {image} -- sh -c :")
+    eventually_sync(lambda: "network.project_egress" in pull.output(), 60)
+    print(pull.output())
+
+    (command,) = re.findall("intertie project trust .*", printed)
+    assert "east, lab" in lab.head.run(command)
+
+
+def plan(head: Host, region: str) -> str:
+    head.write("task.yaml", f"run: {{command: [id]}}\nplacement: {{only: [{region}]}}")
+    done = head.attempt("intertie plan task.yaml")
+    return " ".join((done.stdout + done.stderr).split())
