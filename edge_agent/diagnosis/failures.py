@@ -4,7 +4,7 @@ import asyncio
 import os
 import re
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
@@ -49,6 +49,7 @@ _USER_CHANGE = re.compile(
 """How gosu, su, setpriv and daemons report a user ID that does not exist in their namespace."""
 _READ_ONLY = re.compile(r"read-only file system|readonly database", re.IGNORECASE)
 _DENIED = re.compile(r"permission denied", re.IGNORECASE)
+_SAVE_ADVICE = "save to $INTERTIE_CHECKPOINT_DIR or $INTERTIE_OUTPUT_DIR, which are kept"
 _SANDBOX_LIMITS = (
     (
         re.compile(r"sudo: .{0,80}(no new privileges|setuid)|su: must be suid"),
@@ -62,6 +63,22 @@ _SANDBOX_LIMITS = (
     ),
 )
 """Output of programs that work on a user's own machine, each with a summary and an action."""
+_COMMON_MISTAKES = {
+    r"File too large": "raise resources.disk, which also limits sparse files, or reserve less "
+    "(LMDB: map_size)",
+    r"No module named": "install packages with --requirements FILE or run.python, and upload your "
+    "code with run.workdir",
+    r"can't open file": "upload the script with run.workdir, and give its path relative to that",
+    r"(No such file or directory|Permission denied): '/|[Dd]irectory:? '?/\S* does not exist": (
+        f"use relative paths, bring files with run.workdir or data, and {_SAVE_ADVICE}"
+    ),
+    r"EOF when reading a line": "pass answers as options, because a task has no terminal",
+}
+"""The action for a program's error, by a pattern of its line."""
+_WITHOUT_DEVICES = {
+    r"Found no NVIDIA driver|No CUDA GPUs are available": "request a GPU with --gpus 1 or "
+    "resources.accelerators"
+}
 
 
 @dataclass(eq=False)
@@ -116,6 +133,11 @@ class FailureDiagnoser:
         if found is None or found.failure_class in kinds:
             line = found.evidence if found else last_line(stderr)
             found = refused_write(line, request.command, directories.root) or found
+        line = found.evidence if found else last_line(stderr)
+        if found is None or (found.failure_class is FailureClass.USER and not found.action):
+            found = common_mistake(line) or found
+        if not request.command.devices:
+            found = common_mistake(line, _WITHOUT_DEVICES) or found
         image = Prepared.read(directories).image
         if image is not None and not image.has_owners:
             found = _failed_user_change(stderr) or _failed_user_change(stdout) or found
@@ -138,6 +160,21 @@ def sandbox_limit(log: str) -> Diagnosis | None:
                 source=EvidenceSource.LOG,
                 summary=summary,
                 evidence=last_line(line),
+                action=action,
+            )
+    return None
+
+
+def common_mistake(line: str, actions: Mapping[str, str] = _COMMON_MISTAKES) -> Diagnosis | None:
+    """Return the fix for an error line that new users often see."""
+    for pattern, action in actions.items():
+        if re.search(pattern, line):
+            return Diagnosis(
+                failure_class=FailureClass.USER,
+                confidence=0.7,
+                source=EvidenceSource.LOG,
+                summary="",
+                evidence=line,
                 action=action,
             )
     return None
@@ -166,7 +203,7 @@ def refused_write(line: str, command: StartRun, run_directory: str) -> Diagnosis
     is_copy = bool(named) and all(item.mode == inputs.COPY for item in named)
     if may_be_volume or is_copy or not _accepts_writes(run_directory):
         return None
-    action = "write to the work directory or to $INTERTIE_SCRATCH"
+    action = _SAVE_ADVICE
     if any(not item.uri.startswith(inputs.VOLUME) for item in named or items):
         action = f"set `mode: copy` for the input, or {action}"
     return Diagnosis(

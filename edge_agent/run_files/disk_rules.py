@@ -12,12 +12,10 @@ from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
+from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.model.spec import FileRef
 
-_HOME_SETTINGS = frozenset(
-    {".aws", ".azure", ".cache", ".config", ".docker", ".env", ".env.local", ".git-credentials"}
-    | {".kaggle", ".kube", ".netrc", ".pypirc", ".ssh"}
-)
+_HOME_SETTINGS = frozenset({*CREDENTIAL_PATHS, ".cache", ".config", ".docker"})
 """The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""
 
 

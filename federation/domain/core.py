@@ -802,7 +802,6 @@ class FederationCore:
             case Summary():
                 if self.fleet.apply_summary(region, message, self.effects.now):
                     self.queue.wake(self.effects.now.boot_ns)
-                    self._enqueuer.on_summary(message)
                     self.copies.on_summary(message)
             case CopyStatus():
                 self.copies.on_status(region, message)

@@ -92,6 +92,8 @@ class ServingServicer(ServingServiceServicer):
         for replica in message.replicas:
             task = core.tasks.live[replica.task]
             wait = core.explainer.wait_of(task, self._clock.now())
+            if wait and wait.is_routine and not (task.run and task.run.wait):
+                wait = None  # The replica's state says as much.
             notes = (replica.message, wait.detail if wait else "")
             replica.message = "; ".join(filter(None, notes))
             if task.run is not None and task.run.progress is not None:

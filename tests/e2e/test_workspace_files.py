@@ -117,12 +117,13 @@ async def test_a_workspace_reads_outputs_and_gets_others_at_a_start(
     inputs = "data=[{name: d, uri: 'task:fit/model'}, {name: e, uri: 'task:fit'}]"
     refused = cluster.cli("workspace", "start", "lab", "--set", inputs.replace("fit'", "lab/kept'"))
     assert "Only a new task" in refused.stderr
-    started = cluster.cli("workspace", "start", "lab", "--set", inputs)
+    started = cluster.cli("workspace", "start", "lab", "--set", inputs, "--set=run.env.TEAM=x")
     assert started.returncode == 0, started.stderr
     if not is_restricted:
         await lab.stop()
         await lab.start()
     assert await lab.run('cat "$INTERTIE_DATA_D" "$INTERTIE_DATA_E/model"') == b"two\ntwo\n"
+    assert await lab.run("echo $TEAM") == b"x\n"
     await user.client.delete_tasks([str(first.name)])
 
 

@@ -46,7 +46,8 @@ A task is one YAML document; a file with several is a [pipeline](../tasks/pipeli
 - A contradictory spec is rejected. A valid task that no region can run now waits. `intertie task
   explain` shows the reason for each region and what would let the task run.
 
-The program receives these environment variables: `INTERTIE_TASK`, `INTERTIE_RUN`,
+The program receives these environment variables: `INTERTIE_TASK` (the full name),
+`INTERTIE_TASK_ID` (the same in all runs, and fit for a file name or a W&B run ID), `INTERTIE_RUN`,
 `INTERTIE_ARRAY_INDEX`, `INTERTIE_NODES`, `INTERTIE_NODE_RANK`, `INTERTIE_WORK_DIR`,
 `INTERTIE_OUTPUT_DIR`, `INTERTIE_CHECKPOINT_DIR`, `INTERTIE_SCRATCH`, and `INTERTIE_DATA_<NAME>` for
 each entry of `data` and `model_weights`. For example, `base-model` becomes

@@ -72,8 +72,8 @@ COMMANDS: Mapping[str, CommandEntry] = {
     "status": CommandEntry(
         "intertie.cli.pools.status",
         "status",
-        "Show the health of the federation or a region.",
-        _OPERATORS,
+        "Show your tasks, and the health of the federation or a region.",
+        _USERS,
     ),
     "pool": CommandEntry(
         "intertie.cli.pools.pool",

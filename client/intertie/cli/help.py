@@ -6,6 +6,8 @@ from typing import Any
 
 from typer.core import TyperCommand
 
+from intertie.cli.suggestions import suggest_option
+
 _FLAGS_BY_METAVAR = {
     "DIR": "--dir --state",
     "DURATION": "--deadline --for --max-age --since --time --ttl",
@@ -61,6 +63,17 @@ def write_parameters(command: Any, ctx: Any, formatter: Any) -> None:  # noqa: A
 
 class Command(TyperCommand):
     """A command whose help uses the shared placeholders, such as FILE."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - as in typer
+        """Parse the arguments, and say what replaces an unknown option."""
+        try:
+            return super().parse_args(ctx, args)
+        except Exception as exc:  # Typer does not export the class NoSuchOption.
+            word = getattr(exc, "option_name", "")
+            flags = {flag for param in self.params for flag in param.opts}
+            if word not in flags and (advice := suggest_option(word, flags)):
+                ctx.fail(f"No such option: {word}. {advice}")
+            raise
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401, ARG002 - as in typer
         """Return the words of the usage line."""

@@ -16,6 +16,8 @@ from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
 from intertie.cli.help import Command, write_parameters
+from intertie.cli.suggestions import suggest_command
+from intertie.errors import Reason, error
 
 _COMMAND = "intertie.command"
 
@@ -74,6 +76,7 @@ class CommandEntry:
 
 def _use_plain_help(app: typer.Typer) -> None:
     app.rich_markup_mode = None
+    app.info.cls = app.info.cls or LazyGroup
     for command in app.registered_commands:
         command.cls = Command
     for group in app.registered_groups:
@@ -99,6 +102,16 @@ class LazyGroup(TyperGroup):
         if self._listing:
             return TyperCommand(cmd_name, help=entry.help)
         return entry.load(cmd_name)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - as in typer
+        """Find a command, or fail with the one that was probably meant."""
+        names = self.list_commands(ctx)
+        if args[0] not in names and not ctx.resilient_parsing:
+            group = ctx.command_path.removeprefix(ctx.find_root().command_path).strip()
+            if meant := suggest_command(group, args[0], names):
+                message = f"No such command {args[0]!r}. Did you mean `{meant}`?"
+                raise error(Reason.INVALID_FIELD, message)
+        return super().resolve_command(ctx, args)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - as in typer
         """Write the help without importing the commands."""

@@ -86,6 +86,8 @@ TrustFile = Annotated[
 
 Quiet = Annotated[bool, typer.Option("-q", "--quiet", help="Print names only.")]
 
+Verbose = Annotated[bool, typer.Option("-v", "--verbose", help="Also print each routine step.")]
+
 AuditReason = Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")]
 
 AtRegion = Annotated[

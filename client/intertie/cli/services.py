@@ -11,11 +11,12 @@ from intertie.base.values import changed
 from intertie.cli import printing
 from intertie.cli.clients import call_api, open_client, trust_domain_of_context
 from intertie.cli.errors import print_error
-from intertie.cli.options import Format, Output, Project, WaitTimeout
+from intertie.cli.options import Format, Output, Project, Verbose, WaitTimeout
 from intertie.cli.printing import Column, RelatedList, View, print_lines, print_notice, print_result
 from intertie.cli.service_open import open_service
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.files import member_log
+from intertie.cli.tasks.local_checks import warn_about_mistakes
 from intertie.cli.tasks.log_tail import show_stderr_tail
 from intertie.cli.tasks.merged_logs import print_logs
 from intertie.cli.tasks.plan_view import print_price
@@ -26,7 +27,14 @@ from intertie.formats.run_status import format_status
 from intertie.formats.scaling import format_scaling
 from intertie.formats.text import format_time
 from intertie.model.service_routes import MODEL_ENDPOINT, KeyUsage
-from intertie.model.services import Replica, RevisionState, Service, ServiceKey, ServiceRegion
+from intertie.model.services import (
+    Replica,
+    ReplicaState,
+    RevisionState,
+    Service,
+    ServiceKey,
+    ServiceRegion,
+)
 from intertie.model.spec import Kind, ServiceProtocol
 from intertie.sdk.ca_bundle import write_ca_bundle
 from intertie.sdk.calls.log_read import STREAMS
@@ -39,6 +47,8 @@ app = typer.Typer(no_args_is_help=True, help="Deploy and manage services.")
 keys = typer.Typer(no_args_is_help=True, help="Create, list and revoke the API keys of a service.")
 app.add_typer(keys, name="key")
 app.command("open")(open_service)
+
+_SLOW_START_MS = 10_000
 
 Name = Annotated[str, typer.Argument(metavar="SERVICE", help="Name of the service.")]
 KeyName = Annotated[str, typer.Argument(metavar="KEY", help="Name of the key.")]
@@ -99,6 +109,7 @@ def deploy(
     secret: inline.Secrets = None,
     wait: Wait = True,
     timeout: WaitTimeout = None,
+    verbose: Verbose = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
@@ -116,6 +127,7 @@ def deploy(
             remedy="Set `kind: service`, or run a task with: intertie submit",
         )
     name, base = loaded.spec.name, loaded.base
+    warn_about_mistakes([loaded.spec], base)
 
     async def call(client: Client) -> tuple[Service, str]:
         (spec,) = await client.link_pipeline([loaded.spec])
@@ -133,7 +145,9 @@ def deploy(
         )
         key = await client.create_service_key(name) if is_first and not service.keys else ""
         try:
-            return await _wait(client, name, task.id, timeout) if wait else service, key
+            if wait:
+                service = await _wait(client, name, task.id, timeout, verbose=verbose)
+            return service, key
         except BaseException:
             if key:  # The key was never printed, so nobody could use it.
                 await client.revoke_service_key(name, DEFAULT_KEY)
@@ -147,15 +161,20 @@ def deploy(
     elif output is Format.NAME:
         print_lines([name, key] if key else [name])
     else:
-        _print_service(ctx, service, key)
+        if verbose or not wait:
+            _print_tables(service)
+        _print_access(ctx, service, key)
 
 
-async def _wait(client: Client, name: str, task_id: str, timeout_s: float | None) -> Service:
+async def _wait(
+    client: Client, name: str, task_id: str, timeout_s: float | None, *, verbose: bool = False
+) -> Service:
     """Wait for a revision and print its progress. If it fails, print why and exit."""
     shown: dict[str, str] = {}
 
     def show_progress(service: Service) -> None:
-        new, replicas = service.newest, service.replicas
+        new = service.newest
+        replicas = [each for each in service.replicas if verbose or _is_notable(each)]
         lines = {r.task: "{}  revision {} in {}: {}  {}".format(*_replica_row(r)) for r in replicas}
         lines[""] = f"revision {new.number}: {new.state}  {new.message}"
         for subject, line in lines.items():
@@ -187,12 +206,19 @@ async def _show_failure(client: Client, task_id: str) -> None:
     await show_stderr_tail(client, task)
 
 
+def _is_notable(replica: Replica) -> bool:
+    """Return whether a replica is slow to start, or has a warning."""
+    if replica.state in (ReplicaState.READY, ReplicaState.STOPPING):
+        return False
+    return bool(replica.message) or replica.age_ms >= _SLOW_START_MS
+
+
 def _replica_row(replica: Replica) -> list[str]:
     details = format_status((), replica.progress) or replica.message
     return [replica.task, str(replica.revision), replica.region, replica.state, details]
 
 
-def _print_service(ctx: typer.Context, service: Service, key: str = "") -> None:
+def _print_tables(service: Service) -> None:
     revisions = [
         [str(r.number), r.state, "{}-{}".format(*r.replicas.bounds), r.message]
         for r in service.revisions
@@ -217,6 +243,9 @@ def _print_service(ctx: typer.Context, service: Service, key: str = "") -> None:
         if rows:
             printing.print_table(titles.split(","), rows)
             print_lines([""])
+
+
+def _print_access(ctx: typer.Context, service: Service, key: str = "") -> None:
     if service.current and not service.regions:
         print_notice(
             "notice: no region may run this service; for the reasons, run: intertie plan FILE"
@@ -302,7 +331,8 @@ def show(
         if output is Format.NAME:
             SERVICES.print_one(service, output)
             return
-        _print_service(ctx, service)
+        _print_tables(service)
+        _print_access(ctx, service)
         await _show_failure(client, service.revisions[-1].failed_task or service.newest.failed_task)
 
     call_api(open_client(ctx, project), call)

@@ -59,6 +59,7 @@ _CHANGEABLE = (
     "resources",
     "placement",
     "data",
+    "run.env",
     "workspace.idle_timeout",
     "workspace.retention",
     "allow_submit",
@@ -196,13 +197,13 @@ def start(
         target = await _name_or_default(client, name)
         workspace = await client.get_workspace(target)
         new = _changes_of(workspace.next_spec, parse_changes(fields)) if fields else None
-        data = None
-        if inputs := [field for field in fields if field.startswith("data")]:
-            data = read_task("", ["kind=workspace", f"name={workspace.name}", *inputs]).spec.data
+        inputs = [field for field in fields if field.startswith(("data", "run.env"))]
+        given = read_task("", ["kind=workspace", f"name={workspace.name}", *inputs]).spec
+        data = given.data if any(field.startswith("data") for field in inputs) else None
         try:
             async with asyncio.timeout(timeout):
                 workspace = await client.start_workspace(
-                    target, new, data=data, accept_writers=accept_writers or ()
+                    target, new, data=data, env=given.run.env, accept_writers=accept_writers or ()
                 )
         except TimeoutError:
             print_notice(f"{target} may still be stopping. Start it again later.")

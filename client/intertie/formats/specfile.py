@@ -9,7 +9,7 @@ import difflib
 import logging
 import re
 import types
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from decimal import Decimal
 from enum import StrEnum
@@ -19,6 +19,7 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_typ
 
 from intertie.base.values import fields, is_value
 from intertie.errors import CallerError, FieldViolation, Reason, error, invalid
+from intertie.formats.field_hints import field_hint, foreign_format
 from intertie.formats.strictyaml import (
     MAX_BYTES,
     Scalar,
@@ -31,7 +32,7 @@ from intertie.model import money
 from intertie.model.arrays import indexes_of
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import exposed_credentials
-from intertie.model.spec import Accelerators, Budget, Bytes, Millis, TaskSpec, Unit
+from intertie.model.spec import Accelerators, Budget, Bytes, Millis, RunSpec, TaskSpec, Unit
 from intertie.model.units import MIB, parse_bytes, parse_milli, parse_millis, parse_task_duration
 from intertie.model.validate import validate
 from intertie.model.validate.violations import Violations
@@ -173,6 +174,9 @@ def spec_from_dict(data: Mapping[str, Any], source: str = "spec") -> TaskSpec:
 def _spec(root: YamlNode, source: str) -> TaskSpec:
     violations = Violations()
     if isinstance(root.value, dict):
+        has_script = "run" in root.value and isinstance(root.value["run"].value, str)
+        if advice := foreign_format(root.value, has_script=has_script):
+            raise invalid(source, advice)
         if "kind" in root.value and root.value["kind"].value == "workspace":
             root.value.setdefault("run", YamlNode({}, root.line))
         _wrap_shell_command(root.value.get("run"))
@@ -460,12 +464,14 @@ class _Converter:
 
     def _mapping(self, item: Any, node: YamlNode, path: str) -> object:  # noqa: ANN401 - a type hint
         if not isinstance(node.value, dict):
-            return self._reject(path, "must be a mapping of names to values")
+            advice = "; list secrets in run.secrets" if path.endswith(".env") else ""
+            return self._reject(path, f"must map names to values, as in {{NAME: value}}{advice}")
         return {key: self.value(item, v, f"{path}.{key[:80]}") for key, v in node.value.items()}
 
     def _group(self, model: Any, node: YamlNode, path: str) -> object:  # noqa: ANN401 - a class
         if not isinstance(node.value, dict):
-            return self._reject(path, "must be a mapping of fields")
+            first = f"{fields(model)[0].name}: ..." if path != "checkpoint" else ""
+            return self._reject(path, f"must be a mapping of fields, such as {{{first}}}")
         hints = _hints(model)
         values = {}
         for name, inner in node.value.items():
@@ -473,7 +479,7 @@ class _Converter:
             if name in hints:
                 values[name] = self.value(hints[name], inner, below)
             else:
-                self._unknown(below, name, hints)
+                self._unknown(below, name, model)
         for field in fields(model):
             if field.name not in values and field.required:
                 below = f"{path}.{field.name}" if path else field.name
@@ -486,9 +492,13 @@ class _Converter:
             first = exc.fields[0]
             return self._reject(f"{path}.{first.field}", first.description)
 
-    def _unknown(self, path: str, name: str, known: Iterable[str]) -> None:
+    def _unknown(self, path: str, name: str, model: type[Any]) -> None:
+        known = _hints(model)
         matches = difflib.get_close_matches(name[:80], list(known), n=1)
         hint = f"did you mean {matches[0]}?" if matches else f"valid fields are {', '.join(known)}"
+        if not matches and model in (TaskSpec, RunSpec):
+            hint = "see docs/reference/task-file.md"
+        hint = field_hint(model, name) or hint
         if name == "credentials":
             hint = "list the variables with the credentials in run.secrets (docs/tasks/datasets.md)"
         if path == "checkpoint.paths":

@@ -23,6 +23,7 @@ class QueueInfo(Value, frozen=True, kw_only=True):
         name_hash: The CRC-32 of the task's name, by which a region finds earlier run times.
         interactive: Whether it is a service replica or a workspace, which runs until stopped.
         preemptions: How many of the task's earlier runs were preempted for other guests.
+        principal: The pseudonym of the task's user.
     """
 
     project: str = ""
@@ -35,6 +36,7 @@ class QueueInfo(Value, frozen=True, kw_only=True):
     name_hash: int = 0
     interactive: bool = False
     preemptions: int = 0
+    principal: str = ""
 
 
 class QueuedRun(Value, frozen=True, kw_only=True):

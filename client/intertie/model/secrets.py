@@ -15,6 +15,13 @@ MIN_COST_BYTES = 1 << 10
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
 OPAQUE_ID = re.compile(r"[0-9a-f]{32}")
 """The format of `run.secret_scope` and of the version of a value."""
+CREDENTIAL_PATHS = (
+    *(".env", ".env.local", ".env.development", ".env.production", ".envrc", ".netrc", ".pypirc"),
+    *(".git-credentials", ".pgpass", ".s3cfg", ".ssh", "id_rsa", "id_ecdsa", "id_ed25519"),
+    *(".gnupg", ".aws", ".azure", ".kube", ".kaggle", "kaggle.json", ".docker/config.json"),
+    *(".config/gcloud", ".config/intertie", ".cache/huggingface/token"),
+)
+"""Files and directories that uploads, a task's snapshots and copies from a home leave out."""
 
 _CREDENTIAL = re.compile(
     r"(^|_)(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|CREDENTIALS?"

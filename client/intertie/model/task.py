@@ -47,6 +47,12 @@ class Wait(Value, frozen=True, kw_only=True):
     next_ms: int = 0
     position: int = 0
 
+    @property
+    def is_routine(self) -> bool:
+        """Whether it is only a normal step of a start or a stop."""
+        steps = (WaitReason.QUEUED_IN_REGION, WaitReason.STARTING, WaitReason.STOPPING)
+        return self.reason in steps and not self.position
+
 
 class Snapshot(Value, frozen=True, kw_only=True):
     """The content of a task's checkpoint directories at one time.
@@ -344,9 +350,10 @@ class Producer(Value, frozen=True, kw_only=True):
 
 
 class WorkspaceInputs(Value, frozen=True, kw_only=True):
-    """New `data` of a workspace. If regions store its payload, that is replaced too."""
+    """New `data` and `run.env` of a workspace, and its new payload if regions store that."""
 
     data: tuple[DataItem, ...] = ()
+    env: Mapping[str, str] = field(default_factory=dict)
     payload: PayloadRef | None = None
 
 
@@ -363,7 +370,8 @@ class WorkspaceChanges(Value, frozen=True, kw_only=True):
     def applied_to(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec with these sections."""
         if self.inputs is not None:
-            spec = changed(spec, data=self.inputs.data, payload=self.inputs.payload)
+            run = changed(spec.run, env=self.inputs.env)
+            spec = changed(spec, run=run, data=self.inputs.data, payload=self.inputs.payload)
         loses_identity = spec.allow_submit and self.allow_submit is False
         return changed(
             spec,

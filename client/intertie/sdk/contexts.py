@@ -21,6 +21,7 @@ keys, never the keys themselves.
 """
 
 import os
+import shlex
 import tomllib
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -144,6 +145,14 @@ def config_path() -> Path:
     return Path(os.environ.get(VARIABLE) or DEFAULT_FILE).expanduser()
 
 
+def _setup_advice() -> str:
+    """A file that is found is never used unasked, because anyone may have put it there."""
+    for directory in (Path.cwd(), *Path.cwd().parents):
+        if os.access(file := directory / ".dev" / "context.toml", os.R_OK):
+            return f"For your dev federation, run: export {VARIABLE}={shlex.quote(str(file))}"
+    return "Run intertie login, intertie join, intertie dev up, or intertie auth context add."
+
+
 def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Contexts:
     """Read the client configuration file.
 
@@ -160,11 +169,7 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
     except FileNotFoundError:
         if missing_ok or os.environ.get(CREDENTIAL_VARIABLE):
             return Contexts(path)
-        raise file_error(
-            path,
-            "does not exist",
-            "Run intertie login, intertie join, intertie dev up, or intertie auth context add.",
-        ) from None
+        raise file_error(path, "does not exist", _setup_advice()) from None
     except OSError as exc:
         raise file_error(path, f"cannot be read: {exc.strerror}", "Run chmod 600 on it.") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as exc:

@@ -15,8 +15,10 @@ from pathlib import Path
 from pathspec import GitIgnoreSpec
 
 from intertie.errors import invalid
+from intertie.model.secrets import CREDENTIAL_PATHS
 
 IGNORE_FILE = ".intertieignore"
+_CREDENTIALS = tuple(f"/{path}" for path in CREDENTIAL_PATHS)
 _END = "\0"
 """Appended to patterns and paths. pathspec would otherwise apply a directory's pattern to all below
 it, and `!data/` would include a `data/.env` that git excludes."""
@@ -63,10 +65,11 @@ class IgnoreRules:
         """Return whether to leave out an absolute path whose parent directory was not left out."""
         parent, _, name = path.rpartition("/")
         rule = _last_match(self._rules_in(parent), path, is_directory)
+        is_local = name == ".git" or bool(local_kind(path, is_directory=is_directory))
         if rule is not None and not rule.from_git:
-            # `!*/` is a common idiom and must not bring in the repository.
-            return not rule.negated or (name == ".git" and rule.pattern.match_file(f"x{_END}"))
-        if name == ".git" or (is_directory and name == "__pycache__"):
+            # `!*/` is a common idiom and must not bring in the repository or credentials.
+            return not rule.negated or (is_local and rule.pattern.match_file(f"x{_END}"))
+        if is_local or (is_directory and name == "__pycache__"):
             return True
         ignored = parent in self._only_tracked or (rule is not None and not rule.negated)
         if ignored and path in self._tracked:
@@ -79,6 +82,14 @@ class IgnoreRules:
             inherited = self._rules_in(directory.rpartition("/")[0])
             self._rules[directory] = inherited + _rules_of(Path(directory))
         return self._rules[directory]
+
+
+def local_kind(path: str, *, is_directory: bool) -> str:
+    """Say why an absolute path stays local unless `.intertieignore` includes it, or return ""."""
+    markers = ("pyvenv.cfg", "conda-meta") if is_directory else ()
+    if path.endswith("/.venv") or any(os.path.lexists(f"{path}/{name}") for name in markers):
+        return "Python environments (use run.python)"
+    return "credentials (use run.secrets)" if path.endswith(_CREDENTIALS) else ""
 
 
 def _last_match(rules: list[_Rule], path: str, is_directory: bool) -> _Rule | None:

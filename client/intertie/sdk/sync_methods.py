@@ -538,10 +538,13 @@ class SyncMethods:
         *,
         accept_writers: Sequence[str] = (),
         data: Sequence[DataItem] | None = None,
+        env: Mapping[str, str] | None = None,
     ) -> Workspace:
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way."""
         return self._loop.run(
-            self._client.start_workspace(name, changes, accept_writers=accept_writers, data=data)
+            self._client.start_workspace(
+                name, changes, accept_writers=accept_writers, data=data, env=env
+            )
         )
 
     def delete_workspace(self, name: str) -> list[str]:

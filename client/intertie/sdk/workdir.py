@@ -17,7 +17,7 @@ from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.validate.limits import MAX_FILES_BYTES
 from intertie.sdk.digest_cache import DigestCache
-from intertie.sdk.ignore import IGNORE_FILE, IgnoreRules
+from intertie.sdk.ignore import IGNORE_FILE, IgnoreRules, local_kind
 from intertie.tree.packer import Listed, PackedPart, PackedTree, Packer, plan_tree
 from intertie.tree.paths import local_name
 from intertie.tree.reader import RefusedError, TreeReader, broken_links
@@ -63,13 +63,16 @@ def pack_entries(
 
 def _scan(tree: TreeReader, field: str, cache: DigestCache) -> tuple[FileRef, ...]:
     rules = IgnoreRules(tree.root) if field == _WORKDIR else None
-    ignored: list[str] = []
+    ignored: dict[str, list[str]] = {}
 
     def select(path: str, is_directory: bool) -> bool:
         local = f"{tree.root}/{local_name(path)}"
         excluded = rules is not None and rules.excludes(local, is_directory=is_directory)
         if excluded and not local.endswith("/__pycache__"):
-            ignored.append(repr(f"{path}/" if is_directory else path))
+            why = f"ignored (see .gitignore, {IGNORE_FILE})"
+            if kind := local_kind(local, is_directory=is_directory):
+                why = f"ignored {kind}"
+            ignored.setdefault(why, []).append(repr(f"{path}/" if is_directory else path))
         return not excluded
 
     try:
@@ -80,7 +83,7 @@ def _scan(tree: TreeReader, field: str, cache: DigestCache) -> tuple[FileRef, ..
         raise _too_large(field, f"has more than {MAX_FILES_BYTES >> 40} TiB")
     links = [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(listing.entries)]
     for what, items in (
-        (f"ignored (see .gitignore, {IGNORE_FILE})", sorted(ignored)),
+        *((why, sorted(paths)) for why, paths in sorted(ignored.items())),
         ("not uploaded", listing.skipped),
         ("links uploaded without their targets", links),
     ):

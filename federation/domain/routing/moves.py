@@ -116,6 +116,12 @@ class Moves:
                 continue
             by = "another variant" if run.region == to else to
             reason = f"moved out of the queue of {run.region}, because {by} can start it sooner"
+            if run.failures:
+                last = run.failures[-1]
+                what = "was lost" if last.outcome is Outcome.LOST else "failed"
+                reason = f"it {what} on {last.node}, and {by} can restart it sooner"
+            elif run.started_ms:
+                reason = f"it had to leave its node, and {by} can restart it sooner"
             request = CancelRun(
                 task=str(task.name),
                 epoch=run.token.epoch,

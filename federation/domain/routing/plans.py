@@ -128,7 +128,7 @@ class Planner:
             timeout_ms=scheduling_class.timeout_ms,
             write_ms=scheduling_class.write_ms,
             queue=self._projects.queue_info_of_spec(
-                event.project, event.spec, scheduling_class.work.ms
+                event.project, event.principal, event.spec, scheduling_class.work.ms
             ),
         )
         self._pending[request.id] = pending

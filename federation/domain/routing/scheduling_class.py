@@ -17,7 +17,7 @@ from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.dependencies import with_input_locations
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.money import Money
-from intertie.model.pool import WHOLE, LendingTerms, ResourceRequest
+from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.spec import (
     CheckpointSpec,
@@ -135,7 +135,7 @@ class SchedulingClass:
     project: str = ""
     user: str = ""
     principal: str = ""
-    """The pseudonym of the submitter. Empty in a class that users share."""
+    """The pseudonym of the submitter."""
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
@@ -229,7 +229,6 @@ class SchedulingClasses:
         self.prepared_region: Callable[[Task], str] = lambda _: ""
         self.spread_region: Callable[[Task], str] = lambda _: ""
         self.limited_user: Callable[[Task], str] = lambda _: ""
-        self._bans: dict[str, frozenset[str]] = {}
         self._history = history
         self._places = places if places is not None else {}
         self._interned = BoundedCache[tuple[object, ...], SchedulingClass](MAX_INTERNED_CHARS)
@@ -237,14 +236,6 @@ class SchedulingClasses:
         self._last_inputs: tuple[TaskSpec | None, tuple[Input, ...]] = (None, ())
         self.lookups = 0
         self.created = 0
-
-    def set_bans(self, region: str, terms: LendingTerms | None) -> frozenset[str]:
-        """Record whom a region has banned. Return the users whose tasks need a new class."""
-        before = self._bans.pop(region, frozenset())
-        if terms is None or not terms.banned_users:
-            return frozenset()
-        self._bans[region] = frozenset(terms.banned_users)
-        return self._bans[region] - before
 
     def of_task(self, task: Task) -> SchedulingClass:
         """Return the current class of a task, which depends on its earlier runs."""
@@ -295,10 +286,7 @@ class SchedulingClasses:
         return own
 
     def of_user(self, shared: SchedulingClass, principal: str, user: str = "") -> SchedulingClass:
-        """Return a class of their own for a submitter who is banned somewhere, or has a limit."""
-        is_banned = any(principal in banned for banned in self._bans.values())
-        if not (is_banned or user):
-            return shared
+        """Return a submitter's own class, so that their tasks do not queue behind a colleague's."""
         own = self._interned.get((shared, principal, user))
         if own is None:
             own = replace(shared, principal=principal, user=user)

@@ -27,7 +27,6 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.failure import Held
 from intertie.model.inputs import items_of
-from intertie.model.pool import Summary
 from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
@@ -106,14 +105,6 @@ class Enqueuer:
             task = self._tasks.live[task_id]
             self._queue.remove(task_id)
             self._enqueue_if_pending(task)
-
-    def on_summary(self, summary: Summary) -> None:
-        """Requeue the tasks of the users that a region has just banned."""
-        if banned := self._router.classes.set_bans(summary.region, summary.lending):
-            for task in [each for each in self._tasks.live.values() if each.principal in banned]:
-                # Only once: a region could restart their backoff forever by repeating the ban.
-                if task.id in self._queue and not self._queue.class_of(task.id).principal:
-                    self.reclassify(task.id)
 
     def on_policy_change(self) -> None:
         """Requeue the tasks whose checkpoints may now enter other regions."""

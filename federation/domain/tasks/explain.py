@@ -1,5 +1,7 @@
 """Explain why a task waits and where it could run. The answers are computed for each read."""
 
+from collections import Counter
+
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry, membership_error
@@ -25,11 +27,13 @@ from intertie.model.decision import Decision
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
+from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis
 from intertie.model.variants import declared_speed, required_variant, with_variant
 
 _ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
 _MAY_STILL_RUN = frozenset({ConditionKind.STOP_UNCONFIRMED, ConditionKind.UNKILLABLE})
+_MAX_NAMED_USERS = 5
 _FREE_STORAGE = (
     "Delete finished tasks with `intertie task delete`, or ask the region's operator to raise "
     "`retention.max_project_bytes`."
@@ -113,23 +117,64 @@ class Explainer:
             return self._cancelling_wait(task)
         return None
 
-    def _member_wait(self, array: Task, now: Now) -> Wait | None:
-        """Return why the oldest member of a partly running array that has not started waits."""
-        for member in self._arrays.live_members(array):
-            is_queued = member.state in (TaskState.PENDING, TaskState.ASSIGNED)
-            if is_queued and (wait := self.wait_of(member, now)):
-                return changed(wait, detail=f"member {member.index}: {wait.detail}")
-        return None
+    def _explained_wait(self, task: Task, now: Now, *, with_users: bool) -> Wait | None:
+        """Return why a task waits and behind whom. An array shows its oldest queued member."""
+        if task.members is not None and not task.waits_for:
+            for member in self._arrays.live_members(task):
+                is_queued = member.state in (TaskState.PENDING, TaskState.ASSIGNED)
+                if is_queued and (wait := self._explained_wait(member, now, with_users=with_users)):
+                    return changed(wait, detail=f"member {member.index}: {wait.detail}")
+        wait = self.wait_of(task, now)
+        if wait is None:
+            return None
+        notes = [wait.detail]
+        position = wait.position
+        ahead = self._queue.ahead_of(task.id, self._projects.order_key)
+        if ahead is not None:
+            position = sum(ahead.values()) + 1
+            notes.append(f"position {position} in the federation's queue")
+        if position and with_users:
+            notes += self._describe_colleagues(task, position, ahead or {})
+        return changed(wait, detail="; ".join(notes))
 
-    def explain(self, task: Task, now: Now) -> Plan:
-        """Return each region's verdict on a live task, and a remedy if the task cannot run."""
+    def _describe_colleagues(self, task: Task, position: int, ahead: dict[str, int]) -> list[str]:
+        """Say whose tasks wait before a task, and whose run. Other projects stay anonymous.
+
+        `position` is in the queue of the task's region, or else in that of the federation.
+        """
+        live = self._tasks.live
+        waiting: Counter[str] = Counter()
+        running: Counter[str] = Counter()
+        for task_id, count in ahead.items():
+            if live[task_id].project == task.project:
+                waiting[live[task_id].user] += count
+        is_pending = task.state is TaskState.PENDING
+        for region in self._tasks.at_region if is_pending else [task.region]:
+            for task_id in self._tasks.at_region.get(region, ()):
+                other = live[task_id]
+                if other.project != task.project or other.run is None:
+                    continue
+                its_position = other.run.wait.position if other.run.wait else 0
+                if its_position and (is_pending or its_position < position):
+                    waiting[other.user] += 1
+                elif other.run.state is RunState.RUNNING:
+                    running[other.user] += 1
+        notes = []
+        for label, counts in (("ahead of it in its project", +waiting), ("running", running)):
+            largest = sorted(counts.items(), key=lambda pair: (-pair[1], pair[0]))
+            if names := [f"{count} of {user}" for user, count in largest]:
+                notes.append(f"{label}: {abbreviated(names, _MAX_NAMED_USERS)}")
+        return notes
+
+    def explain(self, task: Task, now: Now, *, with_users: bool = False) -> Plan:
+        """Return each region's verdict on a live task, and a remedy if the task cannot run.
+
+        `with_users` names the colleagues for whom it waits.
+        """
         scheduling_class = self._router.classes.of_task(task)
         verdicts = tuple(self._router.verdicts(scheduling_class, now))
-        wait, remedy = self.wait_of(task, now) or self._member_wait(task, now), ""
-        position = self._queue.position(task.id, self._projects.order_key)
-        if wait is not None and position is not None:
-            detail = f"{wait.detail}; position {position} in the federation's queue"
-            wait = changed(wait, detail=detail)
+        wait = self._explained_wait(task, now, with_users=with_users)
+        remedy = ""
         if task.state is not TaskState.PENDING:
             # These predict a run that starts now, and this task is not about to start one.
             verdicts = tuple(changed(v, success_ms=0, cost=None, assumed=()) for v in verdicts)

@@ -264,9 +264,12 @@ class TaskQueue:
             )
         return class_queue.wait
 
-    def position(self, task: str, order_key: Callable[[QueueInfo, int], OrderKey]) -> int | None:
-        """Return a task's place among those that wait for capacity, from 1, or None.
+    def ahead_of(
+        self, task: str, order_key: Callable[[QueueInfo, int], OrderKey]
+    ) -> dict[str, int] | None:
+        """Count the tasks before one that waits for capacity, by the first task of their class.
 
+        The result is None for any other task.
         It is an estimate, because each other class counts as ahead or behind as a whole.
         """
         own = self._class_of.get(task)
@@ -276,7 +279,8 @@ class TaskQueue:
         ahead = (
             q for q in self._classes.values() if q.lacks_capacity and order_key(*q.order) < key
         )
-        return sum(len(q.tasks) for q in ahead) + operator.indexOf(own.tasks, task) + 1
+        counts = {next(iter(q.tasks)): len(q.tasks) for q in ahead if q.tasks}
+        return counts | {next(iter(own.tasks)): operator.indexOf(own.tasks, task)}
 
     @property
     def pending(self) -> int:

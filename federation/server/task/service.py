@@ -304,7 +304,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 placement_reasons=reasons,
             )
         else:
-            plan = self._tasks.core.explainer.explain(task, self._clock.now())
+            is_person = caller().run is None  # A run sees only the tasks that it has submitted.
+            plan = self._tasks.core.explainer.explain(task, self._clock.now(), with_users=is_person)
             if task.spec is not None and (task.is_workspace or task.spec.service):
                 plan = self._with_recipients(plan, task.project, task.spec)
         plan = changed(plan, moves=self._tasks.core.savings.explain(task))

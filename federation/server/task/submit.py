@@ -378,13 +378,14 @@ class Submissions:
         """Return the upstream tasks of a workspace whose start changes its inputs, or else none."""
         old = spec_of(task)
         new = changes.applied_to(Workspace(task).next_spec)
-        if not task.is_workspace or (new.data, new.payload) == (old.data, old.payload):
+        is_same = (new.data, new.run.env, new.payload) == (old.data, old.run.env, old.payload)
+        if not task.is_workspace or is_same:
             return ()
-        if changes.inputs is not None:  # An input or a payload can hold code.
+        if changes.inputs is not None:  # An input, a variable or a payload can hold code.
             await self._ownership.check(AccessKind.ENTER, task)
         if new.payload != old.payload and task.state is not TaskState.HELD:
             # Regions would delete the new payload, because no task uses it yet.
-            message = "data: the inputs of a restricted workspace cannot change while it runs."
+            message = "data and run.env of a restricted workspace cannot change while it runs."
             raise error(Reason.WRONG_STATE, message, remedy="Stop it first.")
         await Slices().run(validation_steps(new))
         check_new_inputs(old, new)

@@ -187,6 +187,7 @@ def environment(run: RegionRun) -> dict[str, str]:
         **({VARIANT_VARIABLE: variant} if variant else {}),
         **{variable_of(item): path_of(item) for _, item in items_of(run.spec)},
         "INTERTIE_TASK": run.task,
+        "INTERTIE_TASK_ID": run.task.rpartition("/")[2],
         **({USER_VARIABLE: run.request.submit_user} if run.request.submit_user else {}),
         "INTERTIE_RUN": str(run.token.epoch.n),
         **_member_variables(run),

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.order import OrderMode, service_rate
+from intertie.rules.scheduling.order import OrderMode, UserTurn, service_rate
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job, RunningJob, occupied_rate
 
@@ -91,6 +91,7 @@ class ProjectShares:
     def __init__(self, state: ClusterState) -> None:
         self._state = state
         self._starting: dict[str, float] = defaultdict(float)
+        self._starting_by_user: dict[str, float] = defaultdict(float)
         self._changes: dict[tuple[int, str], float] = defaultdict(float)
         self._net_change: dict[int, float] = defaultdict(float)
         self._active: dict[int, _ActiveProjects] = {}
@@ -110,6 +111,7 @@ class ProjectShares:
         """Count a job that starts, or that will start when its victims have stopped."""
         rate = self.rate_on(job, node_ids)
         self._starting[job.project] += rate
+        self._starting_by_user[job.info.principal] += rate
         self._usage.pop(job.project, None)
         self._change(job, rate)
 
@@ -144,6 +146,11 @@ class ProjectShares:
         """
         is_strict = self._state.queue.order.mode is OrderMode.ARRIVAL
         return self.usage(project) if is_strict or self.is_above_share(priority, project) else 0.0
+
+    def turn(self, principal: str) -> UserTurn:
+        """Return a user's place within their project. The lowest goes first."""
+        starting = self._starting_by_user[principal]
+        return self._state.running.users.turn(principal, self._state.now_ms, starting)
 
     def donors(self, job: Job) -> list[Donor]:
         """Return the projects from which a job may take resources, the largest first."""

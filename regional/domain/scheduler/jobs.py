@@ -7,7 +7,7 @@ Timestamps are UTC milliseconds by the region's clock.
 from collections.abc import Sequence
 
 from intertie.base.interfaces import Now
-from intertie.base.values import Value
+from intertie.base.values import Value, changed
 from intertie.model.arrays import array_id_of
 from intertie.model.pool import WHOLE, NodeCapability, ResourceRequest
 from intertie.model.queueing import QueueInfo
@@ -176,7 +176,7 @@ def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
         priority=run.priority,
         resources=run.resources,
         queued_ms=run.request.queued_ms,
-        info=with_spec(run.request.queue, spec),
+        info=with_spec(changed(run.request.queue, principal=run.request.principal), spec),
         excluded=excluded_nodes(ranks),
         interruptible=spec.tolerance.interruptible,
         timeout_ms=spec.run.timeout,

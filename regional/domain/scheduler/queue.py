@@ -32,6 +32,7 @@ class JobClass(Value, frozen=True, cache_hash=True):
     excluded: tuple[str, ...]
     is_move: bool
     project: str
+    principal: str
     generation: int
     level: int
     may_use_reservations: bool
@@ -87,6 +88,7 @@ class RunQueue:
             job.excluded,
             job.is_move,
             job.project,
+            job.info.principal,
             job.generation,
             self.order.level(job.info.attained_ms),
             job.may_use_reservations,
@@ -94,7 +96,7 @@ class RunQueue:
         )
 
     def entry_of(self, job: Job) -> QueueEntry:
-        """Return the sort key of a job within its project and priority class."""
+        """Return the sort key of a job among those of its user and priority class."""
         service_ms = 0.0
         if self.is_sorted_by_length(job):
             service_ms = self.expected_ms(job) * service_rate(job.resources)

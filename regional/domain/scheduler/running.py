@@ -8,7 +8,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.model.units import HOUR_MS
-from intertie.rules.scheduling.order import FairShare, service_rate
+from intertie.rules.scheduling.order import FairShare, UserShares, service_rate
 from intertie.rules.scheduling.settings import QueuePolicy
 from regional.domain.scheduler.jobs import PREEMPTIONS_BEFORE_BACKOFF, RunningJob
 
@@ -23,11 +23,12 @@ _MAX_INTERVAL_MS = HOUR_MS
 
 
 class RunningJobs:
-    """Indexes the running jobs, and adds their service to the usage of their projects."""
+    """Indexes the running jobs, and adds their service to the usage of their projects and users."""
 
     def __init__(self, policy: QueuePolicy) -> None:
         self.by_key: dict[str, RunningJob] = {}
         self.shares = FairShare(policy.order.usage_half_life_ms)
+        self.users = UserShares()
         self._policy = policy
         self._lists: dict[_ListName, list[tuple[int, str]]] = {}
         self._positions: dict[str, list[tuple[_ListName, int]]] = {}
@@ -50,6 +51,7 @@ class RunningJobs:
             self._unlist(key)
         if added_rate:
             self.shares.allocate(run.job.project, added_rate, now_ms)
+            self.users.allocate(run.job.info.principal, added_rate, now_ms)
         self.by_key[key], self._positions[key] = run, list(self._positions_of(run))
         self._count(run, 1)
         for name, value in self._positions[key]:
@@ -60,6 +62,7 @@ class RunningJobs:
         self._unlist(key)
         run = self.by_key.pop(key)
         self.shares.allocate(run.job.project, -run.rate, now_ms)
+        self.users.allocate(run.job.info.principal, -run.rate, now_ms)
 
     def by_end(self) -> Entries:
         """Return all jobs by their enforced end.

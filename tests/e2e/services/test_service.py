@@ -34,7 +34,7 @@ async def test_deploy_update_and_delete(cluster: RealCluster, user: User, tmp_pa
     file.write_text(SERVICE)
     page.parent.mkdir()
     page.write_text("one")
-    deployed = cluster.cli("service", "deploy", file)
+    deployed = cluster.cli("service", "deploy", file, "-v")
     assert deployed.returncode == 0, deployed.stderr
     (key,) = re.findall(r"export INTERTIE_API_KEY=(\S+)", deployed.stdout)
     (curl,) = re.findall(r"curl .*", deployed.stdout)

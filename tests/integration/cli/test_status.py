@@ -31,8 +31,11 @@ def test_status_reports_replica_and_region_conditions(harness: CliHarness) -> No
 
 
 def test_status_lists_failing_conditions_first_with_runbook(harness: CliHarness) -> None:
-    output = harness.ok("status").splitlines()
-    assert output[0].startswith("federation r1: ")
+    own, _, health = harness.ok("status").partition("federation r1: ")
+    assert own.startswith("You"), "a user's own tasks come first"
+    assert "circuit breaker" not in health
+    assert "circuit breaker" in harness.ok("status", "-o", "wide")
+    output = health.splitlines()
     assert output[3].split()[:3] == ["r1", "backup", "no"]
     assert "runbook: docs/operate/runbooks.md, No recent backup" in output
     assert harness.cli("status", "--check").exit_code == 1

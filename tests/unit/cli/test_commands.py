@@ -63,10 +63,10 @@ def test_help_groups_at_most_19_commands_by_who_uses_them() -> None:
         if title != "Options"
     }
     assert listed == {
-        "Run tasks (engineers)": "submit plan task workspace service secret region ui",
+        "Run tasks (engineers)": "submit plan task workspace service secret region ui status",
         "Get access (everyone)": "login join auth",
         "Track costs (project owners and finance)": "project bill",
-        "Operate (pool operators and administrators)": "status pool admin server",
+        "Operate (pool operators and administrators)": "pool admin server",
         "On this machine": "dev version",
     }
     assert len(COMMANDS) <= 19

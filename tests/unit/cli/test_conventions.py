@@ -26,6 +26,7 @@ SHORT_FLAGS = {
     "-l": "--label",
     "-o": "--output",
     "-q": "--quiet",
+    "-v": "--verbose",
     "-t": "--tty",
     "-w": "--watch",
     "-y": "--yes",

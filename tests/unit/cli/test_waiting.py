@@ -17,7 +17,7 @@ from intertie.formats.run_status import CONDITION_TEXTS, STEP_TEXTS
 from intertie.formats.text import format_age, format_coarse_duration, format_size, format_time
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
 from intertie.model.spec import RunSpec, TaskSpec
-from intertie.model.states import FailureClass, RunState, TaskState, WaitReason
+from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
 from intertie.model.token import Epoch, Token
 from tests.support.clock import FakeClock
@@ -84,6 +84,31 @@ def test_state_change_is_printed_once(capsys: pytest.CaptureFixture[str]) -> Non
     quiet = StatePrinter(quiet=True)
     quiet(make_task(S.RUNNING))
     assert capsys.readouterr().err == ""
+
+
+def test_following_a_move_prints_its_cause_and_each_start(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    printer = StatePrinter(brief=True)
+    ended = make_run(state=RunState.ENDED, outcome=Outcome.RECLAIMED, started_ms=1, message="why")
+    printer(_staging(10))
+    for n, earlier in ((1, ()), (2, (ended,))):
+        printer(make_task(S.PENDING, runs=earlier))
+        for state in RunState:
+            printer(make_task(runs=(*earlier, make_run(n=n, state=state))))
+    assert capsys.readouterr().err.splitlines() == [
+        "t: running in eu",
+        "t: run 1: RECLAIMED (why)",
+        "t: running in eu, run 2",
+    ]
+
+
+def test_following_prints_an_outage_and_its_end(capsys: pytest.CaptureFixture[str]) -> None:
+    printer = StatePrinter(brief=True)
+    stale = Wait(reason=WaitReason.STALE, detail="n1 is unreachable")
+    for wait in (None, stale, stale, None):
+        printer(make_task(runs=(make_run(state=RunState.RUNNING),), wait=wait))
+    assert capsys.readouterr().err == "t: running in eu\nt: n1 is unreachable\nt: running in eu\n"
 
 
 def _staging(done: int, step: ProgressStep = ProgressStep.DOWNLOADING) -> Task:

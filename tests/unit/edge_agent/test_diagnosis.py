@@ -5,7 +5,12 @@ from typing import Any
 
 import pytest
 
-from edge_agent.diagnosis.failures import refused_write, sandbox_limit, storage_error
+from edge_agent.diagnosis.failures import (
+    common_mistake,
+    refused_write,
+    sandbox_limit,
+    storage_error,
+)
 from edge_agent.domain.progress import ActivitySample, ProcessActivity, describe_stall, has_progress
 from intertie.base.values import changed
 from intertie.model.devices import DeviceEvent, DeviceSample, Severity
@@ -156,3 +161,17 @@ def test_storage_that_turns_read_only_is_not_blamed_on_the_user(tmp_path: Path) 
     assert not refused_write(f"{line}'data/in/x'", command, "/proc")  # It accepts no files.
     for paths in ("'data/out/x'", "'data/own/x'", "'data/in/x' -> 'data/out/x'", "'x'"):
         assert not refused_write(line + paths, command, str(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("line", "fix"),
+    [
+        ("lmdb.Error: db: File too large", "map_size"),
+        ("ModuleNotFoundError: No module named 'torch'", "--requirements"),
+        ("RuntimeError: Parent directory /checkpoints does not exist.", "CHECKPOINT_DIR"),
+    ],
+)
+def test_common_mistakes_get_their_fix(line: str, fix: str) -> None:
+    found = common_mistake(line)
+    assert found is not None
+    assert fix in found.action

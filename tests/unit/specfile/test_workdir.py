@@ -80,7 +80,7 @@ PATTERNS = (
 def test_selection_matches_git_ls_files(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     directories = ["w/", "w/a/", "w/b/", "w/a/b/", "w/a/b/a/"]
-    files = [directory + name for directory in directories for name in ("x.log", ".env", "#1")]
+    files = [directory + name for directory in directories for name in ("x.log", ".rc", "#1")]
     make(tmp_path, *files, "w/b/a")
     git(tmp_path, "init", "-q")
     git(tmp_path, "add", *rng.sample(files, 2))
@@ -102,6 +102,17 @@ def test_intertieignore_replaces_the_gitignore_of_its_directory(
     assert all(name in caplog.text for name in ("'.env'", "'.venv/'", "'sub/b'", "'sub/.git/'"))
     (tmp_path / "sub/.intertieignore").write_text("b\n!.git/\n")
     assert packed(tmp_path) == ["sub/.git/x", "sub/a"]
+
+
+def test_credentials_and_environments_stay_local_unless_named(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    make(tmp_path, ".env", ".env.example", "a/.ssh/key", "a/b", "env/pyvenv.cfg", "envs/maze.py")
+    assert packed(tmp_path) == [".env.example", "a/b", "envs/maze.py"]
+    assert "credentials (use run.secrets): '.env', 'a/.ssh/'" in caplog.text
+    assert "(use run.python): 'env/'" in caplog.text
+    (tmp_path / ".intertieignore").write_text(".intertieignore\n!*/\n!.env\n")
+    assert packed(tmp_path) == [".env", ".env.example", "a/b", "envs/maze.py"]
 
 
 def test_ignored_directory_can_be_workdir(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.lazy import command_of
+from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 
 _HOME_ENTRIES = (".ssh", ".aws", ".gnupg", ".config/intertie")
@@ -33,6 +34,14 @@ Disk = Annotated[
 ]
 Nodes = Annotated[str, typer.Option("--nodes", metavar="N", help="Run as a gang on N nodes.")]
 Image = Annotated[str, typer.Option("--image", help="Container image.")]
+Requirements = Annotated[
+    str,
+    typer.Option(
+        "--requirements",
+        metavar="FILE",
+        help="Install the packages of a requirements.txt, uv.lock or environment.yml.",
+    ),
+]
 Env = Annotated[
     list[str] | None,
     typer.Option("--env", metavar="NAME[=VALUE]", help="Set or pass on a variable. Repeatable."),
@@ -80,6 +89,8 @@ def inline_changes(
     command = command_of(ctx)
     if not (file or command or fields.get("run.image")):
         ctx.fail("Give a task file, or a command after --: intertie submit -- python train.py")
+    if "--follow" in command:
+        print_notice("warning: --follow goes to your program. Write options of submit before --.")
     changes = [f"{path}={text}" for path, text in fields.items() if text]
     values: dict[str, object] = {}
     if command:

@@ -88,6 +88,12 @@ def retry(
                 from_start=from_start,
                 accept_writers=accept_writers or (),
             )
+            if not updated.is_workspace:
+                resume = f" with --resume-from {updated.id}" if updated.checkpoint else ""
+                print_notice(
+                    "notice: a retry runs the files as they were submitted. "
+                    f"If you have edited them, cancel it and submit again{resume}."
+                )
             if not wait_:
                 return updated
             return (await wait_for(client, [name], timeout_s=timeout, quiet=False))[0]

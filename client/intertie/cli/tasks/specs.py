@@ -15,6 +15,8 @@ from intertie.formats.strictyaml import MAX_BYTES
 from intertie.model.spec import TaskSpec
 from intertie.sdk.calls.pipelines import steps_from
 
+_INTERPRETERS = {".py": "python", ".sh": "bash", ".sbatch": "bash", ".slurm": "bash"}
+
 TaskFile = Annotated[
     str, typer.Argument(metavar="TASK.yaml", help="The task file; - reads it from stdin.")
 ]
@@ -56,6 +58,14 @@ def read_tasks(file: str, changes: Sequence[str] | None) -> tuple[list[TaskSpec]
         return parse_pipeline(b"{}", "command line", pairs), Path()
     if file == "-":
         return parse_pipeline(sys.stdin.buffer.read(MAX_BYTES + 1), "stdin", pairs), Path()
+    if Path(file).is_dir():
+        remedy = f"Run: intertie submit --workdir {file} -- COMMAND"
+        raise invalid(file, "is a directory, not a task file", remedy=remedy)
+    if program := _INTERPRETERS.get(Path(file).suffix):
+        remedy = f"Run: intertie submit -- {program} {file}"
+        if program == "bash":
+            remedy += " (to convert #SBATCH lines, see docs/tasks/from-slurm.md)"
+        raise invalid(file, "is a script, not a task file", remedy=remedy)
     return load_pipeline(file, pairs), Path(file).parent
 
 

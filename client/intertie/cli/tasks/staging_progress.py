@@ -20,11 +20,15 @@ _MAX_CELLS = 30
 
 
 class StagingDisplay:
-    """A context that prints each step of staging. The bar follows the run that began first."""
+    """A context that prints each step of staging. The bar follows the run that began first.
 
-    def __init__(self, clock: Clock | None = None) -> None:
+    If `brief`, a terminal gets only a status line, and a file only the steps that take long.
+    """
+
+    def __init__(self, clock: Clock | None = None, *, brief: bool = False) -> None:
+        self._brief = brief
         self._clock = clock or SystemClock()
-        self._printed: dict[str, tuple[StagingProgress, int]] = {}
+        self._printed: dict[str, tuple[StagingProgress | None, int]] = {}
         self._bars: dict[str, str] = {}
 
     def __enter__(self) -> Self:
@@ -44,8 +48,11 @@ class StagingDisplay:
 
     def _show(self, key: str, name: str, progress: StagingProgress) -> None:
         now_ns = self._clock.now().boot_ns
-        last, due_ns = self._printed.get(key, (None, 0))
-        is_due = last is None or _step(last) != _step(progress)
+        if self._brief and should_show_progress():
+            self._bars[key] = f"{name}: {format_status((), progress)}"
+            return
+        last, due_ns = self._printed.setdefault(key, (None, now_ns + LINE_INTERVAL_S * NS_PER_S))
+        is_due = not self._brief and (last is None or _step(last) != _step(progress))
         if should_show_progress():
             self._bars[key] = _bar(name, progress)
             progress = _step(progress)

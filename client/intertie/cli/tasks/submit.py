@@ -19,6 +19,7 @@ from intertie.cli.options import (
     Project,
     PropagateExitCode,
     Quiet,
+    Verbose,
     Wait,
     WaitTimeout,
     reject_options,
@@ -31,6 +32,7 @@ from intertie.cli.printing import (
 )
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.cost import print_cost
+from intertie.cli.tasks.local_checks import warn_about_mistakes
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.plan_view import (
     print_price,
@@ -111,6 +113,7 @@ class Submission:
     follow: bool
     timeout_s: float | None
     quiet: bool
+    brief: bool
     fail_if_unmatched: bool
     request_id: UUID
     is_pipeline: bool
@@ -129,6 +132,7 @@ def submit(
     disk: inline.Disk = "",
     nodes: inline.Nodes = "",
     image: inline.Image = "",
+    requirements: inline.Requirements = "",
     env: inline.Env = None,
     secret: inline.Secrets = None,
     workdir: inline.Workdir = None,
@@ -144,6 +148,7 @@ def submit(
     timeout: WaitTimeout = None,
     propagate: PropagateExitCode = False,
     quiet: Quiet = False,
+    verbose: Verbose = False,
     validate_only: ValidateOnly = False,
     fail_if_unmatched: FailIfUnmatched = False,
     request_id: RequestId = None,
@@ -162,14 +167,10 @@ def submit(
     secrets = inline.secret_values(secret or ())
     fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
-    fields["allow_submit"] = "true" if allow_submit else ""
+    fields |= {"allow_submit": "true" if allow_submit else "", "run.python.file": requirements}
     options = inline.inline_changes(ctx, file, fields, env or (), workdir)
-    specs, base = read_tasks(file, [*options, *(changes or ())])
-    is_pipeline = len(specs) > 1
-    specs = select_steps(specs, from_step, changes)
-    if is_pipeline:
-        reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
-    specs = [_with_resume_options(spec, resume_from, checkpoint=checkpoint) for spec in specs]
+    tasks, base = read_tasks(file, [*options, *(changes or ())])
+    specs = _select(ctx, tasks, base, from_step, changes, resume_from, checkpoint=checkpoint)
     if validate_only:
         _validate(ctx, specs, secrets, base, project, output, must_match=fail_if_unmatched)
         return
@@ -182,14 +183,33 @@ def submit(
         follow,
         timeout,
         quiet,
+        follow and not verbose,
         fail_if_unmatched,
         request_id or new_request_id(),
-        is_pipeline,
+        len(tasks) > 1,
         secrets,
     )
     call = _submit_with(open_client(ctx, project), submission, output)
     ended = run(call, lambda: interrupted_message(submission.names))
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
+
+
+def _select(
+    ctx: typer.Context,
+    tasks: list[TaskSpec],
+    base: Path,
+    from_step: str,
+    changes: Sequence[str] | None,
+    resume_from: str,
+    *,
+    checkpoint: bool,
+) -> list[TaskSpec]:
+    """Return those tasks of a file that are submitted, and warn about their likely mistakes."""
+    specs = select_steps(tasks, from_step, changes)
+    if len(tasks) > 1:
+        reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
+    warn_about_mistakes(specs, base)
+    return [_with_resume_options(spec, resume_from, checkpoint=checkpoint) for spec in specs]
 
 
 def _with_resume_options(spec: TaskSpec, resume_from: str, *, checkpoint: bool) -> TaskSpec:
@@ -219,8 +239,12 @@ def _check_options(
         reject_options(
             ctx, "--wait", "--follow", "--count", "--request-id", why="with --validate-only"
         )
+    if quiet:
+        reject_options(ctx, "--verbose", why="with --quiet")
     if not wait:
-        reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
+        reject_options(ctx, "--propagate-exit-code", why="without --wait")
+        why = "without --wait. To limit the task's time, use --set run.timeout=DURATION"
+        reject_options(ctx, "--timeout", why=why)
 
 
 def _without_secrets(spec: TaskSpec, supplied: Mapping[str, str]) -> TaskSpec:
@@ -281,20 +305,7 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             created = []
             await _create_many(client, submission, on_progress)
     if not submission.quiet:
-        warn_if_unprotected(submission.specs)
-        suggest_interruptible(submission.specs)
-        for task in created:
-            print_submit_limit(task)
-        # The task already exists, so an error here could make the user submit it twice.
-        with suppress(IntertieError):
-            names = submission.names[len(submission.plans) : len(submission.specs)]
-            explained = await run_concurrently(client.explain_task(name) for name in names)
-            for i, plan in enumerate((*submission.plans, *explained)):
-                step = created[i].display_name if len(submission.specs) > 1 else ""
-                is_many = submission.count > 1 or created[i].members is not None
-                each = f"each task of {step}" if step else "each task"
-                print_price(plan, each if is_many else step)
-                warn_about(plan, step)
+        await _print_advice(client, submission, created)
     if not submission.wait:
         _print_submitted(created, submission, output)
         return []
@@ -318,9 +329,31 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
     return ended
 
 
+async def _print_advice(client: Client, submission: Submission, created: Sequence[Task]) -> None:
+    warn_if_unprotected(submission.specs)
+    if not submission.brief:
+        suggest_interruptible(submission.specs)
+    for task in created:
+        print_submit_limit(task)
+    # The task already exists, so an error here could make the user submit it twice.
+    with suppress(IntertieError):
+        names = submission.names[len(submission.plans) : len(submission.specs)]
+        explained = await run_concurrently(client.explain_task(name) for name in names)
+        for i, plan in enumerate((*submission.plans, *explained)):
+            step = created[i].display_name if len(submission.specs) > 1 else ""
+            is_many = submission.count > 1 or created[i].members is not None
+            each = f"each task of {step}" if step else "each task"
+            print_price(plan, each if is_many else step)
+            warn_about(plan, step)
+
+
 async def _wait(client: Client, submission: Submission) -> list[Task]:
     return await wait_for(
-        client, submission.names, timeout_s=submission.timeout_s, quiet=submission.quiet
+        client,
+        submission.names,
+        timeout_s=submission.timeout_s,
+        quiet=submission.quiet,
+        brief=submission.brief,
     )
 
 
@@ -338,6 +371,7 @@ async def _follow(client: Client, submission: Submission, ranks: range) -> list[
         timeout_s=submission.timeout_s,
         quiet=submission.quiet,
         print_final=False,
+        brief=submission.brief,
     )
     _, ended = await run_concurrently([copy(), waiting])
     if not submission.quiet:

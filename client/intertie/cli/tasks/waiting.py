@@ -1,7 +1,7 @@
 """Wait for tasks, print their state changes and map their final states to exit codes."""
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from intertie.base.background import cancel_and_wait
@@ -13,6 +13,7 @@ from intertie.cli.tasks.views import state_reason
 from intertie.errors import Exit, IntertieError
 from intertie.formats.run_status import format_status
 from intertie.model.links import ended_with_target
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import FailureClass, RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task
@@ -37,7 +38,7 @@ _RUN_PHASES: Mapping[RunState, str] = {
     RunState.STOPPING: "stopping in",
     RunState.ENDED: "ended in",
 }
-_ROUTINE_WAITS = frozenset({WaitReason.QUEUED_IN_REGION, WaitReason.STARTING, WaitReason.STOPPING})
+_ROUTINE_CONDITIONS = frozenset({ConditionKind.MOVING_SOON, ConditionKind.DELAYS_GANG})
 
 
 def exit_code(task: Task, *, propagate: bool = False) -> int:
@@ -69,26 +70,33 @@ class StatePrinter:
     Args:
         quiet: Print nothing.
         print_final: Also print the final state. False lets the caller print the last logs first.
+        brief: Print only starts, ends, warnings, and each reason to wait once.
     """
 
-    def __init__(self, *, quiet: bool = False, print_final: bool = True) -> None:
+    def __init__(
+        self, *, quiet: bool = False, print_final: bool = True, brief: bool = False
+    ) -> None:
+        self._brief = brief
+        self._news: dict[str, set[tuple[object, ...]]] = {}
         self._quiet = quiet
         self._print_final = print_final
         self._last_state: dict[str, tuple[object, ...]] = {}
         self._notices: set[tuple[str, str]] = set()
-        self.staging = StagingDisplay()
+        self.staging = StagingDisplay(brief=brief)
         self.polled: dict[str, Task] = {}
-        """Arrays, and tasks whose checkpoint is being fetched. Their progress causes no events."""
+        """The tasks whose progress, or whose reason to wait, changes without an event."""
 
     def __call__(self, task: Task) -> None:
         """Print the task's state if it has changed, and the progress of its staging."""
-        if task.id in self.polled or _needs_polling(task):
+        if task.id in self.polled or self.needs_polling(task):
             if task.version < self.polled.get(task.id, task).version:
                 return
             self.polled[task.id] = task
         if self._quiet:
             return
-        for notice in run_notices(task, task.runs[:-1]):
+        for notice in run_notices(
+            task, task.runs if task.state is TaskState.PENDING else task.runs[:-1]
+        ):
             if (task.id, notice) not in self._notices:
                 self._notices.add((task.id, notice))
                 print_notice(notice)
@@ -104,10 +112,44 @@ class StatePrinter:
             _outage(task),
             run and [changed(condition, detail="") for condition in run.conditions],
         )
-        if self._last_state.get(task.id) != state_key:
+        if self._brief:
+            news = {(run and run.n, *each) for each in _news_of(task)}
+            if not news <= self._news.get(task.id, set()):
+                print_notice(state_line(task))
+            if news:
+                self._news[task.id] = news
+        elif self._last_state.get(task.id) != state_key:
             self._last_state[task.id] = state_key
             print_notice(state_line(task))
         self.staging.update(task.id, task.display_name or task.id, run.progress if run else None)
+
+    def needs_polling(self, task: Task) -> bool:
+        """Return whether something that is printed about a task can change without an event."""
+        run = task.run
+        is_fetching = run is not None and run.state is RunState.QUEUED and run.progress is not None
+        is_waiting = task.state in (TaskState.PENDING, TaskState.ASSIGNED) and not task.waits_for
+        is_followed = self._brief and is_waiting
+        return not task.is_final and (task.members is not None or is_fetching or is_followed)
+
+
+def _news_of(task: Task) -> Iterator[tuple[object, ...]]:
+    """Yield a key for each fact about a task that is worth a line between its logs."""
+    run = task.live_run
+    if task.is_final or task.state in (TaskState.HELD, TaskState.CANCELLING):
+        yield (task.state,)
+    if task.members is not None and task.state is TaskState.RUNNING:
+        yield task.members.failed, task.members.held
+    wait = task.wait
+    if wait is not None and wait.reason is WaitReason.BACKOFF:
+        if task.run and not task.run.started_ms:  # Otherwise `run_notices` has the reason.
+            yield (wait.reason,)
+    elif wait is not None and not wait.is_routine:
+        yield (wait.reason,)
+    elif run is not None and run.state is RunState.RUNNING:
+        yield run.state, run.token
+    for condition in run.conditions if run else ():
+        if condition.kind not in _ROUTINE_CONDITIONS:
+            yield condition.kind, condition.rank
 
 
 def run_notices(task: Task, runs: Sequence[Run]) -> list[str]:
@@ -119,12 +161,6 @@ def run_notices(task: Task, runs: Sequence[Run]) -> list[str]:
     ]
     texts += [text for _, text in snapshot_notices(task)]
     return [f"{task.display_name or task.id}: {text}" for text in texts]
-
-
-def _needs_polling(task: Task) -> bool:
-    run = task.run
-    is_fetching = run is not None and run.state is RunState.QUEUED and run.progress is not None
-    return not task.is_final and (task.members is not None or is_fetching)
 
 
 def state_line(task: Task) -> str:
@@ -155,7 +191,7 @@ def _run_progress(task: Task, run: Run) -> str:
     if run.n > 1:
         text += f", run {run.n}"
     # Without a wait of its own, the run is in a normal step, and the reason only repeats that.
-    is_routine = run.wait is None and task.wait is not None and task.wait.reason in _ROUTINE_WAITS
+    is_routine = run.wait is None and task.wait is not None and task.wait.is_routine
     reason = "" if is_routine else state_reason(task)
     reason = "; ".join(filter(None, (format_status(run.conditions, None), reason)))
     return f"{text} ({reason})" if reason else text
@@ -168,9 +204,10 @@ async def wait_for(
     timeout_s: float | None,
     quiet: bool,
     print_final: bool = True,
+    brief: bool = False,
 ) -> list[Task]:
     """Wait until all tasks are final or held, printing changes. Return them in the given order."""
-    printer = StatePrinter(quiet=quiet, print_final=print_final)
+    printer = StatePrinter(quiet=quiet, print_final=print_final, brief=brief)
     progress = asyncio.create_task(_report_progress(client, printer))
     try:
         with printer.staging:
@@ -199,7 +236,7 @@ async def _report_progress(client: Client, printer: StatePrinter) -> None:
     """Poll the progress that a watch does not report."""
     while True:
         await asyncio.sleep(_PROGRESS_INTERVAL_S)
-        for task in list(filter(_needs_polling, printer.polled.values())):
+        for task in list(filter(printer.needs_polling, printer.polled.values())):
             with suppress(IntertieError):  # The watch reports any lasting error.
                 printer(await client.get_task(str(task.name)))
 

@@ -32,11 +32,16 @@ def with_defaults(spec: TaskSpec) -> TaskSpec:
         spec = changed(spec, service=ServiceSpec())
     if spec.kind is Kind.WORKSPACE:
         home = spec.checkpoint or CheckpointSpec()
-        home = changed(home, interval=home.interval or HOME_INTERVAL_MS, portable=True)
+        home = changed(
+            home,
+            interval=home.interval or max(HOME_INTERVAL_MS, 2 * home.write_time),
+            portable=True,
+        )
         return changed(spec, workspace=spec.workspace or WorkspaceSpec(), checkpoint=home)
     checkpoint = spec.checkpoint
     if checkpoint is None and spec.kind in _CHECKPOINTED_KINDS:
         checkpoint = CheckpointSpec()
     if checkpoint is None or checkpoint.interval:
         return spec
-    return changed(spec, checkpoint=changed(checkpoint, interval=CHECKPOINT_INTERVAL_MS))
+    interval_ms = max(CHECKPOINT_INTERVAL_MS, 2 * checkpoint.write_time)
+    return changed(spec, checkpoint=changed(checkpoint, interval=interval_ms))

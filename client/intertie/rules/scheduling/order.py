@@ -1,11 +1,12 @@
 """The queue order of the federation and the regions (docs/reference/scheduling.md).
 
-Tasks are sorted by three keys:
+Tasks are sorted by four keys:
 
 1. Priority class: the owner's work, guaranteed, normal, opportunistic.
 2. The project's decayed usage divided by its weight, as in Slurm's classic fair share. Under
    `short_first`, a region ranks all projects that have used less than their share equally.
-3. Due time: the time of submission plus a delay. A task passes newer ones once it has waited for
+3. Within a project, what the task's user holds now or has just held (`UserShares`).
+4. Due time: the time of submission plus a delay. A task passes newer ones once it has waited for
    its delay, so none starves. The delay grows with the task's attained service, in feedback levels
    (Tiresias, NSDI 2019). Under `short_first`, it also grows with the expected device time of a task
    that cannot be preempted. The due time of a task with a deadline depends only on its slack.
@@ -43,13 +44,17 @@ MAX_DELAY_MS = 14 * 24 * HOUR_MS
 
 _LOOKAHEAD_MS = 60_000
 """Current allocations count as this much usage, so a project's turn ends as soon as runs start."""
+_USER_HALF_LIFE_MS = 60_000
+"""It is short, so that yesterday's training does not put a user behind a whole sweep."""
 
 Period = Annotated[int, Meta(gt=0, le=1 << 53)]
 Weight = Annotated[float, Meta(ge=0, le=1_000)]
 """Decoding checks these ranges, because settings also come from regions and files."""
 _Levels = Annotated[tuple[Period, ...], Meta(max_length=16)]
-OrderKey = tuple[int, float, int]
-"""Priority number, usage per weight and due time. The lowest key goes first."""
+UserTurn = tuple[float, int]
+"""A user's recent usage, and when one of their runs last started or ended (UTC ms)."""
+OrderKey = tuple[int, float, UserTurn, int]
+"""Priority number, usage per weight, the user's turn and due time. The lowest key goes first."""
 
 
 class OrderMode(StrEnum):
@@ -190,3 +195,19 @@ class FairShare:
         """
         rate = self.rate(project) + planned_rate
         return (self.usage_ms(project, now_ms) + rate * _LOOKAHEAD_MS) / weight
+
+
+class UserShares(FairShare):
+    """Orders the users of a project. Their usage decays within minutes, so it is not stored.
+
+    An account is named by the user's pseudonym, which differs between projects.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(_USER_HALF_LIFE_MS)
+
+    def turn(self, principal: str, now_ms: int, planned_rate: float = 0.0) -> UserTurn:
+        """Return the third part of an `OrderKey`. The arguments are those of `key`."""
+        account = self._accounts.get(principal)
+        # Usage decays to exactly 0 during a colleague's long run, and users must still take turns.
+        return self.key(principal, 1, now_ms, planned_rate), account.at_ms if account else 0

@@ -145,6 +145,7 @@ async def _s3_prefix(connection: Connection, task: Task) -> str:
     env[INDEX_VARIABLE] = str(task.index)
     env[VARIANT_VARIABLE] = variant_name(spec, variant)
     env["INTERTIE_TASK"] = str(task.name)
+    env["INTERTIE_TASK_ID"] = task.id
     return expand_uri("checkpoint", spec.checkpoint.uri, env).removesuffix("/")
 
 

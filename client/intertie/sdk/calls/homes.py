@@ -15,6 +15,7 @@ from intertie.formats.run_status import format_condition
 from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import BLOB, TREE_FILE, items_of
 from intertie.model.manifest import MAX_FILES, tree_size
+from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.model.spec import DataItem, FileRef, TaskSpec
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -26,7 +27,7 @@ from intertie.sdk.connection import Connection
 from intertie.tree.packer import repack
 from intertie.tree.reader import broken_links
 
-_CREDENTIALS = (".env", ".env.local", ".netrc", ".ssh", ".aws", ".git-credentials", ".git/config")
+_CREDENTIALS = (*CREDENTIAL_PATHS, ".git/config")
 """Colleagues can read the copy, so it has these only if the input names one of them."""
 _HOME = "/intertie/checkpoint"
 """The path of the home inside a workspace, which absolute links use."""

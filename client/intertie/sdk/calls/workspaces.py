@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Protocol, cast
@@ -226,20 +226,22 @@ class WorkspaceCalls(ServiceClient):
         *,
         accept_writers: Sequence[str] = (),
         data: Sequence[DataItem] | None = None,
+        env: Mapping[str, str] | None = None,
     ) -> Workspace:
         """Begin to start a workspace, unless it is started. Wait for a stop that is under way.
 
         In a started workspace, a change of the `workspace` section applies at once. Other changes
         wait for the next start, and `Workspace.pending_sections` lists them.
         `data` replaces its `task:` inputs, and is checked as by `link_pipeline`.
+        `env` is added to its `run.env`.
 
         Raises:
             IntertieError: WRONG_STATE if its run is unreachable; CONSENT_REQUIRED if a less trusted
                 region has written its home, and is not in `accept_writers`.
         """
         changes = changes or WorkspaceChanges()
-        if data is not None:
-            changes = changed(changes, inputs=await self._new_inputs(name, data))
+        if data is not None or env:
+            changes = changed(changes, inputs=await self._new_inputs(name, data, env or {}))
         while True:
             workspace = await self._workspace_to_use(name)
             _check_reachable(workspace)
@@ -264,18 +266,23 @@ class WorkspaceCalls(ServiceClient):
             else:
                 return Workspace(task_from_pb(response))
 
-    async def _new_inputs(self, name: str, data: Sequence[DataItem]) -> WorkspaceInputs:
+    async def _new_inputs(
+        self, name: str, data: Sequence[DataItem] | None, env: Mapping[str, str]
+    ) -> WorkspaceInputs:
         task = await self._tasks.get_task(str((await self._workspace_to_use(name)).task.name))
         old = await read_spec(self.connection, task)
-        others = (item for item in old.data if not item.uri.startswith(TASK))
-        reader = changed(old, data=(*data, *others), resume_from="", connect=())
-        (reader,) = await self._tasks.link_pipeline([reader])
-        check_new_inputs(old, reader)
-        spec = changed(old, data=reader.data)
+        spec = old if old.payload else Workspace(task).next_spec  # Pending changes are kept.
+        spec = changed(spec, run=changed(spec.run, env={**spec.run.env, **env}))
+        if data is not None:
+            others = (item for item in old.data if not item.uri.startswith(TASK))
+            reader = changed(old, data=(*data, *others), resume_from="", connect=())
+            (reader,) = await self._tasks.link_pipeline([reader])
+            check_new_inputs(old, reader)
+            spec = changed(spec, data=reader.data)
         if old.payload is not None:
             sender = PayloadSender(self.connection, f"projects/{task.project}")
             spec = await sender.send(Packed(spec, {}))
-        return WorkspaceInputs(data=spec.data, payload=spec.payload)
+        return WorkspaceInputs(data=spec.data, env=spec.run.env, payload=spec.payload)
 
     async def delete_workspace(self, name: str) -> list[str]:
         """Stop a workspace, and permanently delete it and its home. Returns as `delete_tasks`."""

@@ -25,6 +25,7 @@ from intertie.rules.scheduling.order import (
     FairShare,
     OrderKey,
     OrderPolicy,
+    UserShares,
     attained_ms,
     count_preemptions,
     run_rate,
@@ -59,6 +60,7 @@ class Projects:
         self._quotas: dict[str, Quotas] = {}
         self.records: dict[str, Project] = {}
         self._usage = FairShare(order.usage_half_life_ms)
+        self._users = UserShares()
         self._rates: dict[str, float] = {}
         """The service rate of each task that is on a node, by task ID."""
 
@@ -177,18 +179,24 @@ class Projects:
             slack_ms=slack_ms,
             as_of_ms=self._effects.now.utc_ms,
             preemptions=count_preemptions(task),
+            principal=task.principal,
         )
         return with_spec(info, spec)
 
-    def queue_info_of_spec(self, name: str, spec: TaskSpec, work_ms: int) -> QueueInfo:
+    def queue_info_of_spec(
+        self, name: str, principal: str, spec: TaskSpec, work_ms: int
+    ) -> QueueInfo:
         """Return the order inputs that a spec would have if it were submitted now."""
-        task = Task(project=name, id="", spec=spec, created_ms=self._effects.now.utc_ms)
+        task = Task(
+            project=name, id="", principal=principal, spec=spec, created_ms=self._effects.now.utc_ms
+        )
         return self.queue_info(task, work_ms)
 
     def order_key(self, info: QueueInfo, due_ms: int) -> OrderKey:
         """Return the current sort key of a task with the given due time (UTC)."""
         share = self._usage.key(info.project, info.weight, self._effects.now.utc_ms)
-        return PRIORITY_NUMBERS[info.priority], share, due_ms
+        turn = self._users.turn(info.principal, self._effects.now.utc_ms)
+        return PRIORITY_NUMBERS[info.priority], share, turn, due_ms
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Store a new project, and count the time that its tasks spend on nodes as its usage."""
@@ -203,6 +211,7 @@ class Projects:
         else:
             rate = -self._rates.pop(after.id)
         self._usage.allocate(after.project, rate, now_ms)
+        self._users.allocate(after.principal, rate, now_ms)
         project = self.get(after.project)
         if before is not None and now_ms - project.updated_ms >= _SAVE_INTERVAL_MS:
             self._save(project)

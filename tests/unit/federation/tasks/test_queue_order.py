@@ -1,6 +1,7 @@
 """The order of the federation's queue, entitlements, and moves between the queues of regions."""
 
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import pytest
@@ -121,6 +122,23 @@ def test_free_resources_go_by_priority_then_slack_then_age(seed: int) -> None:
     explained = harness.core.explainer.explain(tasks[1], harness.clock.now())
     assert "position 4 in the federation's queue" in present(explained.wait).detail
     assert regions.start_order(6) == ["urgent", "sooner", "later", "old", "new", "cheap"]
+
+
+@pytest.mark.parametrize("array", [0, 5])
+def test_users_of_a_project_take_turns_and_see_who_is_ahead(array: int) -> None:
+    harness = CoreHarness()
+    regions = Regions(harness, {"eu": 0, "us": 0})
+    for user in ("ann", "bob"):
+        spec = make_spec(name=user, array=array)
+        own = [harness.submit(spec, principal=user, actor=user) for _ in range(1 if array else 5)]
+        regions.run(0.5)
+
+    explain = partial(harness.core.explainer.explain, own[0], harness.clock.now())
+    assert present(explain(with_users=True).wait).detail.endswith("in its project: 5 of ann")
+    assert "ann" not in present(explain().wait).detail
+    order = regions.start_order(6)
+    assert order[:2] == ["ann", "bob"]
+    assert order.count("bob") == 3
 
 
 def test_projects_share_by_weight_and_usage_survives_a_restart() -> None:

@@ -32,7 +32,7 @@ from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch
 from intertie.model.units import parse_millis
 from intertie.model.validate import resource_requests
-from intertie.rules.scheduling.order import OrderMode, OrderPolicy
+from intertie.rules.scheduling.order import OrderMode, OrderPolicy, UserShares
 from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
 from regional.domain.events import CreateNative, SchedulerChanged, SetLending
 from regional.domain.nodes.classes import NodeClasses
@@ -113,7 +113,7 @@ def offer(pool: Region, spec: TaskSpec) -> Offer:
         resource_requests=resource_requests(spec),
         count=1,
         hold_ms=0,
-        queue=QueueInfo(project="vision", priority=spec.priority),
+        queue=QueueInfo(project="vision", priority=spec.priority, principal="p-1"),
         timeout_ms=spec.run.timeout,
     )
     (answer,) = sent(pool.from_federation(request), Offer)
@@ -709,3 +709,38 @@ def test_free_units_count_the_disk(pool: Region) -> None:
     classes = NodeClasses()
     classes.count(pool.core.pool.available().nodes["n1"], 1)
     assert free_units(resource_requests(spec)[0], classes.summary()) == 2
+
+
+def test_a_colleague_gets_the_next_free_place_and_then_an_equal_share(pool: Region) -> None:
+    running = deque(start(pool, job(2), principal="ann") for _ in range(4))
+    users = {pool.assign(job(2), principal="ann")[0]: "ann" for _ in range(8)}
+    wait(pool, 10_000)
+    users |= {pool.assign(job(2), principal="bob")[0]: "bob" for _ in range(8)}
+    order = []
+    for _ in range(12):
+        wait(pool, 10_000)
+        (command,) = sent(pool.report_ended("n1", running.popleft()), StartRun)
+        pool.report_running("n1", command)
+        running.append(command)
+        order.append(users[command.task])
+    assert order[0] == "bob"
+    assert 6 <= order.count("bob") <= 7
+
+
+def test_users_take_turns_although_their_usage_has_decayed_to_nothing() -> None:
+    users = UserShares()
+    users.allocate("ann", 8, DAY)
+    users.allocate("ann", -8, 2 * DAY)
+    assert users.turn("bob", 9 * DAY) < users.turn("ann", 9 * DAY)
+
+
+def test_a_large_run_keeps_its_reservation_when_a_colleagues_turn_comes(pool: Region) -> None:
+    start(pool, job(2), principal="bob")
+    wait(pool, MINUTE)  # A reservation waits for the youngest runs.
+    sweep = [start(pool, job(1), principal="ann") for _ in range(6)]
+    pool.assign(job(1), principal="ann")
+    large, _ = pool.assign(job(6), principal="bob")
+    started = []
+    for command in sweep:
+        started += tasks(wait(pool, MINUTE) + pool.report_ended("n1", command), StartRun)
+    assert started == [large]

@@ -391,7 +391,7 @@ class OfferRequest(_message.Message):
     def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., interruptible: bool = ..., timeout_ms: _Optional[int] = ..., write_ms: _Optional[int] = ...) -> None: ...
 
 class QueueInfo(_message.Message):
-    __slots__ = ("project", "weight", "priority", "attained_ms", "waited_ms", "slack_ms", "as_of_ms", "name_hash", "interactive", "preemptions")
+    __slots__ = ("project", "weight", "priority", "attained_ms", "waited_ms", "slack_ms", "as_of_ms", "name_hash", "interactive", "preemptions", "principal")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
@@ -402,6 +402,7 @@ class QueueInfo(_message.Message):
     NAME_HASH_FIELD_NUMBER: _ClassVar[int]
     INTERACTIVE_FIELD_NUMBER: _ClassVar[int]
     PREEMPTIONS_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     project: str
     weight: int
     priority: _task_spec_pb2.Priority
@@ -412,7 +413,8 @@ class QueueInfo(_message.Message):
     name_hash: int
     interactive: bool
     preemptions: int
-    def __init__(self, project: _Optional[str] = ..., weight: _Optional[int] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., attained_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ..., as_of_ms: _Optional[int] = ..., name_hash: _Optional[int] = ..., interactive: bool = ..., preemptions: _Optional[int] = ...) -> None: ...
+    principal: str
+    def __init__(self, project: _Optional[str] = ..., weight: _Optional[int] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., attained_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ..., as_of_ms: _Optional[int] = ..., name_hash: _Optional[int] = ..., interactive: bool = ..., preemptions: _Optional[int] = ..., principal: _Optional[str] = ...) -> None: ...
 
 class OfferRelease(_message.Message):
     __slots__ = ("id",)

@@ -134,12 +134,21 @@ class Task(_message.Message):
     def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., price_epoch: _Optional[int] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., shared_with: _Optional[_Iterable[str]] = ..., approved_by: _Optional[str] = ..., next_start: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ..., lineage: _Optional[_Union[Lineage, _Mapping]] = ..., moved_payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., asked_for_payload: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkspaceInputs(_message.Message):
-    __slots__ = ("data", "payload")
+    __slots__ = ("data", "payload", "env")
+    class EnvEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     DATA_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    ENV_FIELD_NUMBER: _ClassVar[int]
     data: _containers.RepeatedCompositeFieldContainer[_task_spec_pb2.DataItem]
     payload: _task_spec_pb2.PayloadRef
-    def __init__(self, data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ...) -> None: ...
+    env: _containers.ScalarMap[str, str]
+    def __init__(self, data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., env: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class WorkspaceChanges(_message.Message):
     __slots__ = ("inputs", "resources", "placement", "workspace", "allow_submit", "submit_limit")

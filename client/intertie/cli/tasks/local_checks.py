@@ -1,0 +1,41 @@
+"""Warn before a submission if a task seems to need local files or a shell that it will not get."""
+
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from intertie.cli.printing import print_notice
+from intertie.model.spec import TaskSpec
+
+_ENVIRONMENT_FILES = ("uv.lock", "requirements.txt", "environment.yml")
+_SHELL_OPERATORS = frozenset({"&&", "|", ">"})
+_SCRIPT = re.compile(r"[\w.][\w./-]{0,200}\.(py|sh|R|jl|ipynb)")
+_PYTHON = re.compile(r"python[0-9.]*|torchrun|accelerate|deepspeed|pytest")
+
+
+def warn_about_mistakes(specs: Iterable[TaskSpec], base: Path) -> None:
+    """Print the cause and the fix of each problem. The specs' paths are relative to `base`."""
+    for problem in dict.fromkeys(each for spec in specs for each in _problems(spec, base)):
+        print_notice(f"warning: {problem}")
+
+
+def _problems(spec: TaskSpec, base: Path) -> Iterator[str]:
+    run = spec.run
+    if run.command and not (run.shell or run.image):  # An entrypoint may take any arguments.
+        program = run.command[0]
+        if "=" in program and " " not in program:
+            yield "the command starts with a variable. Set it with --env or run.env."
+        elif " " in program or not _SHELL_OPERATORS.isdisjoint(run.command):
+            yield "no shell reads the command. Use `-- sh -c 'TEXT'`, or `shell: true` below `run`."
+    words = " ".join(run.command).split()
+    scripts = [word for word in words if _SCRIPT.fullmatch(word) and (base / word).is_file()]
+    if scripts and not (run.workdir or run.files or run.cwd):
+        yield f"{scripts[0]} is not uploaded. Add `workdir: .` below `run`."
+    has_software = run.python or run.image or run.setup or run.variants
+    if run.workdir and not has_software and any(map(_PYTHON.fullmatch, words)):
+        found = [name for name in _ENVIRONMENT_FILES if (base / run.workdir / name).is_file()]
+        if found:
+            yield (
+                f"the packages of {found[0]} are not installed. "
+                f"Add --requirements {found[0]}, or `python: {found[0]}` below `run`."
+            )
