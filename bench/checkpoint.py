@@ -33,14 +33,14 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import grpc
 
 from bench.checkpoint_store import collection, retention
 from bench.harness import Figure, Report
-from bench.processes import federation, peak_mib, pids
+from bench.processes import federation, peak_mib, pids, usage
 from devcluster import configs
 from devcluster.cluster import Cluster
 from intertie.base.clock import SystemClock
@@ -172,10 +172,18 @@ def serve_bare(root: Path, pipe: Connection) -> None:
     pipe.recv()
 
 
+class BareCopy(NamedTuple):
+    """The baseline. The CPU time is that of both ends."""
+
+    save_s: float
+    restore_s: float
+    save_cpu_s: float
+
+
 def copy_bare(
-    channel: grpc.Channel, root: Path, source: int, target: int, size: int
-) -> tuple[float, float]:
-    """Return the seconds to upload a file's chunks, and to download them into another file."""
+    channel: grpc.Channel, root: Path, source: int, target: int, size: int, server_pid: int
+) -> BareCopy:
+    """Upload a file's chunks, and download them into another file."""
     up: Any = channel.stream_unary("/B/Up")
     down: Any = channel.unary_stream("/B/Down")
 
@@ -197,17 +205,19 @@ def copy_bare(
         assert digest.digest() == expected
 
     with ThreadPoolExecutor(WINDOW) as pool:
+        before_s = time.process_time() + usage(server_pid).cpu_s
         start = time.perf_counter()
         uploaded = list(pool.map(upload, chunk_ranges(size)))
         upload_s = time.perf_counter() - start
+        cpu_s = time.process_time() + usage(server_pid).cpu_s - before_s
         evict_from_page_cache(root)
         start = time.perf_counter()
         list(pool.map(download, uploaded))
-        return upload_s, time.perf_counter() - start
+        return BareCopy(upload_s, time.perf_counter() - start, cpu_s)
 
 
-def measure_bare(root: Path, size: int) -> tuple[float, float]:
-    """Return the seconds of the baseline's save and restore."""
+def measure_bare(root: Path, size: int) -> BareCopy:
+    """Measure the baseline's save and restore."""
     request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem"
     subprocess.run(["openssl", *request.split()], cwd=root, check=True, capture_output=True)
     store((os.urandom(length) for _, length in chunk_ranges(size)), root / "model")
@@ -222,7 +232,7 @@ def measure_bare(root: Path, size: int) -> tuple[float, float]:
             (root / "model").open("rb") as source,
             (root / "copy").open("wb") as target,
         ):
-            return copy_bare(channel, root, source.fileno(), target.fileno(), size)
+            return copy_bare(channel, root, source.fileno(), target.fileno(), size, server.pid or 0)
     finally:
         server.kill()
         server.join()
@@ -239,7 +249,7 @@ def add_peak_memory(out: Report, cluster: Cluster, prefix: str) -> None:
 def single_node(out: Report, size: int) -> None:
     """Measure a task on one node against the baseline."""
     with tempfile.TemporaryDirectory() as directory:
-        bare_save_s, bare_restore_s = measure_bare(Path(directory), size)
+        bare_save_s, bare_restore_s, _ = measure_bare(Path(directory), size)
     with federation(agents=1) as cluster:
         saved, restored = asyncio.run(save_and_restore(cluster, size))
         for name, seconds, bare_s in (
@@ -308,7 +318,8 @@ def with_s3(out: Report, size: int) -> None:
         saved, restored = asyncio.run(save_and_restore(cluster, size))
         out.add(Figure("s3_save_rate", size / MIB / saved.end_s, "MiB/s"))
         out.add(Figure("s3_restore_rate", size / MIB / restored.start_s, "MiB/s"))
-        crossed = sum(step.region_in + step.region_out for step in (saved, restored))
+        port = next(iter(cluster.description.regions.values())).ports.telemetry
+        crossed = sum(count_metric(port, each, "blob_bytes") for each in ("in", "out"))
         out.add(Figure("s3_region_share", crossed / (2 * size), "x", "target: under 0.01"))
         add_peak_memory(out, cluster, "s3_")
 

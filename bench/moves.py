@@ -1,8 +1,13 @@
 """Measure how long a job pauses when it moves, and how long a device waits for a queued task.
 
 One job (`moves_job.py`) moves between two regions. The destination's caches are emptied before each
-move. The parts `reclaims`, `wan` and `kill` follow that job in turn, and `queue` compares a second
-task with its cold start. Needs root, and the software that `make test-all` installs.
+move. Needs root, and the software that `make test-all` installs.
+
+moves: the medians of three moves with `copies: 1`. CPU time counts from SIGTERM until the job runs,
+which is after its snapshot is verified. It includes all processes except the job's own.
+reclaims, queue, kill: follow the job with its default settings. `queue` compares a second task with
+its cold start.
+large: one move of a save that is six times as large. link, rclone: see `moves_baselines.py`.
 """
 
 import argparse
@@ -10,22 +15,29 @@ import asyncio
 import os
 import statistics
 import tempfile
+from bisect import bisect
+from collections import defaultdict
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 
-from bench.checkpoint import measure_bare
+from bench.checkpoint import BareCopy, measure_bare
 from bench.harness import Figure, Report
+from bench.moves_baselines import measure_link, measure_rclone
 from bench.moves_job import MIB, STEP_S
 from bench.moves_regions import TwoRegions, other, two_regions
+from bench.processes import peak_mib, pids, usage
+from edge_agent.supervisor.machine import procfs
+from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.lending import Quantity
-from intertie.model.spec import Placement
+from intertie.model.spec import CheckpointSpec, Placement
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
-from tests.support.cluster import User, connect, is_running, last_run
+from tests.support.cluster import RealCluster, User, connect, is_running, last_run
 from tests.support.waiting import eventually
 
 CHECKPOINT_MIB = 1024
@@ -34,7 +46,9 @@ RECLAIM_EVERY_S = 300
 RECLAIMS = 2
 DEADLINE_MS = 120_000
 """The default `--deadline` of `intertie pool reclaim`."""
-WAN_RTT_MS = 150
+MOVES = 3
+LARGE_FACTOR = 6
+SAMPLE_S = 0.25
 TIMEOUT_S = 600
 POLL_S = 1.0
 """Rare, so that watching costs little CPU. All times come from the job's log and its runs."""
@@ -52,18 +66,57 @@ class _Event:
     at_s: float
 
 
+def _processes(cluster: RealCluster) -> list[tuple[str, int]]:
+    """Return the role and pid of each of our processes."""
+    found = []
+    for name, pid in pids(cluster).items():
+        if name in cluster.description.regions and (scheduler := procfs.read_proc(pid)):
+            found.append(("schedulers", pid))
+            found += [("data servers", each.pid) for each in procfs.tree(scheduler)[1:]]
+        else:
+            found.append(("agents" if name in cluster.description.agents else "others", pid))
+    return found
+
+
+class _CpuLog:
+    """Samples of the CPU time of each role, because SIGTERM's time is known only afterwards."""
+
+    def __init__(self) -> None:
+        self._times_s: list[float] = []
+        self._samples: list[dict[str, float]] = []
+
+    async def record(self, cluster: RealCluster) -> None:
+        latest: dict[tuple[str, int], float] = {}
+        while True:
+            for role, pid in _processes(cluster):
+                with suppress(OSError, StopIteration):  # It has just ended.
+                    latest[role, pid] = usage(pid).cpu_s
+            sample = defaultdict[str, float](float)
+            for (role, _), cpu_s in latest.items():
+                sample[role] += cpu_s
+            self._times_s.append(_now_s())
+            self._samples.append(sample)
+            await asyncio.sleep(SAMPLE_S)
+
+    def between(self, start_s: float, end_s: float) -> dict[str, float]:
+        first = self._samples[max(0, bisect(self._times_s, start_s) - 1)]
+        last = self._samples[min(bisect(self._times_s, end_s), len(self._samples) - 1)]
+        return {role: cpu_s - first[role] for role, cpu_s in last.items()}
+
+
 @dataclass(slots=True)
 class _Job:
-    """The running job. `copy_s` is the baseline, and `cold_s` the time that its start took."""
+    """The running job. `copy` is the baseline, and `cold_s` the time that its start took."""
 
     regions: TwoRegions
     user: User
     task: Task
     scale: float
-    copy_s: float
+    copy: BareCopy
     out: Report
     cold_s: float = 0
     reclaims_s: list[float] = field(default_factory=list)
+    cpu_s: list[dict[str, float]] = field(default_factory=list)
 
     async def running(self, number: int = 0) -> Run:
         """Wait until the run with this number, or a later one, has a process."""
@@ -91,7 +144,6 @@ class _Job:
     async def empty_destination(self) -> Run:
         """Empty the caches of the other region, and return the current run."""
         run = await self.running()
-        await self.events(self.task.runs[0], "saved", 2)
         await asyncio.to_thread(self.regions.empty_caches, other(run.region))
         there = changed(self.regions.spec, placement=Placement(only=(other(run.region),)))
 
@@ -104,6 +156,8 @@ class _Job:
     async def reclaim(self, metric: str) -> float:
         """Take the job's device back. Report and return the seconds between its steps."""
         source = await self.running()
+        cpu = _CpuLog()
+        recording = asyncio.create_task(cpu.record(self.regions.cluster))
         async with self.regions.pool(source.region) as pool:
             made = await pool.create_reclaim(Quantity(devices=1), "bench", deadline_ms=DEADLINE_MS)
             target = await self.running(source.n + 1)
@@ -112,6 +166,8 @@ class _Job:
         assert reclaim.reclaimed_ms, "the owner has not got the device back"
         self.reclaims_s.append((reclaim.reclaimed_ms - reclaim.created_ms) / 1000)
         last = (await self.events(source, "step"))[-1]
+        await cancel_and_wait(recording)
+        self.cpu_s.append(cpu.between(last.at_s, ready.at_s))
         checkpoint = self.task.runs[source.n - 1].checkpoint
         assert checkpoint is not None, "the job has saved nothing"
         ends_s = {
@@ -120,6 +176,7 @@ class _Job:
         }
         computed_s = last.at_s - reclaim.created_ms / 1000
         note = f"computed for {computed_s:.0f} s, and left after {self.reclaims_s[-1]:.0f} s"
+        note += "; CPU-s: " + ", ".join(f"{k} {v:.1f}" for k, v in self.cpu_s[-1].items())
         return self.report_gap(metric, last, ends_s, ready, note)
 
     def report_gap(
@@ -141,6 +198,29 @@ class _Job:
         return gap_s
 
 
+async def _moves(job: _Job) -> None:
+    gaps_s = []
+    for _ in range(MOVES):
+        await job.empty_destination()
+        gaps_s.append(await job.reclaim("move_gap"))
+    cpu_s = statistics.median(sum(each.values()) for each in job.cpu_s)
+    share = statistics.median(each["schedulers"] / sum(each.values()) for each in job.cpu_s)
+    for metric, value, target in (
+        ("move_gap_vs_copy", statistics.median(gaps_s) / job.copy.save_s, 3.5),
+        ("move_cpu_vs_copy", cpu_s / job.copy.save_cpu_s, 2.5),
+        ("scheduler_cpu_share", share, 0.1),
+    ):
+        job.out.add(Figure(metric, value, "x", f"target: at most {target}"))
+
+
+async def _large(job: _Job) -> None:
+    gap_s = await job.reclaim("large_move_gap") / LARGE_FACTOR
+    job.out.add(Figure("large_move_gap_vs_copy", gap_s / job.copy.save_s, "x", "for equal sizes"))
+    peaks = dict(sorted((role, peak_mib(pid)) for role, pid in _processes(job.regions.cluster)))
+    text = ", ".join(f"{role} {mib:.0f}" for role, mib in peaks.items())
+    job.out.add(Figure("peak_memory", max(peaks.values()), "MiB", f"{text}; target: under 300"))
+
+
 async def _reclaims(job: _Job) -> None:
     """Count the steps of a window with one reclaim in each period, near its middle.
 
@@ -152,13 +232,10 @@ async def _reclaims(job: _Job) -> None:
     (first,) = await job.events(run, "ready")
     saved = (await job.events(run, "saved", 2))[1]
     undisturbed = (saved.step - first.step) / (saved.at_s - first.at_s)
-    gaps_s = []
     for number in range(RECLAIMS):
         await asyncio.sleep(first.at_s + (number + 0.45) * period_s - _now_s())
         await job.empty_destination()
-        gaps_s.append(await job.reclaim("move_gap"))
-    ratio = statistics.mean(gaps_s) / job.copy_s
-    job.out.add(Figure("move_gap_vs_copy", ratio, "x", "target: at most 4"))
+        await job.reclaim("move_gap_with_copies")
     await asyncio.sleep(first.at_s + RECLAIMS * period_s - _now_s())
     last = (await job.events(await job.running(), "step"))[-1]
     window_s = last.at_s - first.at_s
@@ -169,6 +246,7 @@ async def _reclaims(job: _Job) -> None:
 
 async def _kill(job: _Job) -> None:
     """Kill the node. Its operator fences the run as soon as the region accepts that."""
+    await job.events(await job.running(), "saved", 2)
     source = await job.empty_destination()
     last = (await job.events(source, "step"))[-1]
     await asyncio.to_thread(job.regions.cluster.kill, source.node)
@@ -185,14 +263,6 @@ async def _kill(job: _Job) -> None:
     (ready,) = await job.events(await job.running(source.n + 1), "ready")
     note = "without a fence, the run waits for its lease"
     job.report_gap("move_gap_killed_node", last, {"fence": fenced_s}, ready, note)
-
-
-async def _wan(job: _Job) -> None:
-    """A proxy adds the delay, so TCP's own windows and losses are not measured."""
-    await asyncio.to_thread(job.regions.separate, WAN_RTT_MS)
-    run = await job.empty_destination()
-    await job.events(run, "saved")
-    await job.reclaim(f"move_gap_{WAN_RTT_MS}ms")
 
 
 async def _queue(job: _Job) -> None:
@@ -212,26 +282,44 @@ async def _queue(job: _Job) -> None:
     job.out.add(Figure("queued_idle_vs_cold", idle_s / job.cold_s, "x", text))
 
 
-PARTS = {"reclaims": _reclaims, "queue": _queue, "wan": _wan, "kill": _kill}
-"""`kill` is last, because a task never returns to a node that it has lost."""
+PARTS = {"moves": _moves, "large": _large, "reclaims": _reclaims, "queue": _queue, "kill": _kill}
+FEDERATIONS = (("moves",), ("large",), ("reclaims", "queue", "kill"))
+"""The parts that share a job. `kill` is last, as a task never returns to a node that it lost."""
 
 
-def _copy_s(mib: int) -> float:
+def _copy(mib: int) -> BareCopy:
     with tempfile.TemporaryDirectory() as directory:
         os.sync()
-        return measure_bare(Path(directory), mib * MIB)[0]
+        return measure_bare(Path(directory), mib * MIB)
 
 
-async def _measure(regions: TwoRegions, out: Report, parts: list[str], scale: float) -> None:
+def _baseline(out: Report, mib: int) -> BareCopy:
+    fastest, median, slowest = sorted(_copy(mib) for _ in range(3))
+    text = f"{mib} MiB, hashed, TLS, fsync; from {fastest.save_s:.2f} to {slowest.save_s:.2f}"
+    out.add(Figure("copy", median.save_s, "s", text))
+    out.add(Figure("copy_cpu", median.save_cpu_s, "s"))
+    return median
+
+
+async def _measure(
+    regions: TwoRegions, out: Report, parts: list[str], scale: float, copy: BareCopy
+) -> None:
     mib = round(CHECKPOINT_MIB * scale)
-    copies_s = sorted([await asyncio.to_thread(_copy_s, mib) for _ in range(3)])
-    text = f"{mib} MiB, hashed, TLS, fsync; from {copies_s[0]:.2f} to {copies_s[-1]:.2f}"
-    out.add(Figure("copy", copies_s[1], "s", text))
+    period_s = SAVE_EVERY_S * scale
+    spec = regions.spec
+    if parts in (["moves"], ["large"]):
+        spec = changed(spec, checkpoint=CheckpointSpec(copies=1))
+    if parts == ["large"]:
+        mib *= LARGE_FACTOR
+        period_s = TIMEOUT_S  # It saves only at SIGTERM.
+        spec = changed(
+            spec, resources=changed(spec.resources, disk=spec.resources.disk + mib * MIB)
+        )
     program = Path(__file__).with_name("moves_job.py").read_text(encoding="utf-8")
-    command = ("python", "-c", program, str(mib), str(round(SAVE_EVERY_S * scale / STEP_S)))
-    spec = changed(regions.spec, run=changed(regions.spec.run, command=command))
+    command = ("python", "-c", program, str(mib), str(round(period_s / STEP_S)))
+    spec = changed(spec, run=changed(spec.run, command=command))
     async with connect(regions.cluster) as user:
-        job = _Job(regions, user, await user.create(spec), scale, copies_s[1], out)
+        job = _Job(regions, user, await user.create(spec), scale, copy, out)
         run = await job.running()
         (ready,) = await job.events(run, "ready")
         job.cold_s = ready.at_s - run.assigned_ms / 1000
@@ -246,15 +334,27 @@ async def _measure(regions: TwoRegions, out: Report, parts: list[str], scale: fl
 
 
 def main() -> None:
-    """Measure the chosen parts in one federation."""
+    """Measure the chosen parts."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
-    parser.add_argument("--only", choices=PARTS, nargs="+", help="measure only these parts")
+    names = [*PARTS, "link", "rclone"]
+    parser.add_argument(
+        "--only", choices=names, default=names, nargs="+", help="measure only these parts"
+    )
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies sizes and periods")
     options = parser.parse_args()
     out = Report("moves", options.output == "json")
-    with two_regions(options.scale) as regions:
-        asyncio.run(_measure(regions, out, options.only or list(PARTS), options.scale))
+    mib = round(CHECKPOINT_MIB * options.scale)
+    if PARTS.keys() & options.only:
+        copy = _baseline(out, mib)
+        for shared in FEDERATIONS:
+            if parts := [name for name in shared if name in options.only]:
+                with two_regions(options.scale) as regions:
+                    asyncio.run(_measure(regions, out, parts, options.scale, copy))
+    if "rclone" in options.only:
+        measure_rclone(out, mib)
+    if "link" in options.only:
+        measure_link(out)
 
 
 if __name__ == "__main__":

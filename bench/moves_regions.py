@@ -1,20 +1,15 @@
 """Two regions with one simulated GPU each and production timing, for `moves.py`. Needs root."""
 
-import json
 import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from unittest.mock import patch
 
 from bench.staging_inputs import SHARDS, WEIGHT_BYTES
 from bench.staging_site import distant_bucket
 from bench.staging_software import publish_packages
-from devcluster import delays
-from devcluster.layout import Description, Layout, write_json
 from devcluster.plan import ClusterPlan
-from devcluster.ports import free_port
 from intertie.formats.specfile import spec_from_dict
 from intertie.model.spec import TaskSpec
 from intertie.sdk.pool import PoolClient
@@ -48,28 +43,6 @@ class TwoRegions:
             if blob.stat().st_size > _MAX_METADATA_BYTES:
                 blob.unlink()
         self.cluster.up()
-
-    def separate(self, rtt_ms: float) -> None:
-        """Restart the regions with a delay between them. Their tasks keep running."""
-        cluster = self.cluster
-        routes = []
-        for name, region in cluster.description.regions.items():
-            port = free_port()
-            target = f"127.0.0.1:{region.gateway}"
-            routes.append({"listen": port, "target": target, "origin": other(name), "place": name})
-            cluster.change(name, "gateway", advertise=f"127.0.0.1:{port}")
-
-        def write_delays(layout: Layout, description: Description) -> None:
-            """A development cluster delays only sessions and probes, so add the gateways."""
-            delays.write_delays(layout, description)
-            table = json.loads(layout.delays_file.read_bytes())
-            write_json(layout.delays_file, table | {"routes": table["routes"] + routes})
-
-        cluster.change_delay(*REGIONS, rtt_ms)
-        for name in (*REGIONS, "delay"):
-            cluster.processes.stop(name)
-        with patch("devcluster.cluster.write_delays", write_delays):
-            cluster.up()
 
 
 def other(region: str) -> str:

@@ -83,6 +83,8 @@ from regional.server.services import REGION_METHODS, add_services
 from regional.server.status import FederationState, add_status
 from regional.task_access import TaskAccess
 from serverlib.audit.wiring import Auditing
+from serverlib.blobs.data_server.process import DataServer
+from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.service import BlobServicer
 from serverlib.blobs.store import BlobStore
 from serverlib.console.sessions import ConsoleSessions
@@ -114,7 +116,7 @@ from serverlib.telemetry.alarms import (
     report_circuit_breaker,
 )
 from serverlib.telemetry.http import TelemetryServer
-from serverlib.telemetry.metrics import BLOB_BYTES, BUILD, LOG_SIZE
+from serverlib.telemetry.metrics import BLOB_BYTES, BUILD, DIRECT_BYTES, LOG_SIZE, CounterMetric
 from serverlib.wire.tokens import Tokens
 
 if TYPE_CHECKING:
@@ -153,6 +155,7 @@ class Application(BaseApplication):
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
         self.data: DataPlane | None = None
+        self._data_server: DataServer | None = None
         self._imports: CheckpointImport | None = None
         self._trail: AuditTrail | None = None
         self._sweepers: tuple[Sweeper | Auditing, ...] = ()
@@ -206,6 +209,7 @@ class Application(BaseApplication):
             self._console,
             self._services,
             self._gateway,
+            self._data_server,
             self._access,
             self._grid,
             self._network,
@@ -230,11 +234,28 @@ class Application(BaseApplication):
 
     # --- startup ---------------------------------------------------------------------------------
 
-    async def _open_blobs(self) -> BlobStore:
+    async def _open_data(
+        self, commit_loop: CommitLoop, channels: Channels, stubs: FederationStubs
+    ) -> DataPlane:
         config = self.config
-        blobs = BlobStore(config.blobs_url, staging=config.uploads_path, on_bytes=self._count_bytes)
+        count_streamed = partial(self._count_bytes, BLOB_BYTES)
+        blobs = BlobStore(config.blobs_url, staging=config.uploads_path, on_bytes=count_streamed)
         await blobs.claim(f"region {config.region} of {config.trust_domain}", config.state_dir)
-        return blobs
+        server = self._data_server = DataServer(blobs, channels.identity)
+        server.listen(*config.data_address())
+        data = DataPlane(
+            config,
+            commit_loop,
+            blobs,
+            channels,
+            stubs,
+            self.nodes,
+            self._clock,
+            self._network.on_transfer,
+            DirectTransfers(blobs, server, partial(self._count_bytes, DIRECT_BYTES)),
+        )
+        await data.load()
+        return data
 
     async def _start(self) -> None:
         config = self.config
@@ -257,18 +278,7 @@ class Application(BaseApplication):
         await commit_loop.start()
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
         await replayer.start(is_standalone=self.publisher is None)
-        blobs = await self._open_blobs()
-        data = self.data = DataPlane(
-            config,
-            commit_loop,
-            blobs,
-            channels,
-            stubs,
-            self.nodes,
-            self._clock,
-            self._network.on_transfer,
-        )
-        await data.load()
+        data = self.data = await self._open_data(commit_loop, channels, stubs)
         self._imports = data.checkpoints
         self._trail = auditing.trail
         self.metrics.on_scrape(partial(self._exporter.samples, commit_loop))
@@ -470,10 +480,11 @@ class Application(BaseApplication):
             self._services.conditions,
             self.nodes.refusals,
             data.space,
+            data.direct.server,
         )
 
-    def _count_bytes(self, direction: str, size: int) -> None:
-        self.metrics.counter(BLOB_BYTES, direction).inc(size)
+    def _count_bytes(self, metric: CounterMetric, direction: str, size: int) -> None:
+        self.metrics.counter(metric, direction).inc(size)
 
     def _add_changes(self, server: Server, commit_loop: CommitLoop) -> ChangeGate:
         """Add the services for snapshots and settings, and return the gate that they share."""
@@ -573,6 +584,10 @@ class Application(BaseApplication):
             advertised = advertised and self._services.advertise(advertised)
             return region_hello(config, self.incarnation, keys, beacon, advertised, commit_loop)
 
+        def trust_regions(pem: str) -> None:
+            gateway.trust_regions(pem)
+            data.direct.server.regions_trust_pem = pem if gateway.advertised else ""
+
         deps = ClientDeps(
             core=commit_loop,
             store=store,
@@ -587,7 +602,7 @@ class Application(BaseApplication):
             delete=self._access.deleter.delete,
             on_beacons=self._network.set_beacons,
             on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
-            on_regions_trust=gateway.trust_regions,
+            on_regions_trust=trust_regions,
             on_routes=self._services.set_routes,
             copy=data.copies.serve,
         )

@@ -604,6 +604,15 @@ class Config(ServiceSettings):
     listen: ListenAddress = Field(
         default="127.0.0.1:7171", min_length=1, description="host:port for agents and operators."
     )
+    data_port: int | None = Field(
+        default=None,
+        ge=0,
+        le=65_535,
+        description=(
+            "TCP port of the data server, on the hosts of `listen` and `gateway.listen`. Default: "
+            "7177 if `listen` has port 7171, and otherwise any free port."
+        ),
+    )
     max_queue: int = Field(
         default=10_000,
         ge=1,
@@ -655,6 +664,14 @@ class Config(ServiceSettings):
     def lending(self) -> Lending:
         """Read the initial lending policy."""
         return load_lending(self.initial_lending) if self.initial_lending else Lending()
+
+    def data_address(self) -> tuple[set[str], int]:
+        """Return the hosts and the port of the data server."""
+        hosts = {each.rpartition(":")[0] for each in (self.listen, self.gateway.listen) if each}
+        if self.data_port is not None:
+            return hosts, self.data_port
+        # Another port suggests several regions on one host.
+        return hosts, 7177 if self.listen.endswith(":7171") else 0
 
     def max_project_bytes(self) -> int:
         """Return `retention.max_project_bytes`, or its default for this blob root."""

@@ -5,13 +5,17 @@ from functools import partial
 
 from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import add_SiteCacheServiceServicer_to_server
+from intertie.api.federation.v1.blob_service_pb2 import BlobUrl
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.regional.v1.payload_service_pb2_grpc import add_PayloadServiceServicer_to_server
 from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
 from intertie.errors import Reason, error
+from intertie.identity.spiffe import Role
+from intertie.model.federation_session import ReadBytes
 from intertie.model.inputs import uploaded_digests
+from intertie.model.names import project_of
 from intertie.model.units import format_size
 from intertie.transport.channels import Channels
 from regional.adapters.assignments import PayloadLoader
@@ -44,10 +48,12 @@ from regional.storage.peers import Peers
 from regional.storage.pull import Puller
 from regional.storage.task_data import TaskData
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads
+from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.references import MIN_BLOB_BYTES, Reference, References, StorageClass
 from serverlib.blobs.service import BlobServicer
 from serverlib.blobs.space import StoreSpace
 from serverlib.blobs.store import BlobStore
+from serverlib.rpc.call import caller
 from serverlib.rpc.server import Server
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.sweeper import Sweeper
@@ -69,6 +75,7 @@ class DataPlane:
         nodes: AgentSessions,
         clock: Clock,
         on_transfer: Callable[[int, int], None],
+        direct: DirectTransfers,
     ) -> None:
         self._config = config
         self._commit_loop = commit_loop
@@ -88,16 +95,25 @@ class DataPlane:
             self._review.redundant,
             self._review.announce_drop,
         )
-        self._puller = Puller(self.space)
+        self.direct = direct
+        self.references.on_dropped.append(lambda lease: direct.discard_uploads(lease.key))
+        self._puller = Puller(self.space, direct)
         self.uploads = ClientUploads(self.space, partial(check_upload, config))
         self.payloads = PayloadStore(config, self.uploads, clock, self.peers.claimed_payloads)
         self.loader = PayloadLoader(config.region, self.payloads, self.peers)
         self.source = BlobSource(self._puller, stubs.blobs, self.peers, keep_ms, on_transfer)
+        self.checkpoints = CheckpointImport(commit_loop, self.tasks, self._puller, self.peers)
         self.node_blobs = NodeBlobs(
-            config.region, commit_loop, self.tasks, self.uploads, self.source, nodes.is_attached
+            config.region,
+            commit_loop,
+            self.tasks,
+            self.uploads,
+            self.source,
+            direct,
+            nodes.is_attached,
+            self.checkpoints.has_received,
         )
         self.reader = RunReader(store, self.tasks, nodes.read, self._egress)
-        self.checkpoints = CheckpointImport(commit_loop, self.tasks, self._puller, self.peers)
         proofs = CopyProofs(blobs, self.reader.report)
         self.ciphertexts = CiphertextFiles(config.state_dir / "secrets")
         handover = PayloadHandover(
@@ -113,6 +129,10 @@ class DataPlane:
         self.copies = CopyHolder(
             self.tasks, self._puller, self.peers, self._egress, proofs, handover
         )
+        self._make_sweepers(clock)
+
+    def _make_sweepers(self, clock: Clock) -> None:
+        config, commit_loop = self._config, self._commit_loop
         interval_s = config.blob.gc_interval / 1000
         expire = partial(self.references.expire, self._review_due)
         runs = RunRetention(commit_loop, clock, config.retention.runs, self.tasks)
@@ -153,8 +173,15 @@ class DataPlane:
         payloads = PayloadServicer(self.payloads, self.uploads, self._egress.check_payload)
         add_PayloadServiceServicer_to_server(payloads, gateway)
         add_BlobServiceServicer_to_server(BlobServicer(payloads.authorize), gateway)
-        results = ResultServicer(self.reader.stream, self.peers.locate_runs)
+        results = ResultServicer(self.reader.stream, self.peers.locate_runs, self._url_of)
         add_TaskServiceServicer_to_server(results, gateway)
+
+    async def _url_of(self, request: ReadBytes) -> BlobUrl | None:
+        if caller().role is not Role.SCHEDULER:
+            return None
+        blob, _ = await self.reader.find_blob(request)
+        store = self.references.blobs.of(project_of(request.task))
+        return await self.direct.serve(store, str(caller()), blob.sha256, blob.size)
 
     def _knows_its_runs(self) -> bool:
         """A region that was restored from a backup first learns of its newer runs."""

@@ -138,6 +138,7 @@ CONDA_PROGRAMS = {
     "kubectl": "kubernetes-client=1.34",
     "kubelet": "kubernetes-server=1.34",
     "llama-server": "llama.cpp=*=cpu*",
+    "minio": "minio-server",
     "s5cmd": "s5cmd",
     "weed": "seaweedfs",
 }
@@ -197,7 +198,7 @@ def install_heavy_software() -> None:
     if not all((CONDA_PREFIX / "bin" / name).exists() for name in CONDA_PROGRAMS):
         if shutil.which("micromamba") is None:
             sys.exit("this suite needs micromamba on PATH: see https://mamba.readthedocs.io")
-        progress("installing Kubernetes, Helm, grpcurl, llama.cpp and SeaweedFS into .tools/")
+        progress("installing Kubernetes, Helm, grpcurl, llama.cpp and S3 servers into .tools/")
         create = ["micromamba", "create", "-qy", "-p", str(CONDA_PREFIX), "-c", "conda-forge"]
         subprocess.run([*create, *CONDA_PROGRAMS.values()], check=True)
     if not ML_VENV.exists():

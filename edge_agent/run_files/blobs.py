@@ -1,7 +1,7 @@
 """Download and upload the region's blobs, with resumption, digest checks and retries.
 
 Calls retry without limit while the region is unreachable or overloaded. Cancel a call to stop
-waiting. All other errors are raised. If the region's store is in S3, the bytes bypass the region.
+waiting. All other errors are raised. Where possible, the bytes bypass the region's scheduler.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from typing import Any, Protocol, TypeVar
 import grpc.aio
 
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files.direct import DirectStore, StoreRequestError
+from edge_agent.run_files.direct import DirectStore
 from edge_agent.run_files.progress import report_blocked, report_fetching, report_received
 from edge_agent.run_files.workers import MAX_TRANSFERS, current_workers
 from intertie.api.federation.v1 import blob_service_pb2 as pb
@@ -28,8 +28,8 @@ from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES
-from intertie.model.site_network import SiteNetwork
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
+from serverlib.blobs.http_client import BlobRequestError
 from serverlib.store.durable import write_all
 
 MESSAGE_BYTES = 1 << 20
@@ -92,19 +92,18 @@ class RegionBlobs:
     Args:
         stub: Returns the service stub on the current channel.
         rng: Source of retry jitter.
-        network: Returns how the node reaches the region's S3 store.
+        direct: Uses the URLs that the region answers with.
     """
 
     def __init__(
         self,
         stub: Callable[[], BlobServiceStub],
         rng: random.Random,
-        network: Callable[[], SiteNetwork] = SiteNetwork,
+        direct: DirectStore,
     ) -> None:
         self._stub = stub
         self._rng = rng
-        self._direct = DirectStore(network)
-        self._accepts_direct = False
+        self._direct = direct
         self._shared_slots = asyncio.Semaphore(MAX_TRANSFERS)
 
     @property
@@ -113,7 +112,7 @@ class RegionBlobs:
         return self._shared_slots if workers is None else workers.transfers
 
     def close(self) -> None:
-        """Close the connections to the region's S3 store."""
+        """Close the idle HTTP connections."""
         self._direct.close()
 
     async def download(self, sha256: str, size: int, path: Path) -> None:
@@ -155,7 +154,9 @@ class RegionBlobs:
             raise invalid("files", f"blob {sha256} does not have the stated {size} bytes")
         return False
 
-    async def read_chunk(self, sha256: str, size: int) -> Sequence[bytes]:
+    async def read_chunk(
+        self, sha256: str, size: int, *, of_snapshot: bool = False
+    ) -> Sequence[bytes]:
         """Return the verified content of a chunk in pieces. An interrupted read resumes.
 
         Raises:
@@ -164,7 +165,8 @@ class RegionBlobs:
 
         async def receive(pieces: list[bytes], verify: bool) -> None:
             offset = sum(map(len, pieces))
-            async with self._slots, aclosing(self._chunks(sha256, offset, verify=verify)) as stream:
+            stream = self._chunks(sha256, offset, verify=verify, of_snapshot=of_snapshot)
+            async with self._slots, aclosing(stream):
                 async for data in stream:
                     pieces.append(data)
                     if (offset := offset + len(data)) > size:
@@ -182,14 +184,16 @@ class RegionBlobs:
 
     async def send_chunk(self, chunk: UploadSource) -> None:
         """Upload a chunk that is in memory, unless the region has it. Raises as `upload`."""
-        offset = (await self._resume_offsets([chunk.sha256])).get(chunk.sha256, 0)
+        offset: int | None = 0
+        if chunk.size <= SMALL_BYTES:  # For a larger one, the request for a URL finds this out.
+            offset = (await self._resume_offsets([chunk.sha256])).get(chunk.sha256, 0)
         if offset is not None:
             await self._upload(chunk, offset, in_memory=True)
 
     async def get(self, sha256: str, max_bytes: int, restoring_task: str = "") -> bytes:
         """Return the content of a small blob.
 
-        For the manifest of a checkpoint, pass the task. The region then verifies the snapshot.
+        For the manifest of a checkpoint, pass the task, and later call `confirm_restore`.
 
         Raises:
             IntertieError: NOT_FOUND, TOO_LARGE or DIGEST_MISMATCH.
@@ -208,34 +212,68 @@ class RegionBlobs:
 
         return await self._retry(read)
 
+    async def confirm_restore(self, manifest: str, task: str) -> None:
+        """Wait until the region has verified that a snapshot is the task's. Raises NOT_FOUND."""
+        request = pb.ReadBlobRequest(
+            sha256=manifest, limit=1, restoring_task=task, scope=current_scope.get()
+        )
+
+        async def read() -> None:
+            async for _ in self._responses(request):
+                pass
+
+        await self._retry(read)
+
     async def _chunks(
-        self, sha256: str, offset: int, task: str = "", *, verify: bool = False
+        self,
+        sha256: str,
+        offset: int,
+        task: str = "",
+        *,
+        verify: bool = False,
+        of_snapshot: bool = False,
     ) -> AsyncGenerator[bytes, None]:
         """Stream a blob from the region, or from the URL that it answers with."""
         request = pb.ReadBlobRequest(
             sha256=sha256,
             offset=offset,
             restoring_task=task,
+            may_be_arriving=of_snapshot or bool(task),
             verify=verify,
             scope=current_scope.get(),
         )
         failures = 0
         while True:
-            request.accepts_url = self._direct.is_usable
+            request.accepted.CopyFrom(self._direct.accepted)
+            redirect = None
+            async with aclosing(self._responses(request)) as responses:
+                async for response in responses:
+                    if response.HasField("url"):
+                        redirect = response
+                    else:
+                        report_received()
+                        yield response.data
+            if redirect is None:
+                return
+            breaker = self._direct.breaker(redirect.url)
+            stream = self._direct.get(redirect.url, request.offset, redirect.size_bytes)
             try:
-                async with aclosing(self._read(request)) as stream:
+                async with aclosing(stream):
                     async for data in stream:
                         request.offset += len(data)
                         failures = 0
                         report_received()
                         yield data
-            except StoreRequestError as failure:
+            except BlobRequestError as failure:
                 failures += 1
-                self._direct.on_failure(failure, failures)
+                breaker.on_failure(failure, failures)
             else:
+                breaker.on_success()
                 return
 
-    async def _read(self, request: pb.ReadBlobRequest) -> AsyncGenerator[bytes, None]:
+    async def _responses(
+        self, request: pb.ReadBlobRequest
+    ) -> AsyncGenerator[pb.ReadBlobResponse, None]:
         call = self._stub().ReadBlob(request)
         responses = aiter(call)
         try:
@@ -246,11 +284,7 @@ class RegionBlobs:
                     return
                 if response.fetched_bytes:
                     report_fetching(response.fetched_bytes)
-                if not response.url:
-                    yield response.data
-                for offset in range(request.offset, response.size_bytes, CHUNK_BYTES):
-                    size = min(CHUNK_BYTES, response.size_bytes - offset)
-                    yield await asyncio.to_thread(self._direct.get, response.url, offset, size)
+                yield response
         finally:
             call.cancel()
 
@@ -299,7 +333,6 @@ class RegionBlobs:
                 sha256=digests[start : start + MAX_STATS], scope=current_scope.get()
             )
             reply = await self._retry(partial(self._stat, request))
-            self._accepts_direct = reply.accepts_direct
             offsets |= {b.sha256: None if b.exists else b.size_bytes for b in reply.blobs}
         return offsets
 
@@ -318,8 +351,11 @@ class RegionBlobs:
 
     async def _try_upload(self, source: UploadSource, offset: int, in_memory: bool) -> None:
         try:
-            if offset or not await self._send_directly(source, in_memory):
-                await self._send(source, offset, in_memory)
+            rest: int | None = offset
+            if not offset and SMALL_BYTES < source.size <= CHUNK_BYTES:
+                rest = await self._send_directly(source, in_memory)
+            if rest is not None:
+                await self._send(source, rest, in_memory)
         except grpc.aio.AioRpcError as failure:
             last_error = error_from_rpc(failure)
             expected = last_error.metadata.get("expected_offset", "")
@@ -327,24 +363,28 @@ class RegionBlobs:
                 raise
             await self._send(source, int(expected), in_memory)
 
-    async def _send_directly(self, source: UploadSource, in_memory: bool) -> bool:
-        """Upload a blob to the region's S3 store. Return False if it must go through the region."""
+    async def _send_directly(self, source: UploadSource, in_memory: bool) -> int | None:
+        """Upload a blob to a URL. If that fails, return the offset from which to stream it."""
         attempts = 0
-        while self._accepts_direct and self._direct.is_usable and source.size > SMALL_BYTES:
+        while True:
             async with self._slots:
-                url = (await self._call_upload(_direct_step(source, commit=False))).url
-                if not url:
-                    return False
-                content = _content(source, is_verified=in_memory)
+                step = pb.DirectUpload(accepted=self._direct.accepted)
+                answer = await self._call_upload(_direct_step(source, step))
+                if not answer.HasField("url"):
+                    return None if answer.exists else answer.size_bytes
+                if in_memory:
+                    content = source.read(0, source.size)
+                else:
+                    content = await asyncio.to_thread(_read_unchanged, source)
                 try:
-                    await asyncio.to_thread(self._direct.put, url, content, source.size)
-                except StoreRequestError as failure:
+                    await self._direct.put(answer.url, content)
+                except BlobRequestError as failure:
                     attempts += 1
-                    self._direct.on_failure(failure, attempts)
+                    self._direct.breaker(answer.url).on_failure(failure, attempts)
                     continue
-            await self._call_upload(_direct_step(source, commit=True))
-            return True
-        return False
+            self._direct.breaker(answer.url).on_success()
+            await self._call_upload(_direct_step(source, pb.DirectUpload(commit=True)))
+            return None
 
     async def _send(self, source: UploadSource, offset: int, in_memory: bool) -> None:
         try:
@@ -416,28 +456,21 @@ async def _requests(
 
 
 async def _direct_step(
-    source: UploadSource, *, commit: bool
+    source: UploadSource, step: pb.DirectUpload
 ) -> AsyncIterator[pb.UploadBlobRequest]:
-    step = pb.DirectUpload(commit=commit)
     yield pb.UploadBlobRequest(
         sha256=source.sha256, size_bytes=source.size, direct=step, scope=current_scope.get()
     )
 
 
-def _content(source: UploadSource, *, is_verified: bool) -> Iterator[bytes]:
-    """Yield a blob for the S3 store, which does not check its digest. Blocks."""
-    digest, offset = hashlib.sha256(), 0
-    while offset < source.size:
-        if not (data := source.read(offset, MESSAGE_BYTES)):
-            raise _shrunk_error(source)
-        if not is_verified:
-            digest.update(data)
-        offset += len(data)
-        yield data
-    if not is_verified and digest.hexdigest() != source.sha256:
+def _read_unchanged(source: UploadSource) -> bytes:
+    """A task that changes its file must not make the server seem broken for all. Blocks."""
+    content = source.read(0, source.size)
+    if _digest([content]) != source.sha256:
         raise error(
             Reason.DIGEST_MISMATCH, f"A file of {source.size} bytes changed while it was read."
         )
+    return content
 
 
 def _shrunk_error(source: UploadSource) -> IntertieError:

@@ -1,116 +1,80 @@
-"""Read and write blobs in the region's S3 store, through the presigned URLs that it issues."""
+"""Read and write blobs at the URLs that the region issues: of its data server, or its S3 store."""
 
-import asyncio
-import logging
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from collections.abc import AsyncGenerator, Callable
 from urllib.parse import urlsplit
 
-from intertie.base.logs import logger
-from intertie.base.system_trust import system_tls_context
+from intertie.api.federation.v1.blob_service_pb2 import AcceptedUrls, BlobUrl
+from intertie.identity.load import IdentityDirectory
 from intertie.model.site_network import SiteNetwork
-from intertie.transport.proxy import is_bypassed
-from serverlib.blobs.upload_urls import required_headers
-
-if TYPE_CHECKING:
-    import httpx
-
-CONNECT_TIMEOUT_S = 10.0
-IDLE_TIMEOUT_S = 30.0
-MAX_ATTEMPTS = 3
-"""Each attempt has a new URL, so an expired one costs only one of them."""
-PAUSE_S = 300.0
-"""How long transfers go through the region after the store has failed."""
-
-_log = logger(__name__)
-
-
-class StoreRequestError(Exception):
-    """A request to the store has failed. The message never contains the URL, which is a secret."""
-
-    def __init__(self, message: str, *, is_unreachable: bool = False) -> None:
-        super().__init__(message)
-        self.is_unreachable = is_unreachable
+from intertie.transport.proxy import is_bypassed, parse_proxy, proxy_for
+from serverlib.blobs.http_client import BlobClient, BlobRoute, RouteBreaker, data_server_route
 
 
 class DirectStore:
-    """An HTTP client for presigned URLs. `get` and `put` block, and raise StoreRequestError."""
+    """An HTTP client for signed URLs. `get` and `put` raise BlobRequestError.
 
-    def __init__(self, network: Callable[[], SiteNetwork]) -> None:
+    Args:
+        identity: The node's identity.
+        scheduler: host:port of the region.
+        server_name: The name in the region's certificate.
+        network: Returns how the node reaches the S3 store.
+    """
+
+    def __init__(
+        self,
+        identity: IdentityDirectory,
+        scheduler: str,
+        server_name: str,
+        network: Callable[[], SiteNetwork],
+    ) -> None:
+        self._identity = identity
+        self._scheduler = scheduler
+        self._server_name = server_name
         self._network = network
-        self._clients: dict[tuple[str, str], httpx.Client] = {}
-        self._lock = threading.Lock()
-        self._paused_until_s = 0.0
+        self._client = BlobClient(lambda: identity.current.key_pem + identity.current.cert_pem)
+        self._store = RouteBreaker("the region's S3 store")
+        self._data_server = RouteBreaker("the region's data server")
 
     @property
-    def is_usable(self) -> bool:
-        """Whether to ask the region for URLs."""
-        return asyncio.get_running_loop().time() >= self._paused_until_s
+    def accepted(self) -> AcceptedUrls:
+        """The kinds of URL to ask the region for."""
+        return AcceptedUrls(store=self._store.is_usable, data_server=self._data_server.is_usable)
 
-    def on_failure(self, failure: StoreRequestError, attempts: int) -> None:
-        """Stop using the store for a while if it is unreachable, or a transfer keeps failing."""
-        if self.is_usable and (failure.is_unreachable or attempts >= MAX_ATTEMPTS):
-            self._paused_until_s = asyncio.get_running_loop().time() + PAUSE_S
-            _log.warning(
-                "cannot use the region's S3 store; transfers go through the region instead",
-                why=str(failure),
-                retry_in_s=PAUSE_S,
-            )
+    def breaker(self, url: BlobUrl) -> RouteBreaker:
+        """Return where to report the result of a transfer."""
+        return self._store if url.store_url else self._data_server
 
-    def get(self, url: str, offset: int, size: int) -> bytes:
-        """Return `size` bytes of an object."""
-        headers = {"Range": f"bytes={offset}-{offset + size - 1}", "Accept-Encoding": "identity"}
-        with (
-            _translating_errors(),
-            self._client(url).stream("GET", url, headers=headers) as response,
-        ):
-            _check(response)
-            if response.headers.get("Content-Length") != str(size):
-                raise StoreRequestError(f"{response.url.host} did not send the requested range")
-            return b"".join(response.iter_raw())
+    def get(self, url: BlobUrl, offset: int, size: int) -> AsyncGenerator[bytes, None]:
+        """Stream a blob of `size` bytes from an offset."""
+        return self._client.get(*self._locate(url), offset, size)
 
-    def put(self, url: str, content: Iterator[bytes], size: int) -> None:
-        """Write an object of `size` bytes. An error of `content` is raised as it is."""
-        headers = {"Content-Length": str(size), **required_headers(url)}
-        with _translating_errors():
-            _check(self._client(url).put(url, content=content, headers=headers))
+    async def put(self, url: BlobUrl, content: bytes) -> None:
+        """Write a blob."""
+        await self._client.put(*self._locate(url), url.headers, content)
 
     def close(self) -> None:
         """Close the idle connections."""
-        for client in list(self._clients.values()):
-            client.close()
+        self._client.close()
 
-    def _client(self, url: str) -> "httpx.Client":
-        import httpx  # Only the nodes of a region with S3 need it.
-
-        logging.getLogger("httpx").setLevel(logging.WARNING)  # It logs each URL.
-        timeout = httpx.Timeout(IDLE_TIMEOUT_S, connect=CONNECT_TIMEOUT_S, pool=None)
+    def _locate(self, url: BlobUrl) -> tuple[BlobRoute, str]:
+        if not url.store_url:
+            trust_pem = self._identity.current.region_trust_pem.decode()
+            route = data_server_route(self._scheduler, url.port, self._server_name, trust_pem)
+            return route, url.path
+        parts = urlsplit(url.store_url)
         network = self._network()
-        proxy = "" if is_bypassed(urlsplit(url).netloc, network.no_proxy) else network.proxy
-        key = (proxy, network.ca_pem)
-        with self._lock:
-            if key not in self._clients:
-                tls = system_tls_context(added_pem=network.ca_pem)
-                self._clients[key] = httpx.Client(
-                    timeout=timeout, verify=tls, proxy=proxy or None, trust_env=not network.proxy
-                )
-            return self._clients[key]
-
-
-def _check(response: "httpx.Response") -> None:
-    if not response.is_success:
-        raise StoreRequestError(f"{response.url.host} answered with status {response.status_code}")
-
-
-@contextmanager
-def _translating_errors() -> Iterator[None]:
-    import httpx  # Only the nodes of a region with S3 need it.
-
-    try:
-        yield
-    except httpx.TransportError as exc:
-        is_unreachable = isinstance(exc, httpx.ConnectError | httpx.ConnectTimeout)
-        message = f"{exc.request.url.host}: {exc or type(exc).__name__}"
-        raise StoreRequestError(message, is_unreachable=is_unreachable) from None
+        if is_bypassed(parts.netloc, network.no_proxy):
+            proxy = None
+        elif network.proxy:
+            proxy = parse_proxy(network.proxy, "network.proxy")
+        else:
+            proxy = proxy_for(parts.netloc)
+        uses_tls = parts.scheme == "https"
+        route = BlobRoute(
+            host=parts.hostname or "",
+            port=parts.port or (443 if uses_tls else 80),
+            proxy=proxy,
+            uses_tls=uses_tls,
+            trust_pem=network.ca_pem,
+        )
+        return route, f"{parts.path}?{parts.query}"

@@ -75,7 +75,8 @@ class FileStager:
 
     async def fetch(self, sha256: str, size: int) -> bytes:
         """Download and verify a blob. A subclass may have another source."""
-        return await asyncio.to_thread(b"".join, await self._region.read_chunk(sha256, size))
+        pieces = await self._region.read_chunk(sha256, size, of_snapshot=self._owner.is_snapshot)
+        return await asyncio.to_thread(b"".join, pieces)
 
     def expect(self, blobs: Mapping[str, int]) -> None:
         """Receive the sizes of the blobs that will be read next, for a source that batches."""

@@ -28,7 +28,6 @@ from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directories import PRIVATE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.disk_rules import record_upload, restores_after_setup
-from edge_agent.run_files.files import FileStager
 from edge_agent.run_files.image_users import shared_mode
 from edge_agent.run_files.progress import (
     ProgressReporter,
@@ -296,7 +295,7 @@ class Stager:
         run: StagingContext,
         snapshot: Snapshot,
         ranks: Sequence[Manifest],
-        stager: FileStager,
+        stager: SnapshotStager,
         upload: Sequence[FileRef],
     ) -> Restored:
         """Write a snapshot to the run's private `incoming` directory, and store its plan."""
@@ -325,6 +324,7 @@ class Stager:
                 start.task, max(start.disk, size + len(entries) * ENTRY_BYTES)
             )
             raise error(exc.reason, f"{exc.message} The snapshot is kept.", remedy=remedy) from None
+        await stager.confirm()
         await asyncio.to_thread(store, run.directories.restore_plan, plan)
         return changed(restored, step=snapshot.step)
 

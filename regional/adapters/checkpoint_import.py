@@ -11,8 +11,9 @@ from collections.abc import (
     Mapping,
 )
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
+from weakref import WeakValueDictionary
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
@@ -22,14 +23,14 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.manifest import MAX_BYTES
-from intertie.model.states import RunState
 from intertie.model.task import CheckpointOrigin, Snapshot
 from intertie.rules.residency import constraints_of
 from regional.domain.events import ImportEnded, ImportMeasured, ImportProgressed
 from regional.domain.rows import PREPARATION, RUN
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.imports import may_import
+from regional.domain.runs.run import RegionRun, key_of
 from regional.storage.peers import Peers
-from regional.storage.pull import Puller, PullSource, ReadBlob, TransferProgress
+from regional.storage.pull import Puller, ReadBlob, TransferProgress
 from regional.storage.task_data import (
     IMPORT,
     TaskData,
@@ -59,12 +60,17 @@ _NO_SPACE = "this region cannot store it, perhaps because its disk is full"
 _log = logger(__name__)
 
 
-@dataclass(slots=True)
+@dataclass
 class _Status:
     """`problem` says why the latest attempt failed, until more data arrives."""
 
     progress: TransferProgress = field(default_factory=TransferProgress)
     problem: str = ""
+    failed_at_bytes: int = 0
+
+    def fail(self, problem: str) -> None:
+        self.problem = problem
+        self.failed_at_bytes = self.progress.done_bytes
 
 
 class CheckpointImport:
@@ -78,6 +84,7 @@ class CheckpointImport:
         self._puller = puller
         self._peers = peers
         self._clock = data.references.clock
+        self._statuses = WeakValueDictionary[str, _Status]()
         self._imports: dict[str, asyncio.Task[None]] = {}
 
     def start(self, run: RegionRun) -> None:
@@ -87,13 +94,19 @@ class CheckpointImport:
             self._imports[run.key] = task
             task.add_done_callback(lambda _: self._imports.pop(run.key))
 
+    def has_received(self, rank: RegionRun, sha256: str) -> bool:
+        """Return whether the unfinished import of a rank's run has verified a blob."""
+        status = self._statuses.get(key_of(rank.task, rank.token.epoch))
+        return status is not None and sha256 in status.progress.received
+
     async def close(self) -> None:
         """Cancel all transfers. They resume when they are started again."""
         await cancel_and_wait(*self._imports.values())
 
     async def _run(self, run: RegionRun) -> None:
         """Report the progress until the import ends, or the run no longer waits for it."""
-        status = _Status()
+        status = self._statuses[run.key] = _Status()
+        pause_s = FIRST_REPORT_S
         work = asyncio.create_task(self._import(run, status))
         samples: deque[tuple[int, int]] = deque(maxlen=_RATE_REPORTS)
         try:
@@ -102,6 +115,8 @@ class CheckpointImport:
                 if not self._is_waiting(run):
                     return
                 progress = status.progress
+                if progress.done_bytes > status.failed_at_bytes:
+                    status.problem = ""
                 moved = progress.done_bytes - progress.skipped_bytes
                 samples.append((self._clock.now().boot_ns, moved))
                 self._commit_loop.post(
@@ -113,7 +128,8 @@ class CheckpointImport:
                         problem=status.problem,
                     )
                 )
-                await asyncio.wait([work], timeout=REPORT_S)
+                await asyncio.wait([work], timeout=pause_s)
+                pause_s = min(2 * pause_s, REPORT_S)
             self._commit_loop.post(work.result())
         except (StoreUnavailableError, FencedError, IntertieError) as exc:
             _log.warning("import failed; will retry", task=run.task, error=str(exc))
@@ -128,7 +144,7 @@ class CheckpointImport:
         if isinstance(preparation, RegionRun):
             return preparation.progress is not None
         current = self._commit_loop.runtime.view.get(RUN, run.key)
-        return isinstance(current, RegionRun) and current.state is RunState.QUEUED
+        return isinstance(current, RegionRun) and may_import(current)
 
     async def _import(self, run: RegionRun, status: _Status) -> ImportEnded:
         """Copy the newest snapshot. Use the one before only if the newest is missing or damaged."""
@@ -154,9 +170,10 @@ class CheckpointImport:
         """Pull a snapshot. Raise only the errors that another attempt would repeat."""
         origin = run.request.checkpoint_origin
         assert origin is not None, "only a checkpoint with an origin is imported"
-        read = self._peers.reader(origin, run.task, constraints_of(run.spec), results=False)
-        source = PullSource(
-            read=partial(_read_until_done, read, status, origin.region),
+        source = self._peers.source(origin, run.task, constraints_of(run.spec), results=False)
+        source = replace(
+            source,
+            read=partial(_read_until_done, source.read, status, origin.region),
             tasks=(id_of(origin.task), id_of(run.task)),
             max_tree_bytes=run.resources.disk + 3 * MAX_BYTES,  # Bundles have headers.
         )
@@ -168,7 +185,7 @@ class CheckpointImport:
             try:
                 await self._puller.pull(reference, source)
             except StoreUnavailableError as exc:
-                status.problem = _NO_SPACE
+                status.fail(_NO_SPACE)
                 _log.warning("checkpoint not stored", task=run.task, error=str(exc))
             except IntertieError as exc:
                 # A crash may have damaged a part that arrived earlier, so try once more.
@@ -176,7 +193,7 @@ class CheckpointImport:
                 may_repeat = exc.reason is Reason.DIGEST_MISMATCH and mismatches == 1
                 if exc.reason in _PERMANENT and not may_repeat:
                     raise
-                status.problem = _PERMANENT.get(exc.reason) or exc.message
+                status.fail(_PERMANENT.get(exc.reason) or exc.message)
             else:
                 if not backoff.retries:
                     self._report_rate(run.project, origin.region, status.progress, started_ns)
@@ -213,13 +230,12 @@ async def _read_until_done(
             async with aclosing(read(sha256, offset)) as stream:
                 async for data in stream:
                     backoff.reset()
-                    status.problem = ""
                     offset += len(data)
                     yield data
         except IntertieError as exc:
             if exc.reason in _PERMANENT:
                 raise
-            status.problem = _problem(exc, source)
+            status.fail(_problem(exc, source))
             _log.info("checkpoint blob not fetched", source=source, error=exc.message)
         else:
             return

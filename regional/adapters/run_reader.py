@@ -111,7 +111,7 @@ class RunReader:
     async def stream(self, request: ReadBytes) -> AsyncGenerator[tuple[int, bytes], None]:
         """Yield (offset, data) up to the end. With `wait_ms`, follow a log until its run ends."""
         if request.checkpoint_blob or request.result_blob:
-            blob, check_egress = await self._find_blob(request)
+            blob, check_egress = await self.find_blob(request)
             offset = request.offset
             async for data in self._blobs(request).read(blob.sha256, offset):
                 check_egress()
@@ -154,7 +154,7 @@ class RunReader:
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
         if request.checkpoint_blob or request.result_blob:
-            blob, _ = await self._find_blob(request)
+            blob, _ = await self.find_blob(request)
             return await self._read_stored([blob], request)
         if request.stream not in (*STREAMS, REPORT):
             raise invalid("stream", f"{request.stream[:40]!r} is not one of {', '.join(STREAMS)}")
@@ -282,7 +282,7 @@ class RunReader:
                 changed(lease, run=request.run, trees=(group,), detail=holder.detail), sizes
             )
 
-    async def _find_blob(self, request: ReadBytes) -> tuple[StoredFile, Callable[[], None]]:
+    async def find_blob(self, request: ReadBytes) -> tuple[StoredFile, Callable[[], None]]:
         """Return the requested blob if it may be sent, and a way to check again."""
         digest = request.checkpoint_blob or request.result_blob
         holder = await self._holder(request, digest)

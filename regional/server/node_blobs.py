@@ -5,6 +5,7 @@ may have stolen the identity of a pilot without a sandbox. Such a pilot therefor
 belongs to its own runs, and a pilot that has ended sees nothing.
 """
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,7 +18,8 @@ from intertie.model.inputs import uploaded_digests
 from intertie.model.pilots import PilotRecord, is_pilot
 from intertie.model.states import Outcome
 from intertie.model.units import format_size
-from regional.domain.rows import PILOT
+from regional.domain.rows import PILOT, RUN
+from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import staged_ranks
 from regional.storage.blob_source import FETCHED, BlobSource
@@ -29,6 +31,7 @@ from serverlib.blobs.service import BlobCaller
 from serverlib.rpc.call import caller
 from serverlib.runtime.commit_loop import CommitLoop
 
+_POLL_S = 0.1
 _DISKS_PER_LEASE, _EXTRA_BYTES = 4, 16 << 30
 """A run's lease can have its last snapshots, outputs and logs, and a run exceeds its disk before it
 is stopped."""
@@ -49,13 +52,13 @@ class NodeBlobs:
     data: TaskData
     uploads: ClientUploads
     source: BlobSource
+    direct: DirectTransfers
     is_attached: Callable[[str], bool]
+    has_imported: Callable[[RegionRun, str], bool]
 
     def __post_init__(self) -> None:
         self.space = self.uploads.space
         self.references = self.space.references
-        bucket = self.references.blobs.bucket
-        self.direct = None if bucket is None else DirectTransfers(bucket)
         self.claim_lease: Callable[[str], tuple[Reference, int] | None] = lambda _: None
         """Returns the lease and the size limit of one of the caller's claims in the site cache."""
         self.granted: dict[str, set[str]] = {}
@@ -171,7 +174,22 @@ class _RunCaller(_NodeCaller):
         await super().record(sha256, size)
         self._nodes.data.watch(self._rank)
 
+    async def has_just_arrived(self, sha256: str) -> bool:
+        while self._is_importing():
+            if self._nodes.has_imported(self._rank, sha256):
+                return True
+            await asyncio.sleep(_POLL_S)
+        return False
+
+    def _is_importing(self) -> bool:
+        rank = self._nodes.commit_loop.runtime.view.get(RUN, self._rank.key)
+        if not isinstance(rank, RegionRun) or not rank.is_live:
+            return False
+        return rank.is_import_ending and needs_import([rank], self._nodes.region)
+
     async def check_restore(self, manifest: str) -> None:
+        while self._is_importing():  # noqa: ASYNC110 - the view has no notifications
+            await asyncio.sleep(_POLL_S)
         data, rank = self._nodes.data, self._rank
         own = await data.references.get(
             rank.project, f"{self._lease.owner}/{OF_RUN}{self._lease.run}"

@@ -16,6 +16,7 @@ from regional.domain.core import RegionCore
 from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
 from regional.domain.restore.status import RestoreMarker
+from serverlib.blobs.data_server.process import DataServer
 from serverlib.blobs.space import StoreSpace
 from serverlib.blobs.usage import space_conditions, storage_report, storage_samples
 from serverlib.rpc.conditions import sources
@@ -76,6 +77,7 @@ def add_status(
     service_ports: Callable[[Iterable[str]], Iterable[Condition]],
     refusals: Callable[[], Mapping[str, str]],
     space: StoreSpace,
+    data_server: DataServer,
 ) -> None:
     """Add StatusService to a server before it starts."""
     id_ = config.region
@@ -118,6 +120,7 @@ def add_status(
         sources.store(id_, commit_loop),
         sources.disk(id_, config.state_dir),
         partial(space_conditions, id_, space),
+        partial(_data_server, id_, data_server),
         sources.certificate(id_, server.identity),
         sources.clock(id_, server.clock_trust),
         sources.backup(id_, backups, commit_loop.store),
@@ -133,6 +136,18 @@ def add_status(
     storage = partial(storage_report, space.references)
     servicer = StatusServicer("regional", id_, clock, all_sources, storage)
     add_StatusServiceServicer_to_server(servicer, server)
+
+
+async def _data_server(id_: str, server: DataServer, _: Now) -> Iterable[Condition]:
+    condition = Condition(
+        subject=id_,
+        name="data server",
+        need="serving",
+        have=server.problem,
+        passed=False,
+        runbook="Transfers are slow",
+    )
+    return [condition] if server.problem else []
 
 
 def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Condition:

@@ -9,6 +9,7 @@ from collections.abc import (
     Iterable,
 )
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
@@ -31,7 +32,7 @@ from intertie.tree.outputs import ListingBudget, list_tree
 from intertie.wire.tasks import EXTENT, FILE_REF
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
-from regional.storage.pull import Puller, PullSource, ReadBlob
+from regional.storage.pull import Puller, ReadBlob
 from regional.storage.task_data import (
     INPUT,
     RESULTS,
@@ -201,8 +202,8 @@ class InputServicer(InputServiceServicer):
     ) -> AsyncGenerator[bytes, None]:
         if origin.region == self._region:
             return self._local.result(origin.task, origin.run, sha256, offset)
-        read = self._peers.reader(origin, run.task, constraints_of(run.spec), results=True)
-        return read(sha256, offset)
+        source = self._peers.source(origin, run.task, constraints_of(run.spec), results=True)
+        return source.read(sha256, offset)
 
     def _pull(
         self, run: RegionRun, producer: ProducerRuns, location: RunLocation, blobs: dict[str, int]
@@ -220,8 +221,8 @@ class InputServicer(InputServiceServicer):
         selection = hashlib.sha256("".join(blobs).encode()).hexdigest()
         name = f"{RESULTS}{origin.run}{INPUT}{selection}"
         reference = self._puller.references.new(run.project, id_of(origin.task), name)
-        read = partial(self._read, run, origin)
-        source = PullSource(read=read, blobs=blobs, tasks=[reference.owner])
+        source = self._peers.source(origin, run.task, constraints_of(run.spec), results=True)
+        source = replace(source, blobs=blobs, tasks=[reference.owner])
         progress = self._puller.progress(reference)
         return progress_of(self._puller.pull(reference, source), lambda: progress.done_bytes)
 

@@ -5,26 +5,31 @@ region that runs that task, and the other region checks residency before it send
 """
 
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any, cast
 
 import grpc.aio
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.blob_service_pb2 import BlobUrl
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.interfaces import Clock
+from intertie.errors import IntertieError
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import Scope
 from intertie.model.task import CheckpointOrigin
 from intertie.rules.residency import Constraints
 from intertie.transport.channels import Channels
-from intertie.transport.gateways import Gateways, Metadata, Target
+from intertie.transport.gateways import Gateways, Metadata, Read, Target
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.domain.runs.run import RegionRun
-from regional.storage.pull import ReadBlob
+from regional.storage.pull import DirectSource, PullSource
+from serverlib.blobs.http_client import BlobRoute, RouteBreaker, data_server_route
+
+_LOCATE_S = 30.0
 
 
 class Peers:
@@ -45,6 +50,7 @@ class Peers:
         clock: Clock,
     ) -> None:
         self._federation = federation
+        self._breakers: dict[str, RouteBreaker] = {}
         self.gateways = Gateways(
             channels, trust_domain, lambda r: self._call("IssueCapability", r), federation, clock
         )
@@ -95,10 +101,10 @@ class Peers:
         target = Target(origin.region, Scope.TASK, origin.task, run.task)
         return await self.gateways.report(target, origin.run)
 
-    def reader(
+    def source(
         self, origin: CheckpointOrigin, consumer: str, constraints: Constraints, *, results: bool
-    ) -> ReadBlob:
-        """Return a function that reads the blobs of a run's checkpoint, or of its `results`.
+    ) -> PullSource:
+        """Return the source of the blobs of a run's checkpoint, or of its `results`.
 
         `consumer` is the task that needs them. It is at least as restricted as the data it reads.
         """
@@ -117,7 +123,28 @@ class Peers:
                 async for response in stream:
                     yield response.data
 
-        return read
+        async def locate(sha256: str) -> tuple[BlobRoute, str] | None:
+            request = new_request(name=origin.task, run=origin.run, sha256=sha256, wants_url=True)
+            with suppress(IntertieError, grpc.aio.AioRpcError):
+                return await self._locate(target, method, request)
+            return None
+
+        breaker = RouteBreaker(f"the data server of {origin.region}")
+        breaker = self._breakers.setdefault(origin.region, breaker)
+        return PullSource(read=read, direct=DirectSource(locate, breaker))
+
+    async def _locate(
+        self, target: Target, method: str, request: Read
+    ) -> tuple[BlobRoute, str] | None:
+        if (access := await self.gateways.direct_access(target)) is None:
+            return None
+        stub, metadata = self.gateways.stub(target.region, access, TaskServiceStub)
+        url = BlobUrl()
+        async for response in getattr(stub, method)(request, metadata=metadata, timeout=_LOCATE_S):
+            url = response.url
+        gateway, name = access.gateway, self.gateways.server_name(target.region)
+        route = data_server_route(gateway.address, url.port, name, gateway.trust_pem)
+        return (route, url.path) if url.path else None
 
     async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - its response
         try:

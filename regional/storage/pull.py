@@ -1,14 +1,23 @@
 """Copy trees and blobs from the federation or from another region, and give them a reference.
 
 Resumed runs, copies, handovers, `task:` inputs and uploads all use this. A pull reserves its whole
-size first, verifies every blob, and resumes at the byte where it stopped, also after a restart.
+size first, verifies every blob, and resumes where it stopped, also after a restart. The data
+servers of the two regions carry the chunks. If they cannot, the schedulers stream them.
 
 A digest in a manifest proves nothing: it may name a private file that this region already has. So
 the source must send each blob, unless this region already keeps it for the same task.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,6 +28,8 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.manifest import MAX_BYTES
+from serverlib.blobs.direct import DirectTransfers, is_direct_size
+from serverlib.blobs.http_client import BlobRequestError, BlobRoute, RouteBreaker
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.space import StoreSpace
 from serverlib.blobs.store import blobs_of_tree
@@ -33,6 +44,14 @@ ReadBlob = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Streams the blob with a digest from an offset in bytes. Raises IntertieError."""
 
 
+@dataclass(frozen=True, slots=True)
+class DirectSource:
+    """Another region's data server. `locate` returns the route and path for a digest, or None."""
+
+    locate: Callable[[str], Awaitable[tuple[BlobRoute, str] | None]]
+    breaker: RouteBreaker
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PullSource:
     """Where the data of a reference comes from.
@@ -45,6 +64,7 @@ class PullSource:
     """
 
     read: ReadBlob
+    direct: DirectSource | None = None
     blobs: Mapping[str, int] = field(default_factory=dict)
     tasks: Sequence[str] = ()
     max_tree_bytes: int = 1 << 60
@@ -57,6 +77,8 @@ class TransferProgress:
     total_bytes: int = 0
     done_bytes: int = 0
     skipped_bytes: int = 0
+    received: set[str] = field(default_factory=set)
+    """The digests of the complete blobs among `done_bytes`."""
 
 
 class _Received(set[str]):
@@ -66,7 +88,8 @@ class _Received(set[str]):
 class Puller:
     """Pulls into the region's store. Concurrent pulls share the transfer of their common blobs."""
 
-    def __init__(self, space: StoreSpace) -> None:
+    def __init__(self, space: StoreSpace, direct: DirectTransfers | None = None) -> None:
+        self._direct = direct
         self._space = space
         self.references = space.references
         self._locks = WeakValueDictionary[object, asyncio.Lock]()
@@ -111,6 +134,7 @@ class Puller:
         if any(sizes[sha256] != size for sha256, size in held.items()):
             raise invalid("manifest", "has a false size")
         await self.references.put(lease, held)  # An interrupted pull may have had other trees.
+        progress.received = set(held)
         progress.total_bytes = sum(sizes.values())
         progress.skipped_bytes = sum(held.values())
         progress.done_bytes = progress.skipped_bytes
@@ -124,9 +148,10 @@ class Puller:
                 async with self._locks.setdefault((id(received), sha256), asyncio.Lock()):
                     if sha256 in received and await self.references.hold(lease, [sha256]):
                         progress.done_bytes += sizes[sha256]
-                    else:
+                    elif not await self._receive_directly(reference, source, sha256, sizes[sha256]):
                         await self._receive(reference, source.read, sha256, sizes[sha256])
-                        received.add(sha256)
+                    received.add(sha256)
+                    progress.received.add(sha256)
 
         missing = (sha256 for sha256 in sizes if sha256 not in held)
         workers = [asyncio.create_task(work(missing)) for _ in range(MAX_TRANSFERS)]
@@ -171,6 +196,35 @@ class Puller:
             classes = (StorageClass.UPLOAD, StorageClass.CACHE)
             known.update(await references.held_as(lease.project, digests, classes))
         return known
+
+    async def _receive_directly(
+        self, reference: Reference, source: PullSource, sha256: str, size: int
+    ) -> bool:
+        """Return False after any failure. The stream then finds its cause, or gets the blob."""
+        direct, remote = self._direct, source.direct
+        if not (direct and remote and remote.breaker.is_usable and is_direct_size(size)):
+            return False
+        if (location := await remote.locate(sha256)) is None:
+            return False
+        lease, progress = self.lease(reference), self.progress(reference)
+        received = 0
+
+        def on_received(count: int) -> None:
+            nonlocal received
+            received += count
+            progress.done_bytes += count
+
+        await self._space.admit(lease, size)
+        try:
+            await direct.fetch(lease.key, sha256, size, location, on_received)
+        except BlobRequestError as failure:
+            remote.breaker.on_failure(failure)
+        blobs = self.references.blobs.of(lease.project)
+        if await direct.commit(blobs, lease.key, sha256, size, partial(self._space.record, lease)):
+            remote.breaker.on_success()
+            return True
+        progress.done_bytes -= received
+        return False
 
     async def _receive(self, reference: Reference, read: ReadBlob, sha256: str, size: int) -> None:
         lease, progress = self.lease(reference), self.progress(reference)

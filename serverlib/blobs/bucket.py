@@ -2,9 +2,10 @@
 
 PREFIX/intertie-owner               the service that uses this root
 PREFIX/projects/PROJECT/XX/DIGEST   a blob; XX are the first two digits of its digest
-PREFIX/scratch/NAME                 a node's upload that is not yet committed
+PREFIX/scratch/NAME                 a verified upload that is not yet committed
 """
 
+import hashlib
 import os
 import secrets
 from collections.abc import Iterator
@@ -19,9 +20,9 @@ import obstore
 from obstore.exceptions import BaseError
 from typing_extensions import override
 
-from intertie.tree.s3 import open_bucket
+from intertie.tree.s3 import open_bucket, sign_again
 from serverlib.blobs.root import PROJECTS, BlobFile, BlobRoot, blob_not_found, is_digest
-from serverlib.blobs.upload_urls import forbid_copy, only_uploads
+from serverlib.blobs.upload_urls import PROBE, only_uploads, signed_headers
 from serverlib.store.ownership import OWNER_FILE, check_claim
 
 if TYPE_CHECKING:
@@ -94,43 +95,54 @@ class BucketRoot(BlobRoot):
         with _as_os_error():
             return obstore.sign(self._store, "GET", self._key(sha256), lifetime)
 
-    def sign_scratch(self, name: str, lifetime: timedelta, *, forbids_copy: bool) -> str:
-        """Return a presigned URL that writes a scratch object; see `upload_urls`."""
+    def sign_scratch(
+        self, name: str, sha256: str, size: int, lifetime: timedelta, guard: dict[str, str]
+    ) -> tuple[str, dict[str, str]]:
+        """Return a URL that writes a scratch object, and its headers. See `upload_urls`."""
         self._finish_claim()
         with _as_os_error():
             url = obstore.sign(self._store, "PUT", self._scratch_key(name), lifetime)
-        return forbid_copy(url, self._secret_key) if forbids_copy else url
+        headers = signed_headers(sha256, size, guard)
+        return sign_again("PUT", url, self._secret_key, headers), headers
 
-    def has_safe_urls(self, *, forbids_copy: bool) -> bool:
-        """Try whether the URLs of `sign_scratch` can upload, and cannot copy another object."""
+    def has_safe_urls(self, guard: dict[str, str]) -> bool:
+        """Try whether the URLs of `sign_scratch` store only the content that they name."""
         if not self._secret_key:
             return False
         name = f"probe-{secrets.token_hex(8)}"
         source = self._scratch_key(f"{name}.source")
-        url = self.sign_scratch(name, timedelta(minutes=5), forbids_copy=forbids_copy)
+        sha256 = hashlib.sha256(PROBE).hexdigest()
+        url, headers = self.sign_scratch(name, sha256, len(PROBE), timedelta(minutes=5), guard)
         with _as_os_error():
-            self._store.put(source, b"probe")
-            is_safe = only_uploads(url, f"{self._name}/{source}")
+            self._store.put(source, PROBE)
+            is_safe = only_uploads(url, headers, f"{self._name}/{source}")
+            is_safe = is_safe and bytes(self._store.get(self._scratch_key(name)).bytes()) == PROBE
             self._store.delete(source)
             self._store.delete(self._scratch_key(name))
         return is_safe
 
+    @override
+    def put_scratch(self, staged: Path, name: str) -> None:
+        with _as_os_error():
+            self._store.put(self._scratch_key(name), staged, use_multipart=False)
+
+    @override
     def scratch_size(self, name: str) -> int | None:
-        """Return the size of a scratch object in bytes, if it exists."""
         with _as_os_error(), suppress(FileNotFoundError):
             return self._store.head(self._scratch_key(name))["size"]
         return None
 
-    def adopt_scratch(self, name: str, sha256: str, size: int) -> None:
-        """Move a scratch object into place, unverified. It never replaces a blob."""
+    @override
+    def adopt_scratch(self, name: str, sha256: str) -> bool:
+        self._finish_claim()
         with _as_os_error(), suppress(FileNotFoundError):
             if self.size(sha256) is None:
                 self._store.copy(self._scratch_key(name), self._key(sha256))
-                if self.size(sha256) != size:  # The node has used its URL again.
-                    self.delete(sha256)
+            return True
+        return False
 
+    @override
     def delete_scratch(self, name: str) -> None:
-        """Delete a scratch object, if it exists."""
         with _as_os_error():
             self._store.delete(self._scratch_key(name))
 

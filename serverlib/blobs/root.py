@@ -6,6 +6,7 @@ Digests become paths, so callers must validate them first.
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -17,6 +18,8 @@ from serverlib.store.ownership import claim_directory
 
 PROJECTS = "projects"
 UPLOADS = "uploads"
+SCRATCH_SUFFIX = ".scratch"
+"""Marks the files of `direct` among the uploads."""
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
@@ -54,6 +57,18 @@ class BlobRoot(Protocol):
     def adopt(self, staged: Path, sha256: str) -> None:
         """Move a local file into the root. The file must be synced and match the digest."""
 
+    def put_scratch(self, staged: Path, name: str) -> None:
+        """Make a scratch object of a local file, which must be synced and verified."""
+
+    def scratch_size(self, name: str) -> int | None:
+        """Return the size of a scratch object in bytes, if it exists."""
+
+    def adopt_scratch(self, name: str, sha256: str) -> bool:
+        """Make a blob of a scratch object. Return False if that is gone."""
+
+    def delete_scratch(self, name: str) -> None:
+        """Delete a scratch object, if it exists."""
+
     def delete(self, sha256: str) -> None:
         """Delete a blob, if it exists."""
 
@@ -64,13 +79,14 @@ class BlobRoot(Protocol):
 class DirectoryRoot(BlobRoot):
     """A `BlobRoot` in a local directory."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, project: str = "") -> None:
+        self._directory = directory / PROJECTS / project if project else directory
+        self._uploads = directory / UPLOADS
         self._synced: set[str] = set()
 
     @override
     def of(self, project: str) -> "DirectoryRoot":
-        return DirectoryRoot(self._directory / PROJECTS / project)
+        return DirectoryRoot(self._directory, project)
 
     @override
     def claim(self, owner: str) -> None:
@@ -78,10 +94,7 @@ class DirectoryRoot(BlobRoot):
 
     @override
     def size(self, sha256: str) -> int | None:
-        try:
-            return self._path(sha256).stat().st_size
-        except FileNotFoundError:
-            return None
+        return _size(self._path(sha256))
 
     @override
     def open(self, sha256: str) -> BlobFile:
@@ -102,6 +115,25 @@ class DirectoryRoot(BlobRoot):
             self._synced.add(target.parent.name)
 
     @override
+    def put_scratch(self, staged: Path, name: str) -> None:
+        staged.replace(self._uploads / name)
+
+    @override
+    def scratch_size(self, name: str) -> int | None:
+        return _size(self._uploads / name)
+
+    @override
+    def adopt_scratch(self, name: str, sha256: str) -> bool:
+        with suppress(FileNotFoundError):
+            self.adopt(self._uploads / name, sha256)
+            return True
+        return False
+
+    @override
+    def delete_scratch(self, name: str) -> None:
+        (self._uploads / name).unlink(missing_ok=True)
+
+    @override
     def delete(self, sha256: str) -> None:
         self._path(sha256).unlink(missing_ok=True)
 
@@ -113,6 +145,13 @@ class DirectoryRoot(BlobRoot):
 
     def _path(self, sha256: str) -> Path:
         return self._directory / sha256[:2] / sha256
+
+
+def _size(path: Path) -> int | None:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return None
 
 
 def is_digest(text: str) -> bool:

@@ -15,13 +15,14 @@ from intertie.api.federation.v1 import blob_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.errors import Reason, error, invalid
-from serverlib.blobs.direct import MAX_UPLOAD_BYTES, DirectTransfers
+from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore, Upload, check_digests
 from serverlib.blobs.uploads import offset_mismatch
 from serverlib.rpc.call import Context, caller
 
 MAX_STATS = 1_000
+MAX_VERIFIED_BYTES = 256 << 20
 
 _log = logger(__name__)
 
@@ -56,6 +57,10 @@ class BlobCaller:
 
     async def record(self, sha256: str, size: int) -> None:
         """Give a reference to a blob whose content the caller has sent."""
+
+    async def has_just_arrived(self, _sha256: str, /) -> bool:
+        """Wait until the import of the caller's snapshot has a blob. False if none is running."""
+        return False
 
     async def check_restore(self, manifest: str) -> None:
         """Raise an error unless the caller may restore a snapshot."""
@@ -135,17 +140,26 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         self, access: BlobCaller, request: pb.UploadBlobRequest
     ) -> pb.UploadBlobResponse:
         sha256, size = request.sha256, request.size_bytes
-        # A caller that cannot see the blob must prove that it has the content.
-        direct = access.direct if await _is_visible(access, sha256) else None
-        await access.admit(sha256, size, 0)
-        upload = (access.store, access.owner, sha256, size)
-        if not request.direct.commit:
-            url = await direct.upload_url(*upload) if direct else ""
-            return pb.UploadBlobResponse(sha256=sha256, url=url)
-        if direct is None:
+        direct = access.direct
+        check_digests([sha256])
+        if request.direct.commit:
+            if direct and await direct.commit(
+                access.store, access.owner, sha256, size, access.record
+            ):
+                return pb.UploadBlobResponse(sha256=sha256, size_bytes=size)
             raise offset_mismatch(size, 0, "Send the blob in a stream.")
-        await direct.commit(*upload, access.record)
-        return pb.UploadBlobResponse(sha256=sha256, size_bytes=size)
+        (stat,) = await access.store.stat([sha256], owner=access.owner)
+        if stat.exists:  # A caller that cannot see the blob must prove that it has the content.
+            visible = await access.hold([sha256])
+            (stat,) = await access.store.stat([sha256], owner=access.owner, visible=visible)
+        url = None
+        if direct and not stat.exists and not stat.size and is_direct_size(size):
+            await access.admit(sha256, size, 0)
+            accepted = request.direct.accepted
+            url = await direct.upload_url(access.owner, str(caller()), sha256, size, accepted)
+        return pb.UploadBlobResponse(
+            sha256=sha256, size_bytes=stat.size, exists=stat.exists, url=url
+        )
 
     async def _begin(self, access: BlobCaller, first: pb.UploadBlobRequest) -> Upload:
         sha256 = first.sha256
@@ -174,7 +188,6 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         stats = await access.store.stat(digests, owner=access.owner, visible=visible)
         return pb.StatBlobsResponse(
             blobs=[pb.BlobStat(sha256=s.sha256, exists=s.exists, size_bytes=s.size) for s in stats],
-            accepts_direct=access.direct is not None,
         )
 
     async def ReadBlob(
@@ -182,10 +195,11 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
     ) -> AsyncIterator[pb.ReadBlobResponse]:
         """Stream a blob, starting at an offset."""
         access, sha256 = await self._authorize(request.scope), request.sha256
-        if request.restoring_task:
-            await access.check_restore(sha256)
-        if not await _is_visible(access, sha256):
-            raise blob_not_found(sha256)
+        if not (request.may_be_arriving and await access.has_just_arrived(sha256)):
+            if request.restoring_task:
+                await access.check_restore(sha256)
+            if not await _is_visible(access, sha256):
+                raise blob_not_found(sha256)
         size = await _checked_size(access.store, sha256, verify=request.verify)
         if size is None:
             async with aclosing(access.fetch(sha256)) as counts:
@@ -194,10 +208,11 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
             size = await _checked_size(access.store, sha256, verify=False)
         if size is None:
             raise blob_not_found(sha256)
-        direct = access.direct if request.accepts_url else None
-        if direct is not None and (url := await direct.read_url(access.store, sha256, size)):
-            yield pb.ReadBlobResponse(url=url, size_bytes=size)
-            return
+        if (direct := access.direct) is not None and request.offset < size:
+            url = await direct.read_url(access.store, str(caller()), sha256, size, request.accepted)
+            if url is not None:
+                yield pb.ReadBlobResponse(url=url, size_bytes=size)
+                return
         offset = request.offset
         async for data in access.store.read(sha256, offset, request.limit):
             yield pb.ReadBlobResponse(data=data, offset=offset)
@@ -214,7 +229,7 @@ async def _checked_size(store: BlobStore, sha256: str, *, verify: bool) -> int |
     (stat,) = await store.stat([sha256])
     if not stat.exists:
         return None
-    if verify and stat.size <= MAX_UPLOAD_BYTES and await store.delete_if_damaged(sha256):
+    if verify and stat.size <= MAX_VERIFIED_BYTES and await store.delete_if_damaged(sha256):
         _log.error("deleted a damaged blob", sha256=sha256, reported_by=str(caller()))
         raise error(Reason.DIGEST_MISMATCH, f"The stored copy of blob {sha256} was damaged.")
     return stat.size

@@ -97,15 +97,15 @@ class BlobStore:
     ) -> None:
         self.limits = limits or BlobLimits()
         self.project = ""
-        self._url = root
+        self.url = root
         self._parts: dict[str, BlobStore] = {}
         self._on_bytes = on_bytes
         with _translate_os_errors():
-            self.bucket, directory = _open_bucket(root, staging)
-            self._root: BlobRoot = self.bucket or DirectoryRoot(Path(root))
+            self.bucket, self.staging = _open_bucket(root, staging)
+            self.root: BlobRoot = self.bucket or DirectoryRoot(Path(root))
             if self.bucket is None:
                 Path(root).mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._uploads = UploadDirectory(directory)
+            self._uploads = UploadDirectory(self.staging)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._blob_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -117,13 +117,13 @@ class BlobStore:
             part = copy(self)
             part.project = project
             part.bucket = self.bucket and self.bucket.of(project)
-            part._root = part.bucket or self._root.of(project)  # noqa: SLF001 - its own class
+            part.root = part.bucket or self.root.of(project)
             self._parts[project] = part
         return self._parts[project]
 
     def disk_space(self) -> tuple[int, int]:
         """Return the bytes that the root's disk can hold, and how many are free. Blocks."""
-        return (UNLIMITED, UNLIMITED) if self.bucket else usable_space(Path(self._url))
+        return (UNLIMITED, UNLIMITED) if self.bucket else usable_space(Path(self.url))
 
     async def claim(self, owner: str, state_dir: Path | None = None) -> None:
         """Take the root for a service.
@@ -133,14 +133,14 @@ class BlobStore:
                 that the service of `state_dir` has used and that is now empty.
         """
         if state_dir is not None and not self.bucket:
-            await in_thread(check_mounted, Path(self._url), owner, state_dir)
+            await in_thread(check_mounted, Path(self.url), owner, state_dir)
         if self.bucket:
             self.bucket.pending_owner = owner  # The timeout can come before the thread starts.
         with suppress(TimeoutError):
             async with asyncio.timeout(CLAIM_WAIT_S if self.bucket else None):
-                await in_thread(self._root.claim, owner)
+                await in_thread(self.root.claim, owner)
         if state_dir is not None:
-            await in_thread(remember_root, self._url, state_dir)
+            await in_thread(remember_root, self.url, state_dir)
 
     def lock(self, sha256: str) -> asyncio.Lock:
         """Return the lock to hold while a blob and its metadata must change together."""
@@ -181,7 +181,7 @@ class BlobStore:
         async with lock:
             offset = await in_thread(self._resume, name, sha256, size, prove=prove)
         return Upload(
-            self._root,
+            self.root,
             self._uploads,
             self.limits,
             name,
@@ -204,9 +204,9 @@ class BlobStore:
         """Return the status of each digest, in order. Blobs not in `visible` appear missing."""
         check_digests(digests)
         if self.bucket is None:
-            sizes = await in_thread(lambda: [self._root.size(sha256) for sha256 in digests])
+            sizes = await in_thread(lambda: [self.root.size(sha256) for sha256 in digests])
         else:
-            lookups = (in_thread(self._root.size, sha256) for sha256 in digests)
+            lookups = (in_thread(self.root.size, sha256) for sha256 in digests)
             async with aclosing(in_order(lookups, MAX_LOOKUPS)) as results:
                 sizes = [size async for size in results]
         if visible is not None:
@@ -234,7 +234,7 @@ class BlobStore:
         check_digests([sha256])
         if offset < 0 or limit < 0:
             raise invalid("offset" if offset < 0 else "limit", "is negative")
-        file = await _open_in_thread(self._root, sha256)
+        file = await _open_in_thread(self.root, sha256)
         try:
             size = await in_thread(file.seek, 0, os.SEEK_END)
             if offset > size:
@@ -256,7 +256,7 @@ class BlobStore:
         """Hash a blob. If it is damaged, delete it and return True. Raises NOT_FOUND."""
         check_digests([sha256])
         return await self.while_locked(
-            sha256, partial(in_thread, _delete_if_damaged, self._root, sha256)
+            sha256, partial(in_thread, _delete_if_damaged, self.root, sha256)
         )
 
     async def put(self, data: bytes, owner: str = "put", record: Record | None = None) -> str:
@@ -287,7 +287,7 @@ class BlobStore:
         """Delete blobs. Only the collector knows which ones may go."""
         check_digests(digests)
         threads = MAX_LOOKUPS if self.bucket else 1
-        parts = (map(self._root.delete, digests[start::threads]) for start in range(threads))
+        parts = (map(self.root.delete, digests[start::threads]) for start in range(threads))
         # After an error, the other deletions must also have ended before a blob is written again.
         results = await asyncio.gather(
             *(in_thread(list[None], part) for part in parts), return_exceptions=True
@@ -311,7 +311,7 @@ class BlobStore:
 
     async def list_all(self) -> AsyncIterator[tuple[str, list[str]]]:
         """Yield a project and some of its digests, until all blobs are listed."""
-        pages = self._root.list_all()
+        pages = self.root.list_all()
         while page := await in_thread(lambda: next(pages, None)):
             yield page
 
@@ -320,7 +320,7 @@ class BlobStore:
         return await in_thread(self._uploads.offset, name) or 0
 
     def _resume(self, name: str, sha256: str, size: int, *, prove: bool) -> int:
-        stored_size = None if prove else self._root.size(sha256)
+        stored_size = None if prove else self.root.size(sha256)
         if stored_size is not None:
             if stored_size != size:
                 raise invalid(

@@ -1,33 +1,46 @@
-"""Keep the holder of a presigned upload URL from reading other objects with it.
+"""Keep the holder of a presigned upload URL from storing other content with it.
+
+The signature covers the size and the checksum, but not every store verifies a checksum.
 
 A PUT with an `x-amz-copy-source` header copies any object that the signer can read. Amazon S3
-refuses the header unless it is signed, but SeaweedFS 4.18 obeys it. For such a store, the signature
-includes the header with an empty value, so that no other value is valid.
+refuses the header unless it is signed, but SeaweedFS 4.18 and MinIO obey it. The signature then
+includes a guard: the header with an empty value, or a condition that no object meets.
 """
 
+import base64
 import logging
 from http import HTTPStatus
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 from intertie.base.system_trust import system_tls_context
-from intertie.tree.s3 import sign_again
 
 COPY_SOURCE = "x-amz-copy-source"
-_REFUSALS = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+COPY_GUARDS: tuple[dict[str, str], ...] = (
+    {},
+    {COPY_SOURCE: ""},
+    {f"{COPY_SOURCE}-if-match": '"never"'},
+)
+PROBE = b"probe"
+_REFUSALS = (
+    HTTPStatus.BAD_REQUEST,
+    HTTPStatus.UNAUTHORIZED,
+    HTTPStatus.FORBIDDEN,
+    HTTPStatus.PRECONDITION_FAILED,
+)
 
 
-def forbid_copy(url: str, secret_key: str) -> str:
-    """Sign a presigned PUT URL again, with an empty copy source."""
-    return sign_again("PUT", url, secret_key, {COPY_SOURCE: ""})
+def signed_headers(sha256: str, size: int, guard: dict[str, str]) -> dict[str, str]:
+    """Return the headers that a PUT of a blob must have.
+
+    Source: https://docs.aws.amazon.com/AmazonS3/latest/userguide/checking-object-integrity.html
+    """
+    checksum = base64.b64encode(bytes.fromhex(sha256)).decode()
+    headers = {"content-length": str(size), "x-amz-checksum-sha256": checksum}
+    return headers | guard
 
 
-def required_headers(url: str) -> dict[str, str]:
-    """Return the headers that a PUT to a presigned URL must have."""
-    return {COPY_SOURCE: ""} if COPY_SOURCE in urlsplit(url).query else {}
-
-
-def only_uploads(url: str, source: str) -> bool:
-    """Return whether a URL accepts content, but refuses to copy the object BUCKET/KEY. Blocks.
+def only_uploads(url: str, headers: dict[str, str], source: str) -> bool:
+    """Return whether a URL takes `PROBE`, but no other content and no copy of BUCKET/KEY. Blocks.
 
     Raises:
         OSError: The store gave no clear answer.
@@ -37,11 +50,13 @@ def only_uploads(url: str, source: str) -> bool:
     logging.getLogger("httpx").setLevel(logging.WARNING)  # It logs each URL.
     try:
         with httpx.Client(timeout=10, verify=system_tls_context()) as client:
-            copy = client.put(url, headers={COPY_SOURCE: quote(f"/{source}")})
-            upload = client.put(url, headers=required_headers(url), content=b"probe")
+            upload = client.put(url, headers=headers, content=PROBE)
+            wrong = client.put(url, headers=headers, content=PROBE.upper())
+            copying = headers | {COPY_SOURCE: quote(f"/{source}")}
+            copy = client.put(url, headers=copying, content=PROBE)
     except httpx.TransportError as exc:
         raise OSError(f"the store is unreachable: {type(exc).__name__}") from None
-    for response in (copy, upload):
+    for response in (upload, wrong, copy):
         if not response.is_success and response.status_code not in _REFUSALS:
             raise OSError(f"the store answered with status {response.status_code}")
-    return upload.is_success and not copy.is_success
+    return upload.is_success and not (wrong.is_success or copy.is_success)

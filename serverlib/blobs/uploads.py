@@ -18,6 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error
+from serverlib.blobs.root import SCRATCH_SUFFIX
 from serverlib.store.durable import write_all
 
 UNLIMITED = 1 << 62
@@ -59,7 +60,10 @@ class UploadDirectory:
         self._sizes: dict[str, dict[str, int]] = {}
         self._hashes: dict[str, _RunningHash] = {}
         for path in directory.iterdir():
-            self._track(path.name, path.stat().st_size)
+            if path.suffix == SCRATCH_SUFFIX:  # Its URL ended with the process that signed it.
+                path.unlink(missing_ok=True)
+            else:
+                self._track(path.name, path.stat().st_size)
 
     def name(self, sha256: str, owner: str, project: str = "") -> str:
         """Return the file name for an owner's upload of a blob."""

@@ -212,8 +212,13 @@ PROVIDER_HEALTHY = GaugeMetric(
 )
 BLOB_BYTES = CounterMetric(
     "intertie_region_blob_bytes_total",
-    "Bytes of blobs that the region's process has stored (`in`) or read (`out`). Transfers between "
-    "nodes and an S3 store do not count.",
+    "Bytes of blobs that the scheduler's own process has stored (`in`) or read (`out`).",
+    ("direction",),
+)
+DIRECT_BYTES = CounterMetric(
+    "intertie_region_direct_bytes_total",
+    "Bytes of blobs that bypass the scheduler: stored (`in`), or granted to nodes (`out`) and to "
+    "other regions (`egress`).",
     ("direction",),
 )
 STORED_BYTES = GaugeMetric(

@@ -37,8 +37,13 @@ async def test_only_a_download_crosses_the_region(s3_cluster: RealCluster, tmp_p
         script = 'cat model head > "$INTERTIE_OUTPUT_DIR/both"'
         second = await user.wait(await user.submit(enter + script, resume_from=first.id))
         assert (second.state, second.message) == (TaskState.SUCCEEDED, "")
-        assert count_metric(port, "in") + count_metric(port, "out") < SIZE / 100
-        (path,) = await user.client.download_outputs(str(second.name), tmp_path / "out")
+        assert (
+            count_metric(port, "in", "blob_bytes") + count_metric(port, "out", "blob_bytes")
+            < SIZE / 100
+        )
+        (path,) = await user.client.download_outputs(
+            str(second.name), tmp_path / "out", "blob_bytes"
+        )
     content = path.read_bytes()
     assert content[SIZE:] == content[:1_000_000]
-    assert count_metric(port, "out") > SIZE
+    assert count_metric(port, "out", "blob_bytes") > SIZE

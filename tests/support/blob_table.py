@@ -74,7 +74,11 @@ class RunBlobs:
             await self.stub.UploadBlob(iter([first, *rest]))
         return first.sha256
 
-    async def read(self, sha256: str, *, restores: bool = False) -> bytes:
+    async def read(
+        self, sha256: str, *, restores: bool = False, may_be_arriving: bool = False
+    ) -> bytes:
         task = self.scope.task if restores else ""
-        request = pb.ReadBlobRequest(sha256=sha256, scope=self.scope, restoring_task=task)
+        request = pb.ReadBlobRequest(
+            sha256=sha256, scope=self.scope, restoring_task=task, may_be_arriving=may_be_arriving
+        )
         return b"".join([each.data async for each in self.stub.ReadBlob(request)])

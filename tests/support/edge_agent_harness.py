@@ -29,7 +29,6 @@ from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef
 from intertie.model.states import RunState
-from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.store import BlobStat, BlobStore
 from serverlib.config import load
 from tests.support.fakes.region_server import ScriptedRegion, start_command
@@ -246,14 +245,17 @@ class Site:
         return await eventually(printed, every_s=0.05, what=f"{text!r} is printed")
 
 
-async def use_store(site: Site, url: str, staging: Path) -> Counter[str]:
-    """Give the region a new blob store, and return the counter of its traffic."""
+async def use_store(
+    site: Site, url: str, staging: Path, *, has_data_server: bool = False
+) -> Counter[str]:
+    """Give the region a new blob store, and return the counter of what its scheduler carries."""
     traffic = Counter[str]()
     store = BlobStore(url, staging=staging, on_bytes=lambda key, n: traffic.update({key: n}))
     await site.region.down()
     site.region.blobs = store
-    if store.bucket is not None:
-        site.region.direct = DirectTransfers(store.bucket)
+    if has_data_server:
+        site.region.blobs = store.of("vision")
+        site.region.add_data_server()
     await site.region.up()
     await site.region.attached("n1")
     return traffic

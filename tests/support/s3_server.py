@@ -71,8 +71,7 @@ class S3Server:
     def __exit__(self, *_: object) -> None:
         self.kill()
 
-    def start(self, retries: int = 2) -> None:
-        """Start the server and wait until it stores objects."""
+    def _command(self) -> list[str]:
         assert WEED.exists(), "SeaweedFS is not installed: run make test-all"
         self._directory.mkdir(parents=True, exist_ok=True)
         credentials = [{"accessKey": KEY_ID, "secretKey": SECRET}]
@@ -91,7 +90,11 @@ class S3Server:
             "s3.port.iceberg": 0,
             **self._ports,
         }
-        command = [str(WEED), "server", "-s3", *(f"-{k}={v}" for k, v in flags.items())]
+        return [str(WEED), "server", "-s3", *(f"-{k}={v}" for k, v in flags.items())]
+
+    def start(self, retries: int = 2) -> None:
+        """Start the server and wait until it stores objects."""
+        command = self._command()
         with (self._directory / "weed.log").open("ab") as log:
             self._process = subprocess.Popen(
                 [*self._enter, "setpriv", "--pdeathsig", "KILL", *command],
@@ -171,14 +174,32 @@ class S3Server:
         """Return the keys below a prefix, sorted."""
         return sorted(meta["path"] for meta in self.store.list(prefix).collect())
 
+    def _make_bucket(self) -> None:
+        filer = f"http://{self._host}:{self._ports['filer.port']}"
+        httpx.post(f"{filer}/buckets/{BUCKET}/", trust_env=False, timeout=WAIT_TIMEOUT_S)
+
     def _is_ready(self) -> bool:
         assert self._process is not None, "not started"
         if self._process.poll() is not None:
             raise RuntimeError(f"SeaweedFS has exited: see {self._directory}/weed.log")
         with suppress(httpx.HTTPError, BaseError, OSError):
-            filer = f"http://{self._host}:{self._ports['filer.port']}"
-            httpx.post(f"{filer}/buckets/{BUCKET}/", trust_env=False, timeout=WAIT_TIMEOUT_S)
+            self._make_bucket()
             self.put("ready", bytes(4096))
             self.store.delete("ready")
             return True
         return False
+
+
+class MinioServer(S3Server):
+    """MinIO, which unlike SeaweedFS 4.18 verifies the checksum of an upload."""
+
+    def _make_bucket(self) -> None:
+        """A directory is a bucket."""
+
+    def _command(self) -> list[str]:
+        (self._directory / "data" / BUCKET).mkdir(parents=True, exist_ok=True)
+        return [
+            *("env", f"MINIO_ROOT_USER={KEY_ID}", f"MINIO_ROOT_PASSWORD={SECRET}"),
+            *("MINIO_BROWSER=off", "MINIO_UPDATE=off", f"HOME={self._directory}"),
+            *(str(WEED.with_name("minio")), "server", "--address", self.address, "data"),
+        ]

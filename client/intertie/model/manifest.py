@@ -98,10 +98,12 @@ class Manifest(Value, frozen=True, kw_only=True):
 
     @property
     def blobs(self) -> dict[str, int]:
-        """The size in bytes of each other blob of the tree, by digest."""
+        """The size in bytes of each other blob of the tree, by digest, in unpacking order."""
         blobs = {bundle.index: bundle.index_size for bundle in self.bundles}
-        blobs |= {bundle.sha256: bundle.size for bundle in self.bundles if bundle.size}
-        for sha256, size in {ref.sha256: ref.size for ref in self.files if ref.is_file}.items():
+        contents = {bundle.sha256: bundle.size for bundle in self.bundles if bundle.size}
+        contents |= {ref.sha256: ref.size for ref in self.files if ref.is_file}
+        for sha256 in sorted(contents, key=lambda each: self.chunks.get(each, (each,))):
+            size = contents[sha256]
             if sha256 in self.chunks:
                 sizes = (length for _, length in chunk_ranges(size))
                 blobs.update(zip(self.chunks[sha256], sizes, strict=True))

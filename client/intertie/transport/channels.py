@@ -65,7 +65,7 @@ class Channels:
         options: ChannelOptions = ChannelOptions(),
         on_rebuild: Callable[[], None] = lambda: None,
     ) -> None:
-        self._identity = identity
+        self.identity = identity
         self._clock = clock
         self._on_rebuild = on_rebuild
         self._options = options
@@ -128,7 +128,7 @@ class Channels:
         ):
             return exc
         self._refresh_if_expired()
-        return expiry_error(self._identity, self._clock.now()) or exc
+        return expiry_error(self.identity, self._clock.now()) or exc
 
     def refresh(self) -> bool:
         """Replace all channels if the certificate was rotated, and return whether it was.
@@ -136,12 +136,12 @@ class Channels:
         Raises:
             IntertieError: CONFIG_INVALID if the files are invalid. The old channels stay in use.
         """
-        self._identity.refresh()
-        if self._identity.current is self._credentials:
+        self.identity.refresh()
+        if self.identity.current is self._credentials:
             return False
         # The server's clock may be behind this one.
         close_ms = self._credentials.identity.not_after_ms + MAX_SKEW_MS
-        self._credentials = self._identity.current
+        self._credentials = self.identity.current
         replaced, self._open = self._open, {}
         for entry in replaced.values():
             self._on_rebuild()

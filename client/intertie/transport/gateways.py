@@ -93,10 +93,21 @@ class Gateways:
         self, region: str, access: GatewayAccess, stub_class: Callable[..., Stub]
     ) -> tuple[Stub, Metadata]:
         """Like `open`, for a caller that already has a capability."""
-        name = f"scheduler.{region_trust_domain(region, self._trust_domain)}"
+        name = self.server_name(region)
         gateway = access.gateway
         stub = self._channels.stub(gateway.address, name, stub_class, gateway.trust_pem.encode())
         return stub, (*clock_metadata(self._clock), (CAPABILITY_KEY, access.capability))
+
+    def server_name(self, region: str) -> str:
+        """Return the DNS name in the certificate of a region's scheduler."""
+        return f"scheduler.{region_trust_domain(region, self._trust_domain)}"
+
+    async def direct_access(self, target: Target) -> GatewayAccess | None:
+        """Return a capability, or None while reads prefer the relay. Raises what `issue` raises."""
+        if self._clock.now().boot_ns < self._prefer_relay_until_ns.get(target.region, 0):
+            return None
+        access = await self._access(target)
+        return None if self.is_reported_down(target.region) else access
 
     def is_reported_down(self, region: str) -> bool:
         """Return whether the federation could not reach the gateway, as of its last capability."""

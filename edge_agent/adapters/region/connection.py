@@ -7,6 +7,7 @@ from typing import TypeVar
 import grpc.aio
 
 from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.direct import DirectStore
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceStub
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import SiteCacheServiceStub
@@ -65,7 +66,8 @@ class RegionConnection:
 
     def blobs(self, rng: random.Random, network: Callable[[], SiteNetwork]) -> RegionBlobs:
         """Return a client of the region's blob service."""
-        return RegionBlobs(lambda: self._stub(BlobServiceStub), rng, network)
+        direct = DirectStore(self._channels.identity, self._address, self._name, network)
+        return RegionBlobs(lambda: self._stub(BlobServiceStub), rng, direct)
 
     async def renew(self, csr_pem: bytes) -> Issued:
         """Request a new certificate. Raises IntertieError if the call fails."""

@@ -269,13 +269,13 @@ class CopyHolder:
     def _source(self, request: CopyRequest) -> PullSource:
         writer = id_of(request.source.task)
         heirs = [heir for heir, source in self._data.inherited.items() if source == writer]
-        read = self._peers.reader(
+        source = self._peers.source(
             request.source,
             request.consumer,
             constraints_of_copy(request),
             results=bool(request.run),
         )
-        return PullSource(read=read, tasks=(writer, id_of(request.task), *heirs[:1]))
+        return replace(source, tasks=(writer, id_of(request.task), *heirs[:1]))
 
 
 def _payload_or_secret(request: CopyRequest | ReleaseCopy) -> str:

@@ -3,12 +3,15 @@
 The run stays QUEUED, so it holds no resources and is not billed. An adapter copies the blobs and
 retries without limit. If it makes no progress for too long, or cannot succeed, the run returns to
 the federation, which decides whether the task waits or restarts (docs/reference/checkpoints.md).
+
+The run enters the queue when the rest of the transfer will take about as long as a restore, so that
+the two overlap. Its nodes then wait for missing chunks, and for the end of the import.
 """
 
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
-from intertie.base.values import changed
+from intertie.model.checkpoint_rates import MAX_OVERLAP_MS
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.states import FailureClass, Outcome, Party, RunState, WaitReason
 from intertie.model.task import Wait
@@ -21,6 +24,7 @@ from regional.domain.runs.controller import RunController
 from regional.domain.runs.run import RegionRun, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 
+_SLOW_RESTORE_BYTES_PER_S = 100 << 20
 _REPEAT_MS = 5_000
 """The request is repeated, because effects are lost when the core is reloaded."""
 
@@ -56,10 +60,10 @@ class ImportingRuns:
         if run.checkpoint is None:
             return
         key, ranks = key_of(run.task, run.token.epoch), self.runs.ranks(run)
-        is_queued = len(ranks) == run.resources.nodes and all(
-            rank.state is RunState.QUEUED and not rank.restore.in_doubt for rank in ranks
+        is_waiting = len(ranks) == run.resources.nodes and all(
+            may_import(rank) and not rank.restore.in_doubt for rank in ranks
         )
-        if not (is_queued and needs_import(ranks, self.region)):
+        if not (is_waiting and needs_import(ranks, self.region)):
             self._imports.pop(key, None)
         elif key not in self._imports:
             self.deadline = now_ns = self.effects.now.boot_ns
@@ -94,6 +98,12 @@ class ImportingRuns:
             state.done_bytes = event.done_bytes
             state.progress_ns = now.boot_ns
         state.problem = event.problem
+        if run.is_import_ending:
+            return
+        # A home is written in place, so its restore must not begin before it is verified.
+        if _is_ending(event) and not run.spec.workspace and not self._may_be_running(run):
+            self._admit(run, is_import_ending=True)
+            return
         wait = _wait(run, event.problem)
         rate = 0 if event.problem else event.bytes_per_s
         progress = StagingProgress(
@@ -111,10 +121,7 @@ class ImportingRuns:
             return
         run = self.runs.by_key[event.key]
         if event.snapshot is not None:
-            for rank in self.runs.ranks(run):
-                after = rank.revised(imported=event.snapshot, wait=None, progress=None)
-                self.runs.save(rank, changed(after, message="", redacted_message=""))
-            self.controller.session.report(self.runs.by_key[event.key])
+            self._admit(run, imported=event.snapshot)
         elif event.is_too_large:
             request = StopIntent(
                 outcome=Outcome.FAILED,
@@ -126,6 +133,13 @@ class ImportingRuns:
             self.controller.stop(run, request)
         else:
             self._give_up(run, event.problem)
+
+    def _admit(self, run: RegionRun, **fields: object) -> None:
+        if not run.is_import_ending:
+            fields |= {"wait": None, "progress": None, "message": "", "redacted_message": ""}
+        for rank in self.runs.ranks(run):
+            self.runs.save(rank, rank.revised(**fields))
+        self.controller.session.report(self.runs.by_key[run.key])
 
     def _may_be_running(self, run: RegionRun) -> bool:
         """A run that is queued in a restored backup may have been placed afterwards."""
@@ -139,6 +153,18 @@ class ImportingRuns:
             failure_class=FailureClass.CHECKPOINT,
         )
         self.controller.stop(run, request)
+
+
+def may_import(rank: RegionRun) -> bool:
+    """Return whether a rank is in a state in which its checkpoint is still fetched."""
+    return rank.state is RunState.QUEUED or (rank.is_import_ending and rank.is_live)
+
+
+def _is_ending(event: ImportProgressed) -> bool:
+    overlap_s = min(event.total_bytes // _SLOW_RESTORE_BYTES_PER_S, MAX_OVERLAP_MS // 1000)
+    return (
+        not event.problem and event.total_bytes - event.done_bytes < overlap_s * event.bytes_per_s
+    )
 
 
 def _source(run: RegionRun) -> str:

@@ -342,6 +342,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     """The newest files, if they are from an unfinished save and so are not restored."""
     imported: Snapshot | None = None
     """The snapshot of another region's checkpoint that this region has fetched and verified."""
+    is_import_ending: bool = False
+    """Whether so little is left to fetch that the nodes may begin to restore."""
     image_digest: str = ""
     """The digest that all ranks and placements use, once a node has resolved the image."""
     idle_timeout_ms: int | None = None

@@ -81,7 +81,8 @@ class JobTracker:
         is_ready = len(ranks) == ranks[0].resources.nodes and all(
             rank.state is RunState.QUEUED and not rank.restore.in_doubt for rank in ranks
         )
-        is_ready = is_ready and not needs_import(ranks, self.region)
+        if needs_import(ranks, self.region):
+            is_ready = is_ready and all(rank.is_import_ending for rank in ranks)
         if is_ready and key not in self.queue.jobs:
             job = job_of(ranks, self.notice_ms)
             self.mix.observe(job.resources)

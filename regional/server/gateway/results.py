@@ -7,6 +7,7 @@ from contextlib import aclosing
 import msgspec
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.blob_service_pb2 import BlobUrl
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceServicer
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
@@ -28,6 +29,8 @@ POLL_S = 1.0
 
 Stream = Callable[[ReadBytes], AsyncGenerator[tuple[int, bytes], None]]
 """Checks residency, and yields the offset and data of each chunk."""
+FindUrl = Callable[[ReadBytes], Awaitable[BlobUrl | None]]
+"""Checks residency, and returns where the caller can read a blob from the data server."""
 LocateRuns = Callable[[pb.ListRunLocationsRequest], Awaitable[pb.ListRunLocationsResponse]]
 """Asks the federation, because a region does not know whether a task has moved on."""
 
@@ -35,7 +38,8 @@ LocateRuns = Callable[[pb.ListRunLocationsRequest], Awaitable[pb.ListRunLocation
 class ResultServicer(TaskServiceServicer):
     """Implements the methods that read a run's data. A gateway refuses all others."""
 
-    def __init__(self, stream: Stream, locate: LocateRuns) -> None:
+    def __init__(self, stream: Stream, locate: LocateRuns, url_of: FindUrl) -> None:
+        self._url_of = url_of
         self._stream = stream
         self._locate = locate
         # A page token only holds a path. With a constant key, it survives a restart.
@@ -78,10 +82,18 @@ class ResultServicer(TaskServiceServicer):
         response.other_runs.extend(source.other_runs)
         return response
 
-    def ReadTaskOutput(
+    async def ReadTaskOutput(
         self, request: pb.ReadTaskOutputRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
-        return self._outputs.read(_LocalOutputs(self._stream, self._locate), request)
+        if request.wants_url:
+            check_digests([request.sha256])
+            read = changed(_read(request.run, 0, 0), result_blob=request.sha256)
+            yield pb.ReadTaskOutputResponse(url=await self._url_of(read))
+            return
+        source = _LocalOutputs(self._stream, self._locate)
+        async with aclosing(self._outputs.read(source, request)) as responses:
+            async for response in responses:
+                yield response
 
     async def ReadTaskCheckpoint(
         self, request: pb.ReadTaskCheckpointRequest, context: Context
@@ -94,6 +106,9 @@ class ResultServicer(TaskServiceServicer):
             )
         check_digests([request.sha256])
         read = changed(_read(request.run, 0, request.offset), checkpoint_blob=request.sha256)
+        if request.wants_url:
+            yield pb.ReadTaskCheckpointResponse(url=await self._url_of(read))
+            return
         async for offset, data in self._stream(read):
             yield pb.ReadTaskCheckpointResponse(data=data, offset=offset)
 

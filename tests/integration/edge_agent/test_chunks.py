@@ -4,6 +4,7 @@ import errno
 import hashlib
 import os
 import random
+import signal
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -19,7 +20,7 @@ from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.task import CheckpointRef
 from serverlib.blobs import uploads
 from tests.support.edge_agent_harness import Agent, Site, use_store
-from tests.support.s3_server import S3Server
+from tests.support.s3_server import MinioServer, S3Server
 from tests.support.waiting import eventually
 
 SIZE = 2 * CHUNK_BYTES + 300_000
@@ -98,9 +99,29 @@ async def test_a_full_disk_in_the_region_is_reported_until_the_snapshot_is_saved
     await site.region.ended(command)
 
 
-@pytest.fixture(scope="module")
-def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
-    with S3Server(tmp_path_factory.mktemp("s3")) as server, patch.dict(os.environ, server.env):
+async def test_chunks_bypass_the_scheduler_while_the_data_server_can_be_reached(
+    site: Site, agent: Agent, tmp_path: Path
+) -> None:
+    traffic = await use_store(site, str(tmp_path / "store"), tmp_path, has_data_server=True)
+    checkpoint = await save(site)
+    assert site.region.direct is not None
+    server = site.region.direct.server
+    os.killpg(server.pid, signal.SIGKILL)
+    killed = server.pid
+    await eventually(lambda: server.pid not in (0, killed), what="the restart")
+    assert await restore(site, checkpoint) == DIGEST
+    assert traffic.total() < SIZE // 100
+
+    server.port = 1  # As behind a firewall.
+    await save(site, WRITE.replace("Random(1)", "Random(2)"))
+    assert traffic["in"] > SIZE
+
+
+@pytest.fixture(scope="module", params=[S3Server, MinioServer])
+def s3(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[S3Server]:
+    with request.param(tmp_path_factory.mktemp("s3")) as server, patch.dict(os.environ, server.env):
         yield server
 
 
@@ -108,7 +129,7 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
 async def test_bytes_bypass_the_region_even_if_urls_expire(
     s3: S3Server, site: Site, agent: Agent, tmp_path: Path
 ) -> None:
-    traffic = await use_store(site, s3.uri(tmp_path.name), tmp_path)
+    traffic = await use_store(site, s3.uri(tmp_path.name), tmp_path, has_data_server=True)
     sign, signed = obstore.sign, set[tuple[str, str]]()
 
     def expire_first(store: object, method: str, key: str, lifetime: timedelta) -> str:
@@ -120,14 +141,16 @@ async def test_bytes_bypass_the_region_even_if_urls_expire(
     with patch.object(obstore, "sign", expire_first):
         assert await restore(site, await save(site)) == DIGEST
     assert traffic.total() < SIZE // 100
-    assert not s3.keys(f"{tmp_path.name}/scratch")
+    await eventually(lambda: not s3.keys(f"{tmp_path.name}/scratch"))
 
 
 @pytest.mark.heavy
-async def test_a_node_that_cannot_reach_the_store_uses_the_region(
+async def test_a_node_that_cannot_reach_the_store_uses_the_data_server(
     s3: S3Server, site: Site, agent: Agent, tmp_path: Path
 ) -> None:
-    traffic = await use_store(site, s3.uri(tmp_path.name), tmp_path)
-    with patch("obstore.sign", return_value="http://127.0.0.1:1/blob"):
+    traffic = await use_store(site, s3.uri(tmp_path.name), tmp_path, has_data_server=True)
+    with patch(
+        "serverlib.blobs.bucket.BucketRoot.sign_read", return_value="http://127.0.0.1:1/blob"
+    ):
         assert await restore(site, await save(site)) == DIGEST
-    assert min(traffic["in"], traffic["out"]) > SIZE
+    assert traffic.total() < SIZE // 100

@@ -103,7 +103,7 @@ async def test_checkpoint_is_restored_before_start(site: Site, agent: Agent) -> 
     end = await site.region.ended(command)
     assert end.exit_code == 0
     assert end.resumed_step == 7
-    assert site.region.restores == [(command.task, ref.manifest)]
+    assert set(site.region.restores) == {(command.task, ref.manifest)}
     assert await site.output(command) == b"state of step 7"
 
 

@@ -600,7 +600,7 @@ async def test_a_checkpoint_cannot_fill_the_disk_of_the_next_region(
     liar.served |= {digest(data): data for data in (large, endless, manifest_of(endless))}
     liar.endless.add(digest(endless))
     origin = CheckpointOrigin(task=name, run=1, region="eu")
-    read = us.peers.reader(origin, us.run.task, constraints_of(us.run.spec), results=False)
+    read = us.peers.source(origin, us.run.task, constraints_of(us.run.spec), results=False).read
     for manifest in (large, endless, manifest_of(endless)):
         lease = changed(us.puller.references.new("demo", "t", "x"), trees=((digest(manifest),),))
         pull = us.puller.pull(lease, PullSource(read=read, max_tree_bytes=MIB))

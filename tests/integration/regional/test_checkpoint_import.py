@@ -1,5 +1,6 @@
 """A real region imports a checkpoint from a fake one whose link, disk or honesty fails."""
 
+import asyncio
 import hashlib
 import random
 from collections import Counter
@@ -163,3 +164,25 @@ async def test_a_digest_in_a_checkpoint_does_not_give_the_file_of_another_task(
 
     assign(harness, spec, stolen, previous=source.snapshot(6, [b"older"]))
     await eventually(lambda: agent.runs, what="a start from the previous snapshot")
+
+
+async def test_a_node_reads_what_has_arrived_but_cannot_start_before_all_is_verified(
+    harness: RegionHarness, spec: TaskSpec, source: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("regional.domain.runs.imports._is_ending", lambda event: event.done_bytes)
+    await harness.start()
+    agent = await harness.agent()
+    agent.starts_runs = False
+    await harness.wait_connected()
+    source.messages = 1
+    snapshot = source.snapshot(7, [b"late"])
+    task = assign(harness, spec, snapshot)
+    await eventually(lambda: agent.runs, what="the early placement")
+    blobs, (manifest,) = harness.blobs(task, run=2), snapshot.manifests
+    chunk = asyncio.create_task(blobs.read(digest(b"late"), may_be_arriving=True))
+    confirmation = asyncio.create_task(blobs.read(manifest, restores=True))
+    assert await blobs.read(manifest, restores=True, may_be_arriving=True)
+    assert not (await asyncio.wait([chunk, confirmation], timeout=0.3))[0]
+    source.messages = 10**6
+    assert await chunk == b"late"
+    assert await confirmation

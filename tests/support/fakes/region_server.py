@@ -53,6 +53,7 @@ from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
 from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.blobs.data_server.process import DataServer
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.service import BlobCaller, BlobServicer
 from serverlib.blobs.store import BlobStore
@@ -172,6 +173,13 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
         self._server = server
         self._incarnation = next(self._incarnations)
 
+    def add_data_server(self) -> DirectTransfers:
+        """Serve the current blob store from a real data server, until `down`."""
+        server = DataServer(self.blobs, IdentityDirectory(self._identity, self._pki.trust_domain))
+        server.listen(["127.0.0.1"], 0)
+        self.direct = DirectTransfers(self.blobs, server, lambda _direction, _size: None)
+        return self.direct
+
     async def _authorize(self, scope: BlobScope) -> BlobCaller:
         assert scope.task, "a real region needs the run"
         restores = self.restores
@@ -189,6 +197,8 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
                 session.outbox.close(error(Reason.SHUTTING_DOWN, "The region is stopping."))
             await self._server.stop(0)
             self._server = None
+        if self.direct is not None:
+            await self.direct.server.stop()
 
     # --- Commands --------------------------------------------------------------------------------
 

@@ -24,7 +24,7 @@ from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.files import FileStager
 from edge_agent.run_files.steps import Prepared, StagingContext
 from edge_agent.run_files.trees import RunTrees
-from intertie.api.federation.v1.blob_service_pb2 import ReadBlobResponse
+from intertie.api.federation.v1.blob_service_pb2 import AcceptedUrls, ReadBlobResponse
 from intertie.errors import IntertieError, Reason
 from intertie.model.manifest import Manifest, count_directories, merge_trees
 from intertie.model.spec import DataItem, FileRef
@@ -49,7 +49,10 @@ async def write(state: Path, entries: Sequence[FileRef], max_bytes: int = MIB) -
         yield ReadBlobResponse(data=CONTENT[request.offset :])
 
     stub = Mock(ReadBlob=lambda request: Mock(__aiter__=lambda _: read_blob(request)))
-    cache, blobs = ChunkCache(state, 0), RegionBlobs(lambda: stub, random.Random(1))
+    cache, blobs = (
+        ChunkCache(state, 0),
+        RegionBlobs(lambda: stub, random.Random(1), Mock(accepted=AcceptedUrls())),
+    )
     (state / "work").mkdir(exist_ok=True)
     stager = FileStager(cache, blobs, Mock(command=start_command(TASK, ["true"])), "run.files")
     listed = await stager.add(Manifest(files=tuple(entries)))

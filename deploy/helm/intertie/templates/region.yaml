@@ -38,6 +38,7 @@ spec:
     - {name: api, port: 7171}
     - {name: join, port: 7172}
     - {name: gateway, port: 7174}
+    - {name: data, port: 7177}
 ---
 apiVersion: apps/v1
 kind: StatefulSet

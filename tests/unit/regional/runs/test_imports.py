@@ -3,7 +3,7 @@
 import pytest
 
 from intertie.formats.run_status import format_amount
-from intertie.model.agent_session import StartRun
+from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import Gang, RunSpec, TaskSpec
@@ -80,3 +80,20 @@ def test_a_node_that_cannot_restore_returns_the_run_without_blame() -> None:
     update = sent(out, RunUpdate)[-1]
     assert (update.outcome, update.failure_class) == (Outcome.EVICTED, FailureClass.CHECKPOINT)
     assert (update.checkpoint, update.failures, update.excluded) == (REF, (), ())
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+@pytest.mark.parametrize("arrives", [True, False])
+def test_the_restore_overlaps_the_end_of_a_fast_import(nodes: int, arrives: bool) -> None:
+    region, _ = assigned(nodes)
+
+    def progress(mib_per_s: int) -> list[object]:
+        event = ImportProgressed(key=KEY, total_bytes=120_000 * MIB, bytes_per_s=mib_per_s * MIB)
+        return region.handle(event)
+
+    assert not sent(progress(999), StartRun)
+    assert len(sent(progress(1001), StartRun)) == nodes
+    snapshot = REF.snapshots[0] if arrives else None
+    out = region.handle(ImportEnded(key=KEY, snapshot=snapshot, problem="it is gone"))
+    assert len(sent(out, StopRun)) == (0 if arrives else nodes)
+    assert region.run(TASK).imported == snapshot

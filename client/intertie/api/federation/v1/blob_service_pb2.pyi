@@ -52,21 +52,52 @@ class UploadBlobRequest(_message.Message):
     scope: BlobScope
     def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., direct: _Optional[_Union[DirectUpload, _Mapping]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
 
+class BlobUrl(_message.Message):
+    __slots__ = ("store_url", "headers", "port", "path")
+    class HeadersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    STORE_URL_FIELD_NUMBER: _ClassVar[int]
+    HEADERS_FIELD_NUMBER: _ClassVar[int]
+    PORT_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    store_url: str
+    headers: _containers.ScalarMap[str, str]
+    port: int
+    path: str
+    def __init__(self, store_url: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., port: _Optional[int] = ..., path: _Optional[str] = ...) -> None: ...
+
+class AcceptedUrls(_message.Message):
+    __slots__ = ("store", "data_server")
+    STORE_FIELD_NUMBER: _ClassVar[int]
+    DATA_SERVER_FIELD_NUMBER: _ClassVar[int]
+    store: bool
+    data_server: bool
+    def __init__(self, store: bool = ..., data_server: bool = ...) -> None: ...
+
 class DirectUpload(_message.Message):
-    __slots__ = ("commit",)
+    __slots__ = ("commit", "accepted")
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     commit: bool
-    def __init__(self, commit: bool = ...) -> None: ...
+    accepted: AcceptedUrls
+    def __init__(self, commit: bool = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ...) -> None: ...
 
 class UploadBlobResponse(_message.Message):
-    __slots__ = ("sha256", "size_bytes", "url")
+    __slots__ = ("sha256", "size_bytes", "url", "exists")
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
     sha256: str
     size_bytes: int
-    url: str
-    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[str] = ...) -> None: ...
+    url: BlobUrl
+    exists: bool
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., exists: bool = ...) -> None: ...
 
 class StatBlobsRequest(_message.Message):
     __slots__ = ("sha256", "scope")
@@ -87,30 +118,30 @@ class BlobStat(_message.Message):
     def __init__(self, sha256: _Optional[str] = ..., exists: bool = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class StatBlobsResponse(_message.Message):
-    __slots__ = ("blobs", "accepts_direct")
+    __slots__ = ("blobs",)
     BLOBS_FIELD_NUMBER: _ClassVar[int]
-    ACCEPTS_DIRECT_FIELD_NUMBER: _ClassVar[int]
     blobs: _containers.RepeatedCompositeFieldContainer[BlobStat]
-    accepts_direct: bool
-    def __init__(self, blobs: _Optional[_Iterable[_Union[BlobStat, _Mapping]]] = ..., accepts_direct: bool = ...) -> None: ...
+    def __init__(self, blobs: _Optional[_Iterable[_Union[BlobStat, _Mapping]]] = ...) -> None: ...
 
 class ReadBlobRequest(_message.Message):
-    __slots__ = ("sha256", "offset", "limit", "restoring_task", "accepts_url", "verify", "scope")
+    __slots__ = ("sha256", "offset", "limit", "restoring_task", "accepted", "verify", "scope", "may_be_arriving")
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     RESTORING_TASK_FIELD_NUMBER: _ClassVar[int]
-    ACCEPTS_URL_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     VERIFY_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
+    MAY_BE_ARRIVING_FIELD_NUMBER: _ClassVar[int]
     sha256: str
     offset: int
     limit: int
     restoring_task: str
-    accepts_url: bool
+    accepted: AcceptedUrls
     verify: bool
     scope: BlobScope
-    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepts_url: bool = ..., verify: bool = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
+    may_be_arriving: bool
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., verify: bool = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ..., may_be_arriving: bool = ...) -> None: ...
 
 class ReadBlobResponse(_message.Message):
     __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes")
@@ -121,7 +152,7 @@ class ReadBlobResponse(_message.Message):
     FETCHED_BYTES_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
-    url: str
+    url: BlobUrl
     size_bytes: int
     fetched_bytes: int
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[str] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ...) -> None: ...

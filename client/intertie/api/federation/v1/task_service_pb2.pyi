@@ -1,4 +1,5 @@
 from google.rpc import status_pb2 as _status_pb2
+from intertie.api.federation.v1 import blob_service_pb2 as _blob_service_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
 from intertie.api.federation.v1 import task_pb2 as _task_pb2
@@ -339,26 +340,30 @@ class RetryLimits(_message.Message):
     def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ...) -> None: ...
 
 class ReadTaskCheckpointRequest(_message.Message):
-    __slots__ = ("name", "sha256", "offset", "run", "consumer")
+    __slots__ = ("name", "sha256", "offset", "run", "consumer", "wants_url")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    WANTS_URL_FIELD_NUMBER: _ClassVar[int]
     name: str
     sha256: str
     offset: int
     run: int
     consumer: str
-    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
+    wants_url: bool
+    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., wants_url: bool = ...) -> None: ...
 
 class ReadTaskCheckpointResponse(_message.Message):
-    __slots__ = ("data", "offset")
+    __slots__ = ("data", "offset", "url")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
+    url: _blob_service_pb2.BlobUrl
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[_blob_service_pb2.BlobUrl, _Mapping]] = ...) -> None: ...
 
 class FenceRunRequest(_message.Message):
     __slots__ = ("name", "attestation", "request_id", "etag")
@@ -568,7 +573,7 @@ class ListTaskOutputsResponse(_message.Message):
     def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., other_runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ...) -> None: ...
 
 class ReadTaskOutputRequest(_message.Message):
-    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256")
+    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256", "wants_url")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -576,6 +581,7 @@ class ReadTaskOutputRequest(_message.Message):
     RUN_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
+    WANTS_URL_FIELD_NUMBER: _ClassVar[int]
     name: str
     path: str
     offset: int
@@ -583,15 +589,18 @@ class ReadTaskOutputRequest(_message.Message):
     run: int
     consumer: str
     sha256: str
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ...) -> None: ...
+    wants_url: bool
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ..., wants_url: bool = ...) -> None: ...
 
 class ReadTaskOutputResponse(_message.Message):
-    __slots__ = ("data", "offset")
+    __slots__ = ("data", "offset", "url")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
+    url: _blob_service_pb2.BlobUrl
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[_blob_service_pb2.BlobUrl, _Mapping]] = ...) -> None: ...
 
 class IssueCapabilityRequest(_message.Message):
     __slots__ = ("name", "region", "scope", "consumer")
