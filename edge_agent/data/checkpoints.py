@@ -106,7 +106,7 @@ class SnapshotStager(FileStager):
         self._expected: dict[str, int] = {}
         self._downloaded: set[str] = set()
         self._lock = asyncio.Lock()
-        self._unconfirmed = ""
+        self._unconfirmed: set[str] = set()
 
     async def aclose(self) -> None:
         """Remove the downloads that were not read."""
@@ -126,7 +126,7 @@ class SnapshotStager(FileStager):
         for digest in digests:
             data = await self._region.get(digest, MAX_BYTES, self._command.task)
             ranks.append(await asyncio.to_thread(decode_manifest, data))
-            self._unconfirmed = digest
+            self._unconfirmed.add(digest)
         return ranks
 
     async def confirm(self) -> None:
@@ -134,8 +134,8 @@ class SnapshotStager(FileStager):
 
         Another region can name any digest, and this node's cache has the chunks of other tasks.
         """
-        if self._unconfirmed:
-            await self._region.confirm_restore(self._unconfirmed, self._command.task)
+        for digest in self._unconfirmed:  # A forged snapshot can share some with a verified one.
+            await self._region.confirm_restore(digest, self._command.task)
 
     async def _manifests_in_s3(self, digests: Sequence[str]) -> list[Manifest]:
         prefix = _prefix(self._command)

@@ -213,9 +213,8 @@ def count_metric(port: int, label: str, name: str = "") -> float:
     """Sum the samples with the label value `label` that a service exports on `port`."""
     with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=WAIT_TIMEOUT_S) as response:
         lines = response.read().decode().splitlines()
-    samples = (
-        line for line in lines if name in line and "_created{" not in line
-    )  # Those are timestamps.
+    # The `_created` samples are timestamps.
+    samples = (line for line in lines if name in line and "_created{" not in line)
     return sum(float(line.split()[-1]) for line in samples if f'"{label}"' in line)
 
 

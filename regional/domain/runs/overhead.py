@@ -13,7 +13,6 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import split_intervals
 from intertie.model.agent_session import UsageSample
-from intertie.model.checkpoint_rates import MAX_OVERLAP_MS
 from intertie.model.run_conditions import CHECKPOINT_FIELD, ProgressStep
 from intertie.model.states import RunState
 from intertie.model.token import Token
@@ -69,9 +68,7 @@ class OverheadMeter:
             self._timers.pop(run.key, None)
             return
         if run.key not in self._timers:
-            self._timers[run.key] = _Timer(
-                self._allowance_ms(run), _restore_allowance_ms(run, self.region)
-            )
+            self._timers[run.key] = _Timer(self._allowance_ms(run), _restore_allowance_ms(run))
         timer = self._timers[run.key]
         if _has_overhead(run):
             timer.counted = timer.counted or self.effects.now
@@ -142,11 +139,13 @@ class OverheadMeter:
         return not run.has_started and CHECKPOINT_FIELD in fields
 
     def _waits_for_region(self, run: RegionRun) -> bool:
-        """Return whether a restore, a lease, or an unreachable node or input holds the rank up."""
+        """Return whether the rank waits for a restore, lease, import, node or input."""
         if self.restore.in_progress or self.restore.is_held(run):
             return True
         if run.has_started:
             return False
+        if run.is_import_ending and needs_import([run], self.region) and self._is_restoring(run):
+            return True
         steps = [rank.progress.step for rank in self.runs.ranks(run) if rank.progress]
         if ProgressStep.WAITING_FOR_INPUT in steps:
             return True
@@ -194,16 +193,13 @@ def _has_renewed_allowance(run: RegionRun) -> bool:
     return is_in_range and run.request.follows_reclaim
 
 
-def _restore_allowance_ms(run: RegionRun, region: str) -> int:
-    """Return the free time for a restore that an owner has caused, or that waits for a fetch."""
+def _restore_allowance_ms(run: RegionRun) -> int:
+    """Return the free time for a restore that an owner has caused."""
     if run.checkpoint is None or run.token.epoch.n > RUNS_WITH_RECLAIM_ALLOWANCE:
         return 0
     # Another region has reported the size.
     size = min(run.checkpoint.size, run.resources.disk * run.resources.nodes)
-    free_ms = size * _FREE_RESTORE_MS_PER_GIB // GIB
-    if run.request.follows_reclaim:
-        return free_ms
-    return min(free_ms, MAX_OVERLAP_MS) if needs_import([run], region) else 0
+    return size * _FREE_RESTORE_MS_PER_GIB // GIB if run.request.follows_reclaim else 0
 
 
 def _is_building(run: RegionRun) -> bool:

@@ -30,7 +30,8 @@ _STALLED_S = 60
 _COMMAND = (sys.executable, "-P", "-m", "serverlib.blobs.data_server.worker")
 _MALLOC = {"MALLOC_MMAP_THRESHOLD_": str(16 << 20), "MALLOC_TRIM_THRESHOLD_": str(32 << 20)}
 """By default, glibc returns each buffer to the kernel, which doubles the CPU time of an upload."""
-_WILDCARDS = ("[::]", "0.0.0.0")  # noqa: S104 - only if the scheduler listens there
+_ANY_IPV6 = "[::]"
+_ANY_IPV4 = "0.0.0.0"  # noqa: S104 - only if the scheduler listens there
 
 _log = logger(__name__)
 
@@ -67,8 +68,10 @@ class DataServer:
     def listen(self, hosts: Collection[str], port: int) -> None:
         """Bind one port on some hosts. If that fails, transfers go through the scheduler."""
         self.port = port
+        if _ANY_IPV4 in hosts or _ANY_IPV6 in hosts:  # For gRPC, each means both IP versions.
+            hosts = [_ANY_IPV6 if socket.has_dualstack_ipv6() else _ANY_IPV4]
         try:
-            for host in [each for each in _WILDCARDS if each in hosts][:1] or hosts:
+            for host in hosts:
                 self._listeners.append(_listener(host, self.port))
                 self.port = self._listeners[0].getsockname()[1]
         except OSError as exc:
@@ -183,12 +186,11 @@ class DataServer:
 
 
 def _listener(host: str, port: int) -> socket.socket:
-    is_ipv6 = ":" in host
     listener = socket.create_server(
         (host.strip("[]"), port),
-        family=socket.AF_INET6 if is_ipv6 else socket.AF_INET,
+        family=socket.AF_INET6 if ":" in host else socket.AF_INET,
         backlog=socket.SOMAXCONN,
-        dualstack_ipv6=is_ipv6,
+        dualstack_ipv6=host == _ANY_IPV6,
     )
     # Connections inherit these. The kernel then closes those whose peer is gone or reads nothing.
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

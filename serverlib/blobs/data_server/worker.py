@@ -64,8 +64,8 @@ class _PeerConnection(H11Protocol):
         names = dict(transport.get_extra_info("peercert").get("subjectAltName", ()))
         peer = names.get("URI", "")
         self.app_state = {"peer": peer}
-        # Another region can issue as many identities as it likes.
-        domain = urlsplit(peer).netloc
+        # Another region can issue as many identities as it likes, also with a port or capitals.
+        domain = urlsplit(peer).hostname or ""
         self.party = peer if domain == self.home else domain
         parties = [each.party for each in self.connections if isinstance(each, _PeerConnection)]
         if parties.count(self.party) > MAX_CONNECTIONS:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 
+import httpx
 import obstore
 import pytest
 
@@ -70,9 +71,13 @@ async def test_blobs_archives_and_backups(
         for name, value in (env | proxy).items():
             monkeypatch.setenv(name, value)
         blobs = BlobStore(s3.uri("blobs"), staging=tmp_path)
-        assert await blobs.get(await blobs.put(b"blob"), 4) == b"blob"
+        sha256 = await blobs.put(b"blob")
+        assert await blobs.get(sha256, 4) == b"blob"
         assert blobs.bucket is not None
-        assert blobs.bucket.has_safe_urls(forbids_copy=True)
+        url, headers = blobs.bucket.sign_scratch("new", sha256, 4, timedelta(minutes=5), {})
+        async with httpx.AsyncClient(timeout=60) as client:
+            await client.put(url, headers=headers, content=b"blob")
+        assert blobs.bucket.scratch_size("new") == 4
 
         await Archive(s3.uri("archive")).put([("day", b"records")])
         assert s3.get("archive/day") == b"records"

@@ -3,9 +3,10 @@
 import pytest
 
 from intertie.formats.run_status import format_amount
-from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.federation_session import RunUpdate
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef
@@ -15,6 +16,7 @@ from regional.domain.events import ImportEnded, ImportProgressed
 from regional.domain.runs.run import key_of
 from serverlib.runtime.effects import Tick
 from tests.support.regional import TIMING, Region, new_region, present, sent, task_name
+from tests.unit.regional.runs import test_overhead as overhead
 
 MIB = 1 << 20
 TASK, EPOCH = task_name(1), Epoch(1, 2)
@@ -97,3 +99,18 @@ def test_the_restore_overlaps_the_end_of_a_fast_import(nodes: int, arrives: bool
     out = region.handle(ImportEnded(key=KEY, snapshot=snapshot, problem="it is gone"))
     assert len(sent(out, StopRun)) == (0 if arrives else nodes)
     assert region.run(TASK).imported == snapshot
+
+
+def test_a_restore_is_billed_only_after_its_import() -> None:
+    region, _ = assigned(1)
+    out = region.handle(ImportProgressed(key=KEY, total_bytes=900 * MIB, bytes_per_s=900 * MIB))
+    (start,) = sent(out, StartRun)
+    node = region.run(TASK).node
+    progress = StagingProgress(ProgressStep.DOWNLOADING, "checkpoint")
+    update = AgentRunUpdate(task=TASK, token=start.token, state=RunState.STAGING, progress=progress)
+    region.from_node(node, update)
+    overhead.wait(region, 250, [node])
+    assert not region.records("usage")
+    region.handle(ImportEnded(key=KEY, snapshot=REF.snapshots[0]))
+    overhead.wait(region, 80, [node])
+    assert region.records("usage")
