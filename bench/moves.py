@@ -144,6 +144,8 @@ class _Job:
     async def empty_destination(self) -> Run:
         """Empty the caches of the other region, and return the current run."""
         run = await self.running()
+        # Until a run has stored a save, a reclaim signals it at once, and nothing is prepared.
+        await self.events(run, "saved", 2)
         await asyncio.to_thread(self.regions.empty_caches, other(run.region))
         there = changed(self.regions.spec, placement=Placement(only=(other(run.region),)))
 
@@ -246,7 +248,6 @@ async def _reclaims(job: _Job) -> None:
 
 async def _kill(job: _Job) -> None:
     """Kill the node. Its operator fences the run as soon as the region accepts that."""
-    await job.events(await job.running(), "saved", 2)
     source = await job.empty_destination()
     last = (await job.events(source, "step"))[-1]
     await asyncio.to_thread(job.regions.cluster.kill, source.node)
@@ -311,12 +312,13 @@ async def _measure(
         spec = changed(spec, checkpoint=CheckpointSpec(copies=1))
     if parts == ["large"]:
         mib *= LARGE_FACTOR
-        period_s = TIMEOUT_S  # It saves only at SIGTERM.
+        period_s = TIMEOUT_S  # It saves only at SIGTERM, so no preparation hides other staging.
+        spec = changed(spec, model_weights=(), run=changed(spec.run, python=None))
         spec = changed(
             spec, resources=changed(spec.resources, disk=spec.resources.disk + mib * MIB)
         )
     program = Path(__file__).with_name("moves_job.py").read_text(encoding="utf-8")
-    command = ("python", "-c", program, str(mib), str(round(period_s / STEP_S)))
+    command = ("python3", "-c", program, str(mib), str(round(period_s / STEP_S)))
     spec = changed(spec, run=changed(spec.run, command=command))
     async with connect(regions.cluster) as user:
         job = _Job(regions, user, await user.create(spec), scale, copy, out)

@@ -79,7 +79,6 @@ def measure_link(out: Report) -> None:
         tcp_s = seconds(head, f"python receive.py {sites.region.dns_name} {LINK_MIB}")
         laptop.run("intertie submit us.yaml --resume-from eu --wait", TRANSFER_TIMEOUT_S)
         (run,) = laptop.json("intertie task show us")["runs"]
-        print(run, head.service.output()[-3000:])  # DEBUG
     took = datetime.fromisoformat(run["start_time"]) - datetime.fromisoformat(run["assign_time"])
     took_s = took.total_seconds()
     text = f"{LINK_MIB} MiB at {LINK_MBIT_PER_S} Mbit/s in {took_s:.1f} s; target: at least 0.85"

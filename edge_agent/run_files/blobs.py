@@ -27,9 +27,8 @@ from intertie.base.background import in_order
 from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
-from intertie.model.chunks import CHUNK_BYTES
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
-from serverlib.blobs.http_client import BlobRequestError
+from serverlib.blobs.http_client import MAX_WRITE_BYTES, BlobRequestError
 from serverlib.store.durable import write_all
 
 MESSAGE_BYTES = 1 << 20
@@ -352,7 +351,7 @@ class RegionBlobs:
     async def _try_upload(self, source: UploadSource, offset: int, in_memory: bool) -> None:
         try:
             rest: int | None = offset
-            if not offset and SMALL_BYTES < source.size <= CHUNK_BYTES:
+            if not offset and SMALL_BYTES < source.size <= MAX_WRITE_BYTES:
                 rest = await self._send_directly(source, in_memory)
             if rest is not None:
                 await self._send(source, rest, in_memory)

@@ -15,10 +15,9 @@ from functools import partial
 
 from intertie.api.federation.v1.blob_service_pb2 import AcceptedUrls, BlobUrl
 from intertie.base.logs import logger
-from intertie.model.chunks import CHUNK_BYTES
 from serverlib.blobs.data_server.messages import BlobTicket, FetchJob
 from serverlib.blobs.data_server.process import DataServer
-from serverlib.blobs.http_client import BlobRequestError, BlobRoute
+from serverlib.blobs.http_client import MAX_WRITE_BYTES, BlobRequestError, BlobRoute
 from serverlib.blobs.root import SCRATCH_SUFFIX
 from serverlib.blobs.store import BlobStore, Record, in_thread
 from serverlib.blobs.upload_urls import COPY_GUARDS
@@ -37,8 +36,8 @@ _log = logger(__name__)
 
 
 def is_direct_size(size: int) -> bool:
-    """Return whether a blob can be written directly. Such a write cannot resume."""
-    return MIN_BYTES <= size <= CHUNK_BYTES
+    """Return whether a blob can be written directly."""
+    return MIN_BYTES <= size <= MAX_WRITE_BYTES
 
 
 class DirectTransfers:

@@ -23,6 +23,8 @@ from intertie.base.values import Value
 from intertie.transport.proxy import Proxy, join_host_port, proxy_for
 
 PIECE_BYTES = 1 << 20
+MAX_WRITE_BYTES = 16 << 20
+"""A write cannot resume. This is enough for a chunk of a tree, and a range of a cached input."""
 CONNECT_TIMEOUT_S = 4.0
 """Short, because a firewall that drops the packets delays a save by this much."""
 IDLE_TIMEOUT_S = 30.0

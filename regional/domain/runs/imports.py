@@ -21,10 +21,12 @@ from regional.domain.events import ImportEnded, ImportProgressed
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.controller import RunController
+from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRun, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 
 _SLOW_RESTORE_BYTES_PER_S = 100 << 20
+_MAX_PLACED_MS = 10 * MAX_OVERLAP_MS
 _REPEAT_MS = 5_000
 """The request is repeated, because effects are lost when the core is reloaded."""
 
@@ -94,7 +96,9 @@ class ImportingRuns:
         if state is None:
             return
         run, now = self.runs.by_key[event.key], self.effects.now
-        if event.done_bytes != state.done_bytes:
+        # A source that sends its last bytes very slowly must not occupy the nodes for ever.
+        is_overdue = bool(run.node) and placement_age_ms(run, now) > _MAX_PLACED_MS
+        if event.done_bytes != state.done_bytes and not is_overdue:
             state.done_bytes = event.done_bytes
             state.progress_ns = now.boot_ns
         state.problem = event.problem
