@@ -32,7 +32,7 @@ from intertie.tree.outputs import ListingBudget, list_tree
 from intertie.wire.tasks import EXTENT, FILE_REF
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
-from regional.storage.pull import Puller, ReadBlob
+from regional.storage.pull import Puller
 from regional.storage.task_data import (
     INPUT,
     RESULTS,
@@ -69,10 +69,10 @@ class InputPeers(Protocol):
         """Return the report of one of those runs, which lists its outputs."""
         ...
 
-    def reader(
+    def source(
         self, origin: CheckpointOrigin, consumer: str, constraints: Constraints, *, results: bool
-    ) -> ReadBlob:
-        """Return a function that reads the blobs of a run in another region."""
+    ) -> PullSource:
+        """Return the source of the blobs of a run in another region."""
         ...
 
 

@@ -131,7 +131,7 @@ async def reclaimed(cluster: RealCluster, *, immediate: bool = False) -> AsyncIt
             await pool.cancel_reclaim(reclaim.name)
 
 
-async def train(user: User, data: tuple[DataItem], script: str = TRAINING) -> Task:
+async def train(user: User, data: tuple[DataItem, ...], script: str = TRAINING) -> Task:
     task = await user.submit(
         script,
         data=data,

@@ -470,8 +470,8 @@ class _Converter:
 
     def _group(self, model: Any, node: YamlNode, path: str) -> object:  # noqa: ANN401 - a class
         if not isinstance(node.value, dict):
-            first = f"{fields(model)[0].name}: ..." if path != "checkpoint" else ""
-            return self._reject(path, f"must be a mapping of fields, such as {{{first}}}")
+            example = f"{fields(model)[0].name}: ..." if path != "checkpoint" else ""
+            return self._reject(path, f"must be a mapping of fields, such as {{{example}}}")
         hints = _hints(model)
         values = {}
         for name, inner in node.value.items():
@@ -492,7 +492,7 @@ class _Converter:
             first = exc.fields[0]
             return self._reject(f"{path}.{first.field}", first.description)
 
-    def _unknown(self, path: str, name: str, model: type[Any]) -> None:
+    def _unknown(self, path: str, name: str, model: type) -> None:
         known = _hints(model)
         matches = difflib.get_close_matches(name[:80], list(known), n=1)
         hint = f"did you mean {matches[0]}?" if matches else f"valid fields are {', '.join(known)}"

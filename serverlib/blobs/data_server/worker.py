@@ -135,7 +135,7 @@ class _Worker(uvicorn.Server):
             payload = self._tokens.open(request.method, [request.state.peer], token, "path")
         except IntertieError:
             return None
-        ticket = msgspec.json.decode(payload, type=BlobTicket)
+        ticket: BlobTicket = msgspec.json.decode(payload, type=BlobTicket)
         return ticket if asyncio.get_running_loop().time() < ticket.expires_s else None
 
     async def _serve_job(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -145,7 +145,7 @@ class _Worker(uvicorn.Server):
             credentials = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
             pid, _uid, _gid = struct.unpack("3i", credentials)
             if pid == self._scheduler_pid and (line := await reader.readline()):
-                job = msgspec.json.decode(line, type=FetchJob)
+                job: FetchJob = msgspec.json.decode(line, type=FetchJob)
                 fetch = asyncio.create_task(self._fetch(job, writer))
                 try:
                     await reader.read()
@@ -228,7 +228,7 @@ def _open_root(url: str) -> BlobRoot:
 
 def main() -> None:
     """Fork a worker for each core, and exit when one ends. The scheduler then replaces them all."""
-    settings = msgspec.json.decode(sys.stdin.buffer.readline(), type=WorkerSettings)
+    settings: WorkerSettings = msgspec.json.decode(sys.stdin.buffer.readline(), type=WorkerSettings)
     scheduler_pid = os.getppid()
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))

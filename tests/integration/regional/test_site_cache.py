@@ -77,7 +77,7 @@ class Site:
 
     async def exist(self, *digests: str) -> list[bool]:
         await self.access.references.collect()
-        stored = stored_digests(self.access.references.blobs._url)
+        stored = stored_digests(self.access.references.blobs.url)
         return [each in stored for each in digests]
 
 
