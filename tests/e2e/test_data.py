@@ -283,10 +283,11 @@ async def test_a_small_edit_uploads_little_and_plan_sees_the_cache(
     user: User, tmp_path: Path
 ) -> None:
     rng = random.Random(1)
-    for name in ("code", "corpus"):
+    # Each edit sends one bundle again. The corpus must fit into the nodes' directory caches.
+    for name, size in (("code", 100_000), ("corpus", 40_000)):
         (tmp_path / name).mkdir()
         for number in range(200):
-            (tmp_path / name / str(number)).write_bytes(rng.randbytes(80_000))
+            (tmp_path / name / str(number)).write_bytes(rng.randbytes(size))
     spec = user.spec("cat [0-9]* | wc -c; cat data/corpus/* | wc -c")
     data = (DataItem(name="corpus", uri="file:corpus"),)
     spec = changed(spec, run=changed(spec.run, workdir="code"), data=data)
@@ -305,6 +306,6 @@ async def test_a_small_edit_uploads_little_and_plan_sees_the_cache(
     (tmp_path / "code/77").write_text("new")
     (tmp_path / "corpus/77").unlink()
     sizes, warm_bytes = await submit()
-    assert sizes == "15920003\n15920000\n"
+    assert sizes == "19900003\n7960000\n"
     assert warm_bytes < cold_bytes / 5
     await eventually(is_cached, 60, 0.5)

@@ -68,6 +68,7 @@ async def submit(user: User, script: str, disk_mib: int) -> Task:
 @pytest.fixture
 def nodes(new_cluster: Callable[[], RealCluster]) -> Iterator[SmallNodes]:
     cluster = new_cluster()
+    cluster.describe(2)  # It would refuse a directory that already has the mount points.
     disks: dict[str, SmallDisk] = {}
     try:
         for name in ("agent-1", "agent-2"):
@@ -185,6 +186,7 @@ async def test_caches_shrink_and_a_saved_task_waits_for_space(nodes: SmallNodes)
 
 async def test_a_run_leaves_a_read_only_disk(new_cluster: Callable[[], RealCluster]) -> None:
     cluster = new_cluster()
+    cluster.describe(2)  # It would refuse a directory that already has the mount points.
     cluster.leases = SHORT_LEASES
     disk = SmallDisk.mount_ext4(cluster.layout.process("agent-1"), 256 * MIB)
     if disk is None:
