@@ -32,7 +32,7 @@ from intertie.tree.outputs import ListingBudget, list_tree
 from intertie.wire.tasks import EXTENT, FILE_REF
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
-from regional.storage.pull import Puller
+from regional.storage.pull import Puller, PullSource
 from regional.storage.task_data import (
     INPUT,
     RESULTS,
