@@ -93,7 +93,7 @@ def test_six_lines_lead_to_a_metered_task_with_its_users_name(module_bed: Bed, l
     assert "hello from the lab" in lab.output
     assert re.search(r"lab-team +ann .*SUCCEEDED +w[12]", lab.head.run("intertie pool run list"))
     wait_until_prints(lab.head, "intertie pool node list | grep -cw REACHABLE", "2")
-    wait_until_prints(lab.laptop, f"{CLIENT} bill usage", "0.00")
+    wait_until_prints(lab.laptop, f"{CLIENT} bill usage --by user", "ann")
 
 
 async def test_the_console_opens_on_the_laptop(lab: Lab, tmp_path: Path) -> None:
@@ -104,7 +104,8 @@ async def test_the_console_opens_on_the_laptop(lab: Lab, tmp_path: Path) -> None
     ).strip()
     chromium = tmp_path / "chromium"
     chromium.write_text(
-        f"#!/bin/sh\nexec nsenter --net --mount --target={lab.laptop.pid} chromium "
+        f"#!/bin/sh\nexec nsenter --net --target={lab.laptop.pid} chromium "
+        f"'--host-resolver-rules=MAP {lab.head.dns_name} {lab.head.address}' "
         f'--no-proxy-server --ignore-certificate-errors-spki-list={pin} "$@"\n'
     )
     chromium.chmod(0o755)
