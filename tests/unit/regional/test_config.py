@@ -69,6 +69,12 @@ def test_unset_timeouts_grow_with_max_nodes_and_max_outage(
     assert found == tuple(each * 1000 for each in seconds)
 
 
+def test_the_data_port_is_fixed_only_beside_the_default_port() -> None:
+    assert _load(listen="10.0.0.1:7171").data_address() == ({"10.0.0.1"}, 7177)
+    assert _load(listen="10.0.0.1:8000").data_address() == ({"10.0.0.1"}, 0)
+    assert _load(listen="10.0.0.1:8000", data_port="8001").data_address() == ({"10.0.0.1"}, 8001)
+
+
 def test_flags_override_the_environment() -> None:
     environment = {"INTERTIE_REGIONAL_TIMING__HEARTBEAT": "1s", "INTERTIE_REGIONAL_MAX_QUEUE": "7"}
     config = _load(environment, timing__heartbeat="3s")

@@ -30,6 +30,14 @@ from intertie.sdk.calls.names import find_task
 from intertie.sdk.client import Client
 
 
+def _print_retry_notice(task: Task) -> None:
+    resume = f" with --resume-from {task.id}" if task.checkpoint else ""
+    print_notice(
+        "notice: a retry runs the files as they were submitted. "
+        f"If you have edited them, cancel it and submit again{resume}."
+    )
+
+
 def retry(
     ctx: typer.Context,
     task_id: TaskId,
@@ -89,11 +97,7 @@ def retry(
                 accept_writers=accept_writers or (),
             )
             if not updated.is_workspace:
-                resume = f" with --resume-from {updated.id}" if updated.checkpoint else ""
-                print_notice(
-                    "notice: a retry runs the files as they were submitted. "
-                    f"If you have edited them, cancel it and submit again{resume}."
-                )
+                _print_retry_notice(updated)
             if not wait_:
                 return updated
             return (await wait_for(client, [name], timeout_s=timeout, quiet=False))[0]
