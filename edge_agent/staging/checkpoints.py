@@ -381,7 +381,11 @@ class Snapshotter:
                 usual_ms = max(2 * policy.write_ms, self._command.checkpoint_interval_ms)
                 if policy.unfinished and scan.at_ms > deadline.at_ms + usual_ms + _MIN_REPORTED_MS:
                     report_blocked(f"{quoted(policy.unfinished)} is still being written")
-            await asyncio.sleep(self._rest_s * _REST_FACTOR)
+            rest_s = self._rest_s * _REST_FACTOR
+            # With many files, a rest takes minutes.
+            if scan is not None and scan.at_ms < deadline.at_ms:
+                rest_s = min(rest_s, (deadline.at_ms - scan.at_ms) / 1000)
+            await asyncio.sleep(rest_s)
 
     def _has_changed(self, scan: DiskScan) -> bool:
         if self._stored_digest is None and not (scan.files or self._disk.is_home):
