@@ -248,7 +248,7 @@ class Snapshotter:
             borrowed = {entry.path for entry in Restored.read(directories).borrowed}
             self._scanner = DiskScanner(self._disk, since_ns, borrowed, self._clock)
             self._capture = DiskCapture(
-                self._key, self._scanner, self._clock, self._freeze, self._meet
+                self._key, self._scanner, self._clock, self._freeze, self._meet, self._command.nodes
             )
         return self._scanner
 

@@ -7,7 +7,7 @@ ranks of a gang meet between their two scans, so that they share the instant.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import ParamSpec, TypeVar
 
 from edge_agent.domain.events import RunKey
@@ -25,6 +25,8 @@ from intertie.tree.reader import RefusedError
 _IDLE_MS = 2_000
 """A program that has written nothing for this long is first tried without a pause."""
 _ATTEMPTS_WITH_SHORT_PAUSE = 2
+_GAP_SEARCH_MS = 2_000
+_GAP_POLL_S = 0.05
 _MIN_FREEZE_MS = 5_000
 _MIN_COPY_BYTES_PER_MS = 20_000
 
@@ -46,13 +48,20 @@ class DiskCapture:
     """
 
     def __init__(
-        self, key: RunKey, scanner: DiskScanner, clock: Clock, freeze: Freeze, meet: Meet
+        self,
+        key: RunKey,
+        scanner: DiskScanner,
+        clock: Clock,
+        freeze: Freeze,
+        meet: Meet,
+        nodes: int,
     ) -> None:
         self._key = key
         self._scanner = scanner
         self._clock = clock
         self._freeze = freeze
         self._meet = meet
+        self._nodes = nodes
         self._has_freezer = True
         self.attempts = 0
         self.paused_ms = 0.0
@@ -92,10 +101,23 @@ class DiskCapture:
                 if not await self._meet(SnapshotStep.FROZEN):
                     return None
                 await in_thread_to_end(_pin, pins, first, postponed)
+                # The scans of a gang's ranks must overlap, so one rank cannot repeat its own.
+                if not self._has_freezer and self._nodes == 1:
+                    return await self._finish_between_writes(first, pins)
                 return await in_thread_to_end(self._finish, first, pins, is_frozen)
             finally:
                 if must_freeze and self._has_freezer:
                     self.paused_ms = (self._clock.now().boot_ns - started_ns) / NS_PER_MS
+
+    async def _finish_between_writes(self, first: DiskScan, pins: PinnedFiles) -> DiskScan:
+        """Try several times, because the caller would first wait minutes for a quiet moment."""
+        until_ns = self._clock.now().boot_ns + _GAP_SEARCH_MS * NS_PER_MS
+        while self._clock.now().boot_ns < until_ns:
+            with suppress(RefusedError):
+                return await in_thread_to_end(self._finish, first, pins, lambda: False)
+            await asyncio.sleep(_GAP_POLL_S)
+            first = await in_thread_to_end(self._scan_and_pin, first, pins)
+        return await in_thread_to_end(self._finish, first, pins, lambda: False)
 
     def _pin_new(
         self, scan: DiskScan, memo: PackMemo, pins: PinnedFiles, will_freeze: bool

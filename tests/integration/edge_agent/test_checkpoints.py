@@ -189,6 +189,7 @@ async def test_without_an_exact_snapshot_the_last_one_stays_and_the_user_is_told
     site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch, lack: str
 ) -> None:
     monkeypatch.setattr(ProcessDriver, "_freeze", AsyncMock(return_value=None))
+    monkeypatch.setattr("edge_agent.staging.snapshot_capture._GAP_SEARCH_MS", 0)
     monkeypatch.setattr(Spool, "has_space", lambda _, size: lack != "no space" or size < 1 << 20)
     # A file that never rests would give the second reason in both cases.
     rest_s = 600 if lack == "no space" else 1e-4

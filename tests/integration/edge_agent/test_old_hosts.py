@@ -106,7 +106,7 @@ async def test_a_rented_container_builds_as_the_tasks_user(site: Site, tmp_path:
         for word in ("first", "second"):
             assert await run(word, s3) == [word, word, "alpha", "1.0", "data"]
 
-    save = "cd $INTERTIE_CHECKPOINT_DIR; echo saved > state; sleep 99"
+    save = "cd $INTERTIE_CHECKPOINT_DIR; echo saved > state; while sleep .2; do date > log; done"
     first = site.command(save, shell=True, checkpoint_interval_ms=300, checkpoint_settle_ms=150)
     site.region.send("n1", first)
     checkpoint = await site.region.committed(first, 1)
