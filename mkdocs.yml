@@ -91,6 +91,7 @@ nav:
           - Require a number format: tasks/number-formats.md
           - Request TFLOPS instead of a model: tasks/compute-units.md
           - Run on several nodes: tasks/gangs.md
+          - Train a large model: tasks/large-models.md
           - Resume from checkpoints: tasks/checkpoints.md
           - Keep computing during a move: tasks/moves.md
           - Run sweeps and pipelines: tasks/pipelines.md

@@ -20,7 +20,7 @@ from intertie.sdk.membership.site_network import proxy_settings
 _PASSED = re.compile(
     r"(PIP|UV)_((EXTRA_)?INDEX(_URL)?|DEFAULT_INDEX|FIND_LINKS|NO_INDEX|(TRUSTED|INSECURE)_HOST)"
     r"|PIP_(CERT|DEFAULT_TIMEOUT)|UV_(HTTP_TIMEOUT|NATIVE_TLS|PYTHON_INSTALL_MIRROR)"
-    r"|HF_ENDPOINT|HF_HUB_(\w+_TIMEOUT|DISABLE_\w+)|(CONDA|MAMBA)_CHANNEL_ALIAS"
+    r"|(HF|MODELSCOPE)_ENDPOINT|HF_HUB_(\w+_TIMEOUT|DISABLE_\w+)|(CONDA|MAMBA)_CHANNEL_ALIAS"
     r"|SSL_CERT_(FILE|DIR)|(REQUESTS|CURL|AWS)_CA_BUNDLE|GIT_SSL_CAINFO|NODE_EXTRA_CA_CERTS"
 )
 """Tokens are absent, because `submit --secret` delivers them to one task. So are cache paths."""

@@ -159,7 +159,8 @@ class Application:
         self._rng = random.Random(ids.token_hex(16))
         self.incarnation = ids.uuid7()
         self._boot_id = self._clock.now().boot_id
-        self.directories = Directories(Path(settings.state_dir), settings.first_uid)
+        writable = {name for name, volume in settings.volumes.items() if volume.writable}
+        self.directories = Directories(Path(settings.state_dir), settings.first_uid, writable)
         self.directory_cache = DirectoryCache(
             self.directories, settings.directory_cache_bytes, self._boot_id
         )

@@ -149,7 +149,8 @@ class TimingSection(Section):
     transfer_stall: Millis = Field(
         default=millis("1m"),
         gt=0,
-        description="How long to retry a failing S3 or web server. Outputs get five times this.",
+        description="How long to retry a failing S3 or web server. Outputs get five times this, "
+        "and a rate limit ten times.",
     )
     staging: Millis = Field(
         default=millis("24h"),

@@ -267,7 +267,8 @@ class MirroredNetworkSection(NetworkSection):
 
     mirrors: Annotated[dict[str, str], AfterValidator(_mirrors)] = Field(
         default={},
-        description='Mirror URLs for `packages`, `conda`, `hub` and registries like `"docker.io"`.',
+        description="Mirror URLs for `packages`, `conda`, `hub`, `modelscope` and registries "
+        'like `"docker.io"`.',
     )
 
 

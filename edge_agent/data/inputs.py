@@ -44,7 +44,7 @@ from intertie.tree.paths import local_name, portable_name
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.tree.writer import TreeWriter
 
-_WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
+_WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
 
 ListFiles = Callable[[StagingContext, str, str], Awaitable[tuple[list[FileRef], list[Extent]]]]
 
@@ -266,6 +266,8 @@ class InputStep:
         try:
             real, _ = await self._paths.probe(str(root / path))
             relative = Path(real).relative_to(root)
+        except PermissionError:  # A file server can refuse root, and yet admit the run's user.
+            relative = Path(path)
         except (OSError, ValueError) as exc:
             if isinstance(exc, OSError) and exc.errno not in _WRONG_PATH:
                 raise error(Reason.UNREACHABLE, f"{field}: {item.uri}: {exc}.") from None

@@ -116,6 +116,7 @@ class TransferReport(Value, frozen=True, kw_only=True):
 
     done: int = 0
     total: int = 0
+    is_rate_limited: bool = False
     result: SourceVersion | None = None
     reason: Reason | None = None
     message: str = ""

@@ -18,6 +18,7 @@ from intertie.base.values import Value
 LISTING = "listing"
 FILES = "files"
 """The directory beside a listing that its files are downloaded into."""
+MAX_FILES = 1_000_000
 
 _YEAR_2000_S = 946_684_800
 _TWENTY_YEARS_S = 631_152_000

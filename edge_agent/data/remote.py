@@ -1,4 +1,4 @@
-"""Put s3://, hf:// and https:// inputs into the node's cache (docs/tasks/datasets.md).
+"""Put the inputs from buckets, hubs and URLs into the node's cache (docs/tasks/datasets.md).
 
 Each file comes from the nearest place that has it: another version on this node, the region's site
 cache, or the origin. The origin decides the version, and whether the run may read it.
@@ -31,6 +31,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.model import inputs
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.site_network import HUBS, MIRROR_KINDS
 from intertie.model.uris import parse_https, parse_hub
 from intertie.tree.s3 import endpoint_of, region_of
 
@@ -65,12 +66,13 @@ class RemoteSource:
         if uri.startswith(inputs.S3):
             key = _digest(endpoint_of(variables) or region_of(variables), uri)
             return cls(key, key, _digest(key, variables.get("AWS_SECRET_ACCESS_KEY", "")))
-        if uri.startswith(inputs.HUB):
+        if uri.startswith(inputs.HUB_SCHEMES):
             repo = parse_hub(uri)
-            endpoint = variables.get("HF_ENDPOINT", "")
-            token = variables.get("HF_TOKEN", "")
+            hub = MIRROR_KINDS[HUBS[repo.scheme]]
+            endpoint = variables.get(hub.variables[0], "")
+            token = variables.get(hub.credential, "")
             key = _digest(endpoint, uri)
-            family = _digest(endpoint, repo.kind, repo.repository)
+            family = _digest(endpoint, repo.scheme, repo.kind, repo.repository)
             is_pinned = bool(_COMMIT.fullmatch(repo.revision))
             return cls(key, family, _digest(key, token), is_pinned, bool(token))
         url, sha256 = parse_https(uri)
@@ -169,7 +171,11 @@ class RemoteInputs:
         request.run.progress(StagingProgress(ProgressStep.RESOLVING, request.field))
         job = Resolve(uri=request.uri, target=str(request.scratch))
         request.version = await self._transfers.run(
-            request.run.command, request.field, job, stall_factor=stall_factor
+            request.run.command,
+            request.field,
+            job,
+            progress=request.run.progress,
+            stall_factor=stall_factor,
         )
         return request.version
 

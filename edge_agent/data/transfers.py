@@ -29,13 +29,14 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.variables import expand_variables
 
 VARIABLES = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
     *("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"),
     "AWS_S3_ADDRESSING_STYLE",
-    *("HF_TOKEN", "HF_ENDPOINT"),
+    *("HF_TOKEN", "HF_ENDPOINT", "MODELSCOPE_API_TOKEN", "MODELSCOPE_ENDPOINT"),
 )
 """The task's variables that the helper gets. Others, such as LD_PRELOAD, could take it over."""
 FINISH_MS = 600_000
@@ -137,7 +138,9 @@ class Transfers:
                 before = last.done
                 last = msgspec.json.decode(line, type=TransferReport)
                 self._on_progress(RunKey(command.task, command.token), max(0, last.done - before))
-                if last.done:
+                if last.is_rate_limited and last.done == before:
+                    progress(StagingProgress(ProgressStep.RATE_LIMITED, field))
+                elif last.done:
                     progress(meter(last.done, last.total))
 
         uid = None

@@ -29,6 +29,8 @@ try:
     path = os.path.realpath(sys.argv[1], strict=True)
     os.statvfs(path)  # Unlike attributes and listings, this is not served from a cache.
     kind = "directory" if os.path.isdir(path) else "file"
+    if kind == "directory":
+        os.stat(path + "/.")  # It cannot be used if it cannot be entered.
     if kind == "directory" and os.access(path, os.R_OK) and not any(os.scandir(path)):
         kind = "empty"
     print(json.dumps([0, path, kind]))
@@ -131,6 +133,10 @@ class PathMonitor:
                 self._check_mounted(real, kind)
         except OSError as exc:
             problem = exc.strerror or str(exc)
+            if isinstance(exc, PermissionError):
+                problem += (
+                    " for the agent, as with root_squash; run chmod o+x on it and its parents"
+                )
             if self.problems.get(path) == problem:
                 return
             _log.warning("a path is unavailable", path=path, problem=problem)

@@ -3,16 +3,18 @@
 See docs/tasks/accelerators.md.
 """
 
+import os
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from edge_agent.devices.ascend_health import health_conditions
 from edge_agent.devices.files import host_path, matching
 from edge_agent.devices.pci import locate, read_attribute
 from edge_agent.devices.plugin import POSITION, DevicePlugin, Exposure, Inventory
-from edge_agent.devices.tools import number, run_tool, unknown_format
+from edge_agent.devices.tools import number, run_tool, script_variables, unknown_format
 from intertie.base.values import changed
 from intertie.model.devices import DeviceSample
 from intertie.model.pool import Device
@@ -183,8 +185,15 @@ class AscendPlugin(DevicePlugin):
             driver_paths=(f"{prefix}/driver", *_DRIVER_PATHS),
             toolkit_paths=matching(self.root, *(f"{prefix}/{name}" for name in _TOOLKIT_PATTERNS)),
             library_directories=tuple(f"{prefix}/{name}" for name in _LIBRARY_DIRECTORIES),
+            toolkit_env=self._cann_variables,
             sandbox_env={"ASCEND_RT_VISIBLE_DEVICES": POSITION},
         )
+
+    @cached_property
+    def _cann_variables(self) -> dict[str, str]:
+        prefix = host_path(self.root, self._install_prefix())
+        scripts = (prefix / name / "set_env.sh" for name in ("ascend-toolkit", "cann"))
+        return next((script_variables(each) for each in scripts if os.access(each, os.R_OK)), {})
 
     def _install_prefix(self) -> str:
         """Return the directory that contains `driver`, and usually the CANN toolkit."""

@@ -31,7 +31,6 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import suppress
 from ctypes import byref, c_char_p, c_int, c_size_t, c_uint64, c_void_p
 from itertools import islice
-from pathlib import Path
 from typing import Any, Literal, NamedTuple, TypedDict
 
 TIMEOUT_S = 300
@@ -261,7 +260,6 @@ _TORCH_BACKENDS = {
     "cpu": _TorchBackend("cpu", "gloo"),
 }
 _MATRIX_SIZE = 256
-_CANN_SCRIPT = "/usr/local/Ascend/ascend-toolkit/set_env.sh"
 
 
 def _import_torch(backend: _TorchBackend) -> Any:  # noqa: ANN401 - PyTorch is optional
@@ -352,8 +350,6 @@ class _Child:
         self._timeout_s = QUICK_TIMEOUT_S if "quick" in arguments else TIMEOUT_S
         # Without -P, the `nvidia` directory beside this file would hide PyTorch's CUDA packages.
         command = [sys.executable, "-P", __file__, vendor, str(count), *arguments]
-        if vendor == "huawei" and Path(_CANN_SCRIPT).exists():
-            command = ["bash", "-c", f'source {_CANN_SCRIPT} >&2; exec "$@"', "bash", *command]
         self.process = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, errors="replace"
         )

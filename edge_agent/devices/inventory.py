@@ -149,6 +149,10 @@ class NodeDevices:
         paths = (path for _, each in self._of(indexes) for path in each.toolkit_paths)
         return sorted(files.existing(self._root, paths))
 
+    def toolkit_variables(self, indexes: Sequence[int]) -> dict[str, str]:
+        """Return the variables with which programs find `toolkit_paths`."""
+        return {k: v for _, each in self._of(indexes) for k, v in each.toolkit_env.items()}
+
     def library_directories(self, indexes: Sequence[int]) -> list[str]:
         """Return the directories of the driver's libraries, in order, for `LD_LIBRARY_PATH`."""
         paths = (path for _, each in self._of(indexes) for path in each.library_directories)

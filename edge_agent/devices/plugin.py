@@ -74,6 +74,7 @@ class Exposure(Value, frozen=True, kw_only=True):
             same path.
         toolkit_paths: The same, but only for a sandbox without an image. An image has its own.
         library_directories: The directories of `driver_paths` for an image's `LD_LIBRARY_PATH`.
+        toolkit_env: The variables of `toolkit_paths`, for a task without an image.
         sandbox_env: Replaces variables if the task sees only `files`. Some runtimes then number
             the devices from 0.
         aliases: Other names for the device in the agent's own visibility variable.
@@ -87,6 +88,7 @@ class Exposure(Value, frozen=True, kw_only=True):
     driver_paths: tuple[str, ...] = ()
     toolkit_paths: tuple[str, ...] = ()
     library_directories: tuple[str, ...] = ()
+    toolkit_env: Mapping[str, str] = field(default_factory=dict)
     sandbox_env: Mapping[str, str] = field(default_factory=dict)
     aliases: tuple[str, ...] = ()
 

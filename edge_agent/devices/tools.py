@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+from pathlib import Path
 from typing import Any
 
 from edge_agent.devices.plugin import NotInstalledError, PluginError
@@ -24,6 +25,31 @@ def run_tool(name: str, *arguments: str, optional: bool = False) -> str:
         detail = f": {text}" if text else ""
         raise PluginError(f"{name} failed with exit status {done.returncode}{detail}")
     return "" if done.returncode else done.stdout.decode(errors="replace")
+
+
+def script_variables(script: Path) -> dict[str, str]:
+    """Return what a toolkit's script exports. It runs as its owner, who must not gain root."""
+    status = script.stat()
+    owner: dict[str, Any] = {"user": status.st_uid, "group": status.st_gid, "extra_groups": ()}
+    command = [
+        "bash",
+        "-c",
+        'source "$1" >&2; env -0 -u PWD -u OLDPWD -u SHLVL -u _',
+        "-",
+        str(script),
+    ]
+    done = subprocess.run(
+        command,
+        env={"PATH": os.defpath},
+        cwd="/",
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        check=False,
+        **(owner if os.geteuid() == 0 else {}),
+    )
+    return dict(
+        each.split("=", 1) for each in done.stdout.decode(errors="replace").split("\0")[:-1]
+    )
 
 
 def number(pattern: str, text: str, factor: int = 1) -> Any:  # noqa: ANN401 - fits any reading

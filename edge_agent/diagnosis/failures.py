@@ -50,6 +50,7 @@ _USER_CHANGE = re.compile(
 _READ_ONLY = re.compile(r"read-only file system|readonly database", re.IGNORECASE)
 _DENIED = re.compile(r"permission denied", re.IGNORECASE)
 _SAVE_ADVICE = "save to $INTERTIE_CHECKPOINT_DIR or $INTERTIE_OUTPUT_DIR, which are kept"
+_NO_SPACE = re.compile(r"no space left on device|disk quota exceeded", re.IGNORECASE)
 _SANDBOX_LIMITS = (
     (
         re.compile(r"sudo: .{0,80}(no new privileges|setuid)|su: must be suid"),
@@ -133,6 +134,7 @@ class FailureDiagnoser:
         if found is None or found.failure_class in kinds:
             line = found.evidence if found else last_line(stderr)
             found = refused_write(line, request.command, directories.root) or found
+            found = volume_error(line, request.command) or found
         line = found.evidence if found else last_line(stderr)
         if found is None or (found.failure_class is FailureClass.USER and not found.action):
             found = common_mistake(line) or found
@@ -211,6 +213,32 @@ def refused_write(line: str, command: StartRun, run_directory: str) -> Diagnosis
         confidence=0.9,
         source=EvidenceSource.LOG,
         summary=f"it could not write to a read-only {'input' if named else 'path'}",
+        evidence=line,
+        action=action,
+    )
+
+
+def volume_error(line: str, command: StartRun) -> Diagnosis | None:
+    """Explain an error of a run that writes to a volume.
+
+    The error of a write names no path. The node has its own evidence for its disk and for the
+    run's quota, which takes precedence, so what remains is most likely the volume.
+    """
+    items = [item for item in (*command.data, *command.model_weights) if item.mode == inputs.WRITE]
+    volumes = " or ".join(inputs.written_volumes(*items))
+    if items and _NO_SPACE.search(line):
+        summary = f"the volume {volumes} seems to be full or over its quota"
+        action = "delete files there or ask its operator for space, and run intertie task retry"
+    elif _DENIED.search(line) and any(inputs.path_of(item) in line for item in items):
+        summary = f"the volume {volumes} refused its user"
+        action = "use a directory of your own there, or ask its operator to give it mode 1777"
+    else:
+        return None
+    return Diagnosis(
+        failure_class=FailureClass.USER,  # Other nodes have the same volume.
+        confidence=0.9,
+        source=EvidenceSource.LOG,
+        summary=summary,
         evidence=line,
         action=action,
     )

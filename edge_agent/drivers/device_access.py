@@ -86,9 +86,10 @@ def mounts(
     ]
 
 
-def with_libraries(env: Mapping[str, str], directories: Sequence[str]) -> dict[str, str]:
-    """Append the driver's directories to LD_LIBRARY_PATH, also if the task or its image set it."""
-    if not directories:
-        return dict(env)
-    existing = [part for part in env.get("LD_LIBRARY_PATH", "").split(":") if part]
-    return {**env, "LD_LIBRARY_PATH": ":".join(dict.fromkeys([*existing, *directories]))}
+def with_defaults(env: Mapping[str, str], defaults: Mapping[str, str]) -> dict[str, str]:
+    """Add a vendor's variables. Its search paths go after those of the task and of its image."""
+    merged = {**defaults, **env}
+    for name in defaults.keys() & {"PATH", "LD_LIBRARY_PATH", "PYTHONPATH"}:
+        directories = f"{env.get(name, '')}:{defaults[name]}".split(":")
+        merged[name] = ":".join(dict.fromkeys(filter(None, directories)))
+    return merged

@@ -11,13 +11,24 @@ from pathlib import Path
 
 from edge_agent.run_files.steps import Mount
 from edge_agent.sandbox.host import read_text
+from edge_agent.sandbox.image import resolve
+from edge_agent.supervisor.container.layers import Layers
 from intertie.base.logs import logger
+from intertie.errors import invalid
+from intertie.model.spec import RunSpec
 
 _SETTINGS = ("/etc/nccl.conf", "/etc/rccl.conf")
 _DEFAULT_TOPOLOGY = "/var/run/nvidia-topologyd/virtualTopology.xml"
 _NAMED_FILE = re.compile(r"^NCCL_(?:TOPO|GRAPH|CONF|TUNER_CONFIG)_FILE=(/.*\S)", re.MULTILINE)
 _HOST_NETWORK = re.compile(r"^NCCL_(SOCKET_IFNAME|NET)=.*\n?", re.MULTILINE)
 """NCCL fails, even on one node, if it lacks the interface or the transport that these name."""
+_VERBS = "libibverbs.so.1"
+_LIBRARY_DIRECTORIES = (
+    "/usr/lib64",
+    "/usr/lib",
+    "/usr/local/lib",
+    f"/usr/lib/{os.uname().machine}-linux-gnu",
+)
 _log = logger(__name__)
 
 
@@ -41,6 +52,32 @@ def mounts(files: Mapping[str, str], env: Mapping[str, str], *, has_image: bool)
         if _is_public(source := os.path.realpath(path))
         if has_image or not path.startswith("/usr/")  # Without an image, it has the node's /usr.
     ]
+
+
+def require_rdma(run: RunSpec, root: Layers, env: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that keep NCCL from using TCP in silence, as it does without verbs.
+
+    Args:
+        run: The `run` section of a task with `gang.rdma`.
+        root: The layers of its image, or the host's root directory.
+        env: Its variables. With NCCL_NET, NCCL itself fails if that transport is missing.
+
+    Raises:
+        CallerError: The library is missing, and nothing in the task could install it.
+    """
+    if "NCCL_NET" in env:
+        return {}
+    directories = (*_LIBRARY_DIRECTORIES, *env.get("LD_LIBRARY_PATH", "").split(":")[:100])
+    has_library = any(resolve(root, f"{each}/{_VERBS}").is_file() for each in directories)
+    if has_library and resolve(root, "/etc/libibverbs.d").is_dir():
+        return {}  # NCCL may prefer a plug-in, such as that for SHARP or EFA.
+    if has_library or run.setup or (run.python and run.python.is_conda):
+        return {"NCCL_NET": "IB"}
+    raise invalid(
+        "gang.rdma",
+        f"the {'image' if run.image else 'node'} lacks {_VERBS}, so NCCL would use TCP; use an "
+        "image with ibverbs-providers (Debian, Ubuntu) or libibverbs (RHEL), or set NCCL_NET",
+    )
 
 
 def _is_public(path: str) -> bool:

@@ -62,7 +62,7 @@ class ProcessDriver(TaskDriver):
     def start(self, request: StartProcess) -> None:
         """Create the run's directories and start it, unless the supervisor has been replaced."""
         try:
-            directories = self._trees.create(request.key, request.slot)
+            directories = self._trees.create(request.key, request.slot, request.command)
             write_peer_files(request.command, directories)
             spec = self._specs.build(request, directories)
         except ImageError as error:

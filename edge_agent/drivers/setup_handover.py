@@ -83,7 +83,9 @@ class SetupHandover:
         script = ""
         try:
             if not Path(directories.started).exists():
-                work = work_directory(command, directories, self._directories.uid(run.slot))
+                work = work_directory(
+                    command, directories, self._directories.uid(run.slot, command)
+                )
                 init = init_pid(directories.sandbox) if work.overlays else None
                 before = _deleted_files(paused)
                 DiskSwap(command, work, init).apply()

@@ -57,6 +57,7 @@ from edge_agent.supervisor.spec import WARNINGS_VARIABLE, Limits, StartSpec
 from intertie.base.programs import python_variables
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
+from intertie.model.inputs import written_volumes
 from intertie.model.pool import Device
 from intertie.rules.capability.sizing import max_threads
 
@@ -120,7 +121,7 @@ class StartSpecBuilder:
         self, request: StartProcess, directories: RunDirectories, prepared: Prepared
     ) -> StartSpec:
         command, settings = request.command, self._settings
-        uid = self._directories.uid(request.slot)
+        uid = self._directories.uid(request.slot, request.command)
         device_files = self._device_files(command)
         check_relative_cwd(command.execution.cwd, directories)
         groups: tuple[int, ...] = ()
@@ -157,7 +158,7 @@ class StartSpecBuilder:
         env = expanded_environment(command, environment_of, secrets)
         if command.allow_submit:
             env["PYTHONPATH"] = f"{env.get('PYTHONPATH', '')}:{paths.client}".removeprefix(":")
-        env = device_access.with_libraries(env, exposure.library_directories(command.devices))
+        env = self._with_device_software(env, command, prepared)
         command = with_expanded_arguments(command, prepared.image, env)
         execution = with_launcher(command, self._bin_directory(container))
         handover = handover_script(command, paths)
@@ -186,6 +187,25 @@ class StartSpecBuilder:
             container=container,
             tmp_link=None if container else directories.scratch,
         )
+
+    def _with_device_software(
+        self, env: dict[str, str], command: StartRun, prepared: Prepared
+    ) -> dict[str, str]:
+        exposure = self._settings.exposure
+        if prepared.image is None:
+            env = device_access.with_defaults(env, exposure.toolkit_variables(command.devices))
+        if libraries := exposure.library_directories(command.devices):
+            env = device_access.with_defaults(env, {"LD_LIBRARY_PATH": ":".join(libraries)})
+        # Ascend's chips have network cards of their own, which their driver serves.
+        is_ascend = any(self._settings.devices[i].vendor == "huawei" for i in command.devices)
+        if (
+            command.needs_rdma
+            and not is_ascend
+            and device_access.rdma_files(exposure.host_path("/"))
+        ):
+            root = prepared.image.rootfs if prepared.image else ("/",)
+            env |= nccl.require_rdma(command.execution, root, env)
+        return env
 
     def _bin_directory(self, container: ContainerSpec | None) -> str:
         return FALLBACK_BIN if container else str(self._directories.bin)
@@ -233,6 +253,7 @@ class StartSpecBuilder:
             cpu_millis=command.cpu or None,
             pids=max(pids, self._settings.pids),
             disk_bytes=disk_limit_bytes(command, directories) or None,
+            writes_to_volume=bool(written_volumes(*command.data, *command.model_weights)),
             survives_oom=command.workspace is not None,
         )
 

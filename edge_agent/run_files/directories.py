@@ -19,14 +19,15 @@
         logs          0700   the task's output, written by the supervisor
           sandbox     0700   the container's configuration and its changes to the image
 
-NAME is `<task id>-<token>`. A run's slot determines its user ID. If the agent cannot change users,
-it owns all directories and tasks are not isolated from each other.
+NAME is `<task id>-<token>`. `Directories.uid` gives a run's user ID. If the agent cannot change
+users, it owns all directories and tasks are not isolated from each other.
 `image_users` changes some of these modes for an image with several users.
 """
 
+import hashlib
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,6 +35,8 @@ from pathlib import Path
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error
+from intertie.model.agent_session import StartRun
+from intertie.model.inputs import volume_of
 from intertie.model.names import TaskName
 from serverlib.store.ownership import OWNER_FILE, claim_directory
 from serverlib.telemetry import connection_log
@@ -42,6 +45,8 @@ TRAVERSABLE = 0o711
 PRIVATE = 0o700
 UMASK = 0o022
 """The agent's umask. Tasks must read what it stages, and its private files have explicit modes."""
+VOLUME_UIDS = range(2_010_000_000, 2_140_000_000)
+"""Above the IDs of SSSD, and below those that systemd reserves and those of `id_ranges`."""
 TASK_DIRECTORIES = ("work", "out", "checkpoint", "scratch", "control")
 LOGS = "logs"
 OWNER = "agent"
@@ -188,9 +193,12 @@ INSIDE = RunDirectories("/intertie")
 class Directories:
     """The paths in a state directory. If `first_uid` is None, all runs use the agent's user."""
 
-    def __init__(self, state: Path, first_uid: int | None) -> None:
+    def __init__(
+        self, state: Path, first_uid: int | None, writable_volumes: Collection[str] = ()
+    ) -> None:
         self.state = state
         self._first_uid = first_uid
+        self._writable_volumes = writable_volumes
         self.bin = state / "bin"
         self.journal = state / "journal"
         self.crashes = state / "crashes"
@@ -265,19 +273,31 @@ class Directories:
                     "uid_base=0 to run tasks as the agent's own user.",
                 )
 
-    def uid(self, slot: int) -> int | None:
-        """Return the user ID of a slot, or None if runs use the agent's user."""
-        return None if self._first_uid is None else self._first_uid + slot
+    def uid(self, slot: int, command: StartRun | None = None) -> int | None:
+        """Return the user ID of a run, or None if runs use the agent's user.
+
+        That is the ID of its slot, unless it uses a writable volume. Those files outlive the run,
+        so it then has its user's ID, which is the same on all nodes. A shared group would not open
+        files with mode 0600, and NFS and Lustre have no ID-mapped mounts.
+        """
+        if self._first_uid is None:
+            return None
+        items = (*command.data, *command.model_weights) if command else ()
+        if command and any(volume_of(item)[0] in self._writable_volumes for item in items):
+            user = f"{TaskName.parse(command.task).project}/{command.principal}"
+            number = int.from_bytes(hashlib.sha256(user.encode()).digest())
+            return VOLUME_UIDS[number % len(VOLUME_UIDS)]
+        return self._first_uid + slot
 
     def slot(self, key: RunKey) -> int | None:
         """Derive a run's slot from the group of its directory. Return None if it is unknown."""
         if self._first_uid is None:
             return None
         try:
-            slot = Path(self.for_run(key).root).stat().st_gid - self._first_uid
+            gid = Path(self.for_run(key).root).stat().st_gid
         except OSError:
             return None
-        return slot if slot >= 0 else None
+        return gid - self._first_uid if gid >= self._first_uid and gid not in VOLUME_UIDS else None
 
     def has_outputs(self, key: RunKey) -> bool:
         """Return False if the run cannot have left results or a checkpoint."""

@@ -25,6 +25,7 @@ from edge_agent.run_files.directories import (
 from edge_agent.supervisor.machine import project_quota
 from edge_agent.supervisor.machine.walk import WalkError, walk
 from intertie.base.logs import logger
+from intertie.model.agent_session import StartRun
 
 _SMALL_TREE_STEPS = 200
 ROOT_MODE = 0o750
@@ -60,7 +61,7 @@ class RunTrees:
             self._thread.join()
             self._thread = None
 
-    def create(self, key: RunKey, slot: int) -> RunDirectories:
+    def create(self, key: RunKey, slot: int, command: StartRun | None = None) -> RunDirectories:
         """Create the directories of a run, owned by its user. Existing ones are left unchanged.
 
         Raises:
@@ -70,7 +71,7 @@ class RunTrees:
         directories = self._directories.for_run(key)
         if not os.path.isdir(directories.root):
             tree = RunDirectories(_build_tree(directories.root))
-            uid = self._directories.uid(slot)
+            uid = self._directories.uid(slot, command)
             if uid is not None:
                 os.chown(tree.root, -1, uid, follow_symlinks=False)
                 for path in tree.task_owned():

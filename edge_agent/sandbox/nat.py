@@ -86,7 +86,15 @@ def describe_veth(ip: str, policy: EgressPolicy, gang: MixedGang | None = None) 
         *(f"route add {address} via {GATEWAY}" for address in policy.allowed_host_addresses()),
     ]
     rules = f"table ip veth {{\n{_sandbox_chains(interface, gang)}}}"
-    return VethSpec(ip, interface, _host_chains(gang), "\n".join(setup), rules)
+    peers = _other_hosts(gang) if gang else ()
+    return VethSpec(ip, interface, _host_chains(gang), "\n".join(setup), rules, peers=peers)
+
+
+def _other_hosts(gang: Overlay | MixedGang) -> list[str]:
+    """Return none if two ranks share this host, because their traffic has the default MTU."""
+    addresses = [each.address for each in gang.endpoints]
+    own = addresses.pop(gang.rank)
+    return [] if own in addresses else addresses
 
 
 def with_overlay(spec: VethSpec, overlay: Overlay, bridge: str) -> VethSpec:
@@ -98,6 +106,7 @@ def with_overlay(spec: VethSpec, overlay: Overlay, bridge: str) -> VethSpec:
         setup=f"{spec.setup}\n{route}",
         rules=f"{spec.rules}\ntable ip veth {{\n{_source_nat(spec.interface)}}}",
         overlay=overlay.describe(bridge),
+        peers=_other_hosts(overlay),
     )
 
 

@@ -28,7 +28,7 @@ from edge_agent.site_network.probes import probe_sources
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.debug import SessionKind
-from intertie.model.site_network import PROXY, SOURCE_TAGS
+from intertie.model.site_network import MODELSCOPE_HUB, PROXY, SOURCE_TAGS
 from intertie.rules.capability.simulated import Simulation
 
 _ANY_TASK_UID = 60_999
@@ -80,7 +80,7 @@ async def _sources(agent: AgentSettings | None, directory: Path) -> dict[str, st
     sandbox.network = usable_network(agent.sandbox, Support())
     sandbox.relay = saved.relay
     sandbox.use_site(agent.network.inheriting(saved.inherited))
-    sources = {*SOURCE_TAGS, *sandbox.site.mirrors}
+    sources = {*(SOURCE_TAGS.keys() - {MODELSCOPE_HUB}), *sandbox.site.mirrors}
     return await probe_sources(
         sandbox, sorted(sources if sandbox.site.proxy else sources - {PROXY})
     )

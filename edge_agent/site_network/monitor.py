@@ -22,7 +22,14 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.files import write_private
 from intertie.model.evidence import Evidence
 from intertie.model.pool import NO_TASKS, NodeCapability
-from intertie.model.site_network import CONDA, PACKAGES, SOURCE_TAGS, SiteNetwork, sources_of
+from intertie.model.site_network import (
+    CONDA,
+    MODELSCOPE_HUB,
+    PACKAGES,
+    SOURCE_TAGS,
+    SiteNetwork,
+    sources_of,
+)
 
 PROBE_INTERVAL_S = 60
 RECOVERY_INTERVAL_S = 10
@@ -147,8 +154,11 @@ class SiteMonitor:
     @property
     def _configured(self) -> set[str]:
         site = self._sandbox.site
-        # Many sites do not offer conda, which is no problem of their nodes.
-        return {*site.mirrors, *(SOURCE_TAGS.keys() - {CONDA} if site.proxy else ())}
+        # Many sites do not offer conda or ModelScope, which is no problem of their nodes.
+        return {
+            *site.mirrors,
+            *(SOURCE_TAGS.keys() - {CONDA, MODELSCOPE_HUB} if site.proxy else ()),
+        }
 
     async def _apply(self, inherited: SiteNetwork) -> None:
         sandbox = self._sandbox

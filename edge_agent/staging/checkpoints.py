@@ -127,7 +127,7 @@ class CheckpointUploader:
         if request.key not in self._runs:
             directories = self._directories.for_run(request.key)
             work = self._find_work(
-                request.command, directories, self._directories.uid(request.slot)
+                request.command, directories, self._directories.uid(request.slot, request.command)
             )
             uploader = SnapshotUploader(request.command, self._blobs, self._transfers, self._cache)
             self._runs[request.key] = Snapshotter(

@@ -75,7 +75,9 @@ class Collector:
         An unexpected exception in one part fails the run, but the other parts are still kept.
         """
         key, directories = request.key, self._directories.for_run(request.key)
-        tree = run_tree(directories.out, self._directories.uid(request.slot), INSIDE.out)
+        tree = run_tree(
+            directories.out, self._directories.uid(request.slot, request.command), INSIDE.out
+        )
         result, outputs = Collected(key=key), Outputs()
         internal_errors: list[str] = []
         warnings: list[str] = []

@@ -169,8 +169,8 @@ class Stager:
     async def _stage(
         self, request: Stage, progress: ProgressSink, post: EventSink
     ) -> Staged | StagingFailed:
-        directories = self._trees.create(request.key, request.slot)
-        uid = self._directories.uid(request.slot)
+        directories = self._trees.create(request.key, request.slot, request.command)
+        uid = self._directories.uid(request.slot, request.command)
         start = request.command
         secrets: dict[str, str] = {}
         context = StagingContext(

@@ -76,7 +76,7 @@ class UserCaches:
 
     async def _update(self, request: Collect, changes: Path) -> list[str]:
         command = request.command
-        uid = self._directories.uid(request.slot)
+        uid = self._directories.uid(request.slot, request.command)
         warnings = []
         for number in range(len(command.execution.caches)):
             if not has_entries(f"{changes}/{number}"):

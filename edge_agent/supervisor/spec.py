@@ -41,6 +41,8 @@ class Limits(NamedTuple):
     nofile: int | None = None
     survives_oom: bool = False
     """Whether exceeding `memory_bytes` kills only the largest process, instead of the run."""
+    writes_to_volume: bool = False
+    """Whether a file may be larger than `disk_bytes`, because it may be on another disk."""
 
 
 class StartSpec(NamedTuple):
@@ -231,8 +233,9 @@ def _limits(body: Body) -> Limits:
             f"limits.{unknown[0]}", f"unknown limit; expected one of {', '.join(Limits._fields)}"
         )
     try:
-        numbers = [read_optional_int(value, name, minimum=1) for name in Limits._fields[:-1]]
-        return Limits._make([*numbers, value.get("survives_oom") is True])
+        numbers = [read_optional_int(value, name, minimum=1) for name in Limits._fields[:-2]]
+        switches = [value.get(name) is True for name in Limits._fields[-2:]]
+        return Limits._make([*numbers, *switches])
     except ProtocolError as error:
         raise _invalid(f"limits.{error.field}", error.message) from None
 

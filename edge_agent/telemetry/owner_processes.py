@@ -10,6 +10,7 @@ from collections.abc import Container
 from contextlib import suppress
 from pathlib import Path
 
+from edge_agent.run_files.directories import VOLUME_UIDS
 from edge_agent.supervisor.machine import procfs
 from edge_agent.supervisor.machine.cgroup import PREFIX
 from intertie.model.devices import DeviceSample
@@ -85,7 +86,7 @@ class OwnerProcesses:
     def _is_owners(self, pid: int, supervisor: int) -> bool:
         """A task's process can lose its ancestors, as with `task exec` or `at`, so check more."""
         uid = re.search(rb"^Uid:\s+(\d+)", procfs.read(f"/proc/{pid}/status"), re.MULTILINE)
-        if uid is None or int(uid[1]) in self._task_uids:
+        if uid is None or int(uid[1]) in self._task_uids or int(uid[1]) in VOLUME_UIDS:
             return False
         if _TASK_CGROUP.search(procfs.cgroups_of(pid)):
             return False

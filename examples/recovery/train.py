@@ -31,8 +31,13 @@ def allocate(size: int) -> None:
 def main() -> None:
     """Train, print the digest of the weights, and save them on rank 0."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--steps", type=int, default=600)
-    parser.add_argument("--pause", type=float, default=0.5, help="seconds to wait in each step")
+    parser.add_argument("--steps", type=int, default=os.environ.get("STEPS", "600"))
+    parser.add_argument(
+        "--pause",
+        type=float,
+        default=os.environ.get("PAUSE", "0.5"),
+        help="seconds to wait in each step",
+    )
     options = parser.parse_args()
     torch.distributed.init_process_group("gloo")
     rank = torch.distributed.get_rank()

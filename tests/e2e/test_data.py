@@ -12,7 +12,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
-from intertie.model.spec import CheckpointSpec, DataItem, Residency
+from intertie.model.spec import CheckpointSpec, DataItem, Gang, Residency
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.calls.upload import Progress
@@ -34,13 +34,14 @@ def web(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebServer]:
 
 @pytest.fixture(scope="module")
 def cluster(web: WebServer) -> Iterator[RealCluster]:
-    """Two agents that may reach the web server. Only the second has volumes."""
+    """Two agents that may reach the web server. Only the second has all volumes."""
     cluster = make_cluster()
     root = cluster.layout.root
-    for name in ("shared", "scratch", "private"):
+    for name in ("shared", "scratch", "private", "site"):
         (root / name / "part").mkdir(parents=True)
         (root / name / "part" / "a").write_text(name)
     (root / "scratch").chmod(0o777)
+    (root / "site").chmod(0o1777)
     (root / "shared" / "escape").symlink_to("/etc")
     certificate = root / "web.pem"
     certificate.write_bytes(web.certificate.read_bytes())
@@ -60,7 +61,9 @@ def cluster(web: WebServer) -> Iterator[RealCluster]:
         "missing": {"path": str(root / "missing"), "projects": ["*"]},
         "private": {"path": str(root / "private"), "projects": ["other"]},
     }
-    cluster.change("agent-2", "volumes", **volumes)
+    site: Any = {"path": str(root / "site"), "projects": ["*"], "writable": True}
+    cluster.change("agent-1", "volumes", site=site)
+    cluster.change("agent-2", "volumes", site=site, **volumes)
     try:
         cluster.up(cluster.agents)
         yield cluster
@@ -266,6 +269,18 @@ async def test_only_tasks_that_need_a_volume_wait_for_it(user: User, cluster: Re
     (root / "missing").symlink_to(root / "shared")
     for task in tasks:
         assert await output(user, await user.wait(task, 120)) == "shared"
+
+
+async def test_a_user_owns_the_files_of_a_volume_on_all_nodes_and_in_all_runs(user: User) -> None:
+    volume = DataItem(name="v", uri="volume:site", mode="write")
+    save = "umask 077; mkdir -p data/v/save && truncate -s 10G data/v/save/$INTERTIE_NODE_RANK"
+    await output(user, await run(user, save, volume, gang=Gang(nodes=2), large=True))
+    load = "cd data/v/save && head -qc1 0 1 | wc -c && rm 0 1"
+    assert await output(user, await run(user, load, volume)) == "2\n"
+    full = await run(user, "echo x | cat > /dev/full", volume)
+    assert_failed_at_once(full, "the volume site seems to be full")
+    if os.geteuid() == 0:
+        assert_failed_at_once(await run(user, "touch data/v/part/b", volume), "site refused")
 
 
 async def test_volume_access_is_checked(user: User) -> None:

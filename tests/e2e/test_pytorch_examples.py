@@ -55,7 +55,7 @@ async def test_a_reclaimed_fine_tune_resumes_in_another_region(
     site: SoftwareCluster, user: User
 ) -> None:
     directory = EXAMPLES / "finetune"
-    shorter = {"run.command": "[python, train.py, --steps=170]", "checkpoint.interval": "1s"}
+    shorter = {"checkpoint.interval": "1s"}
     task = await user.create(load_spec(directory / "task.yaml", shorter), base=directory)
     saved = await user.wait_until(
         task, lambda task: task.is_final or task.checkpoint is not None, "a checkpoint", LONG_S
@@ -67,7 +67,7 @@ async def test_a_reclaimed_fine_tune_resumes_in_another_region(
     before, after = ended.runs[0], ended.runs[-1]
     assert (before.outcome, after.region != before.region) == (Outcome.RECLAIMED, True)
     log = (await user.logs(task)).decode()
-    assert re.search(r"(?s)starting from \S+/checkpoint-\d+.*finished at step 170", log), log
+    assert re.search(r"(?s)starting from \S+/checkpoint-\d+.*finished at step 300", log), log
     assert "model/model.safetensors" in [
         file.path async for file in user.client.list_outputs(str(task.name))
     ]

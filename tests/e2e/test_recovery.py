@@ -4,6 +4,7 @@ import asyncio
 import os
 import re
 from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 
 import pytest
 
@@ -125,11 +126,14 @@ async def test_a_training_survives_four_faults(cluster: RealCluster, user: User)
     spec = load_spec(directory / "task.yaml", {"tolerance.hang_timeout": "30s"})
 
     async def submit(pause_s: float, first_variant: int) -> Task:
-        train = ("train.py", "--steps=300", f"--pause={pause_s}")
         run = changed(
             spec.run,
             python=None,
-            command=(ML_PYTHON, "-m", "torch.distributed.run", *train),
+            env={
+                "STEPS": "300",
+                "PAUSE": str(pause_s),
+                "PATH": f"{Path(ML_PYTHON).parent}:{os.defpath}",
+            },
             variants=spec.run.variants[first_variant:],
         )
         return await user.create(changed(spec, run=run), base=directory)

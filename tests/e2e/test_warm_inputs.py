@@ -1,11 +1,9 @@
 """Remote inputs are fetched by file and once for a region, and equal those of a cold start."""
 
 import hashlib
-import json
 import random
 import shutil
 from collections.abc import Iterator, Mapping
-from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
@@ -14,45 +12,11 @@ from intertie.model.spec import DataItem, Gang
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.support.cluster import RealCluster, User, last_run, make_cluster
+from tests.support.hubs import Hub
 from tests.support.waiting import eventually
 from tests.support.web_server import WebServer
 
 AGENTS = ("agent-1", "agent-2")
-
-
-class Hub:
-    """A Hugging Face Hub that records its downloads. It answers only `status` while that is set."""
-
-    def __init__(self, web: WebServer) -> None:
-        self.web = web
-        self.status = 0
-        self._downloads: list[str] = []
-        self._respond = web.respond
-        web.respond = self._record
-
-    def commit(self, repository: str, files: Mapping[str, bytes]) -> str:
-        siblings = [
-            {"rfilename": name, "size": len(data), "blobId": hashlib.sha256(data).hexdigest()}
-            for name, data in files.items()
-        ]
-        commit = hashlib.sha256(repr(siblings).encode()).hexdigest()[:40]
-        info = json.dumps({"id": repository, "sha": commit, "siblings": siblings}).encode()
-        for revision in ("main", commit):
-            self.web.files[f"/api/models/{repository}/revision/{revision}"] = info
-        self.web.files |= {f"/{repository}/resolve/{commit}/{n}": d for n, d in files.items()}
-        return commit
-
-    def take_downloads(self) -> list[str]:
-        names, self._downloads = self._downloads, []
-        return sorted(names)
-
-    def _record(self, request: BaseHTTPRequestHandler) -> None:
-        if self.status:
-            request.send_error(self.status)
-            return
-        if "/resolve/" in request.path:
-            self._downloads.append(request.path.split("/", 5)[5])
-        self._respond(request)
 
 
 @pytest.fixture(scope="module")
@@ -77,6 +41,7 @@ def cluster(web: WebServer) -> Iterator[RealCluster]:
     for name in AGENTS:
         cluster.change(name, "timing", transfer_stall="1s")
         env = {"SSL_CERT_FILE": certificate, "HF_ENDPOINT": web.url("")}
+        env["MODELSCOPE_ENDPOINT"] = web.url("")
         cluster.change(name, "sandbox", allow_egress=[web.address], env=env)
     try:
         cluster.up(cluster.agents)
@@ -96,7 +61,7 @@ async def read_on_both_nodes(
         script,
         "\n".join(sums),
         data=data,
-        env={"HF_TOKEN": token},
+        env={"HF_TOKEN": token, "MODELSCOPE_API_TOKEN": token},
         attempts=1,
         large=True,
         gang=Gang(nodes=2),
@@ -157,12 +122,14 @@ async def test_damage_on_a_node_or_in_the_region_is_repaired(
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("token", ["", "valid"])
+@pytest.mark.parametrize(
+    ("scheme", "token"), [("hf", ""), ("hf", "valid"), ("modelscope", "valid")]
+)
 async def test_a_pinned_input_needs_no_origin(
-    user: User, hub: Hub, cluster: RealCluster, token: str
+    user: User, hub: Hub, cluster: RealCluster, scheme: str, token: str
 ) -> None:
     files = {"weights": f"for {token}".encode()}
-    uri = f"hf://team/pinned@{hub.commit('team/pinned', files)}"
+    uri = f"{scheme}://team/pinned@{hub.commit('team/pinned', files)}"
     await check(user, uri, files, token)
     hub.status = 503
     await check(user, uri, files, token)

@@ -36,9 +36,9 @@ def start_region(federation: Host, site: Site) -> Host:
 
 def submit(laptop: Host, name: str, pause_s: float) -> None:
     """Submit examples/recovery without accelerators, and with the nodes' own PyTorch."""
-    command = f"[torchrun, train.py, --steps={STEPS}, --pause={pause_s}]"
     laptop.run(
-        f"intertie submit recovery/task.yaml --set name={name} --set 'run.command={command}' "
+        f"intertie submit recovery/task.yaml --set name={name} "
+        f"--env STEPS={STEPS} --env PAUSE={pause_s} "
         "--set run.python=null --set 'run.variants=[]'"
     )
 

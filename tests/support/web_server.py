@@ -25,8 +25,8 @@ class WebServer:
         self.offsets: list[int] = []
         """The first byte of each response with a file."""
         self.certificate, key = directory / "cert.pem", directory / "key.pem"
-        request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
-        names = ["-addext", "subjectAltName=IP:127.0.0.1"]
+        request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+        names = ["-subj", f"/CN={id(self)}", "-addext", "subjectAltName=IP:127.0.0.1"]
         files = ["-keyout", str(key), "-out", str(self.certificate)]
         subprocess.run(
             ["openssl", *request.split(), *names, *files], check=True, capture_output=True

@@ -49,6 +49,7 @@ STEP_TEXTS: Mapping[ProgressStep, str] = {
     ProgressStep.WAITING_FOR_REGION: "waiting for the region",
     ProgressStep.WAITING_FOR_INPUT: "the region that has it is unreachable",
     ProgressStep.WAITING_FOR_CACHE: "waiting for another run that prepares it",
+    ProgressStep.RATE_LIMITED: "waiting for the rate limit of its server",
     ProgressStep.FETCHING: "fetching into the region",
     ProgressStep.DOWNLOADING: "downloading",
     ProgressStep.UNPACKING: "unpacking",

@@ -275,6 +275,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     principal: str = ""
     is_preparation: bool = False
     allow_submit: bool = False
+    needs_rdma: bool = False
 
 
 class PrepareRun(Value, frozen=True, kw_only=True):

@@ -14,8 +14,10 @@ BLOB, LOCAL = "sha256:", "file:"
 """An uploaded blob, and a path next to the task file that the client uploads. `sha256:DIGEST/` is a
 tree (docs/internals/trees.md), and `sha256:DIGEST/file` is the only file of a tree."""
 TREE_FILE = "file"
-S3, HUB, HTTPS = "s3://", "hf://", "https://"
-REMOTE = (S3, HUB, HTTPS)
+S3, HTTPS = "s3://", "https://"
+HUGGING_FACE, MODELSCOPE = "hf://", "modelscope://"
+HUB_SCHEMES = (HUGGING_FACE, MODELSCOPE)
+REMOTE = (S3, HTTPS, *HUB_SCHEMES)
 """Schemes that the node fetches itself."""
 VOLUME = "volume:"
 VOLUME_UNAVAILABLE = "unavailable"
@@ -58,6 +60,11 @@ def volume_of(item: DataItem) -> tuple[str, str]:
         return "", ""
     name, _, path = item.uri.removeprefix(VOLUME).partition("/")
     return name, path.removesuffix("/")
+
+
+def written_volumes(*items: DataItem) -> list[str]:
+    """Return the names of the volumes that some inputs may write to."""
+    return sorted({volume_of(item)[0] for item in items if item.mode == WRITE})
 
 
 def volume_requirements(spec: TaskSpec, project: str) -> tuple[str, ...]:

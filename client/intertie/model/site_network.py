@@ -8,13 +8,16 @@ from collections.abc import Iterable, Mapping
 
 from intertie.base.values import Value, field
 from intertie.model.images import DOCKER_HUB, parse_image
-from intertie.model.inputs import HTTPS, HUB, S3
+from intertie.model.inputs import HTTPS, HUGGING_FACE, MODELSCOPE, S3
 from intertie.model.spec import DataItem, RunSpec
 
 PROXY = "proxy"
 PACKAGES = "packages"
 CONDA = "conda"
 MODEL_HUB = "hub"
+MODELSCOPE_HUB = "modelscope"
+HUBS = {HUGGING_FACE: MODEL_HUB, MODELSCOPE: MODELSCOPE_HUB}
+"""The source of each scheme of a model hub."""
 NO_INDEX = "none"
 """The mirror of packages at a site that has only directories of wheels."""
 CA_VARIABLES = (
@@ -35,12 +38,14 @@ class MirrorKind(Value, frozen=True, kw_only=True):
         probe_path: A small resource below that URL. It need not exist.
         variables: These give the mirror's URL to tools.
         overrides: Further variables with which a tool would use another server.
+        credential: The variable with a task's token for a model hub.
     """
 
     origin: str
     probe_path: str
     variables: tuple[str, ...]
     overrides: tuple[str, ...] = ()
+    credential: str = ""
 
     @property
     def all_variables(self) -> tuple[str, ...]:
@@ -61,7 +66,16 @@ MIRROR_KINDS = {
         variables=("MAMBA_CHANNEL_ALIAS", "CONDA_CHANNEL_ALIAS"),
     ),
     MODEL_HUB: MirrorKind(
-        origin="https://huggingface.co", probe_path="/robots.txt", variables=("HF_ENDPOINT",)
+        origin="https://huggingface.co",
+        probe_path="/robots.txt",
+        variables=("HF_ENDPOINT",),
+        credential="HF_TOKEN",
+    ),
+    MODELSCOPE_HUB: MirrorKind(
+        origin="https://modelscope.cn",
+        probe_path="/robots.txt",
+        variables=("MODELSCOPE_ENDPOINT",),
+        credential="MODELSCOPE_API_TOKEN",
     ),
 }
 """A new kind needs an entry here, and a condition in `sources_of`."""
@@ -122,8 +136,7 @@ def sources_of(run: RunSpec, inputs: Iterable[DataItem]) -> list[str]:
         sources.add(PROXY if _OWN_INDEX.search(script) else PACKAGES)
     if run.python is not None and run.python.is_conda:
         sources.add(CONDA)
-    if any(uri.startswith(HUB) for uri in uris):
-        sources.add(MODEL_HUB)
+    sources.update(hub for scheme, hub in HUBS.items() for uri in uris if uri.startswith(scheme))
     for kind in list(sources & MIRROR_KINDS.keys()):
         if any(name in run.env or name in run.secrets for name in MIRROR_KINDS[kind].all_variables):
             sources.remove(kind)

@@ -1,13 +1,14 @@
-"""Parse the s3://, hf:// and https:// URIs of a task. The parsers raise ValueError."""
+"""Parse the remote URIs of a task. The parsers raise ValueError."""
 
 import re
 
 from intertie.base.values import Value
+from intertie.model.inputs import HUGGING_FACE, MODELSCOPE
 from intertie.model.texts import relative_path_error
 
 _BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{1,254}")
 _HUB = re.compile(
-    r"hf://(?:(?P<kind>model|dataset|space)s/)?"
+    r"\w+://(?:(?P<kind>model|dataset|space)s/)?"
     r"(?P<repository>\w[\w.-]*(?:/\w[\w.-]*)?)"
     r"(?:@(?P<revision>refs/pr/\d+|refs/convert/\w+|[^/]+))?(?:/(?P<path>.*?))?/?",
     re.ASCII,
@@ -18,8 +19,9 @@ _DIGEST = re.compile(r"sha256=([0-9a-fA-F]{64})")
 
 
 class HubUri(Value, frozen=True, kw_only=True):
-    """A repository of the Hugging Face Hub. `path` is a file, a directory, a glob or empty."""
+    """A repository of a model hub. `path` is a file, a directory, a glob or empty."""
 
+    scheme: str
     kind: str
     repository: str
     revision: str
@@ -37,16 +39,22 @@ def parse_s3(uri: str) -> tuple[str, str]:
 
 
 def parse_hub(uri: str) -> HubUri:
-    """Parse `hf://[datasets/]OWNER/NAME[@REVISION][/PATH]`, the form of huggingface_hub."""
+    """Parse `SCHEME://[datasets/]OWNER/NAME[@REVISION][/PATH]`, the form of huggingface_hub."""
+    is_modelscope = uri.startswith(MODELSCOPE)
+    scheme = MODELSCOPE if is_modelscope else HUGGING_FACE
+    default_branch = "master" if is_modelscope else "main"
     match = _HUB.fullmatch(uri)
-    if match is None:
-        raise ValueError("must have the form hf://[datasets/]OWNER/NAME[@REVISION][/PATH]")
+    if match is None or (
+        is_modelscope and (match["kind"] == "space" or "/" not in match["repository"])
+    ):
+        raise ValueError(f"must have the form {scheme}[datasets/]OWNER/NAME[@REVISION][/PATH]")
     if match["path"] and (problem := relative_path_error(match["path"])):
         raise ValueError(f"the path {problem}")
     return HubUri(
+        scheme=scheme,
         kind=match["kind"] or "model",
         repository=match["repository"],
-        revision=(match["revision"] or "main").replace("%2F", "/"),
+        revision=(match["revision"] or default_branch).replace("%2F", "/"),
         path=match["path"] or "",
     )
 

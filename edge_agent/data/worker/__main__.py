@@ -36,7 +36,8 @@ def main() -> None:
     transfer = Transfer(sources, request.stall_ms, SystemClock())
     running = ThreadPoolExecutor(1).submit(transfer.run, request.job)
     while wait([running], REPORT_S).not_done:
-        _write(TransferReport(done=transfer.done, total=transfer.total))
+        is_limited = bool(transfer.rate_limited)
+        _write(TransferReport(done=transfer.done, total=transfer.total, is_rate_limited=is_limited))
     try:
         _write(TransferReport(result=running.result()))
     except Exception as exc:  # noqa: BLE001 - the libraries have no common base class

@@ -1,4 +1,4 @@
-"""List and read the files behind s3://, hf:// and https:// URIs. All calls block."""
+"""List and read the files of buckets, model hubs and URLs. All calls block."""
 
 import hashlib
 import os
@@ -16,11 +16,13 @@ from obstore.exceptions import BaseError, PermissionDeniedError
 from obstore.store import S3Store
 
 from edge_agent.data.jobs import SINGLE_FILE
-from edge_agent.data.listing import ListedFile
+from edge_agent.data.listing import MAX_FILES, ListedFile
 from edge_agent.data.worker.errors import changed_error, name_error
+from edge_agent.data.worker.hubs import HuggingFaceRepository, ModelScopeRepository
 from edge_agent.data.worker.web import WebFile, version_of
 from edge_agent.sandbox.egress import EgressPolicy
 from intertie.base.system_trust import system_tls_context
+from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model import inputs
 from intertie.model.outputs import OutputPatterns
@@ -33,13 +35,13 @@ if TYPE_CHECKING:
     from obstore import GetOptions, ObjectMeta
 
 CHUNK_BYTES = 1 << 20
-MAX_FILES = 1_000_000
 MAX_CHECKED_OBJECTS = 256
 """Up to this many objects of a prefix cost one request each, whenever a run starts."""
 _CHECK_THREADS = 16
 MAX_REDIRECTS = 50
 """The limit of curl."""
 TIMEOUT_S = 30
+_Repository = HuggingFaceRepository | ModelScopeRepository
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +86,10 @@ class Sources:
         """List a URI. Raises IntertieError, or the errors of the client libraries."""
         if uri.startswith(inputs.S3):
             listing = self._list_s3(uri)
+        elif uri.startswith(inputs.HUB_SCHEMES):
+            listing = self._list_hub(uri)
         else:
-            listing = self._list_hub(uri) if uri.startswith(inputs.HUB) else self._list_https(uri)
+            listing = self._list_https(uri)
         if not listing.files:
             raise error(Reason.NOT_FOUND, "there is no such file or directory.")
         paths = [file.path for file in listing.files]
@@ -99,8 +103,8 @@ class Sources:
         if uri.startswith(inputs.S3):
             store, _key = self.locate(uri)
             return partial(self._open_object, store, inputs.S3 + parse_s3(uri)[0])
-        if uri.startswith(inputs.HUB):
-            return partial(_open_in_hub, self._http, uri, version.rpartition(" ")[2])
+        if uri.startswith(inputs.HUB_SCHEMES):
+            return partial(_open_in_hub, self._repository(uri), version.rpartition(" ")[2])
         return partial(_open_url, self._http, uri)
 
     def _open_object(self, store: S3Store, bucket: str, file: ListedFile) -> RemoteFile:
@@ -156,35 +160,27 @@ class Sources:
             version.update(repr((file.name, file.size, file.version)).encode())
         return SourceListing(files, version.hexdigest(), is_file, is_checked)
 
-    def _list_hub(self, uri: str) -> SourceListing:
-        import huggingface_hub as hub  # The import takes longer than most S3 jobs
+    def _repository(self, uri: str) -> _Repository:
+        kind = ModelScopeRepository if uri.startswith(inputs.MODELSCOPE) else HuggingFaceRepository
+        return kind(self._http, parse_hub(uri))
 
-        repo, api = parse_hub(uri), hub.HfApi(token=os.environ.get("HF_TOKEN") or False)
-        self._check_egress(api.endpoint)
-        info = api.repo_info(
-            repo.repository,
-            revision=repo.revision,
-            repo_type=repo.kind,
-            files_metadata=True,
-            timeout=TIMEOUT_S,
-        )
-        patterns = OutputPatterns(repo.path.split(",") if repo.path else [])
+    def _list_hub(self, uri: str) -> SourceListing:
+        repository = self._repository(uri)
+        self._check_egress(repository.endpoint)
+        found = repository.list()
+        wanted = parse_hub(uri).path
+        patterns = OutputPatterns(wanted.split(",") if wanted else [])
         files, is_file = [], False
-        for each in getattr(info, "siblings", None) or ():
-            name = each.rfilename
-            if patterns.selects(name):
-                is_file = name == repo.path
-                path = SINGLE_FILE if is_file else name.removeprefix(f"{repo.path}/")
-                sha256 = each.lfs.sha256 if each.lfs else ""
-                version = sha256 or each.blob_id or info.sha or ""
-                files.append(
-                    ListedFile(name=name, path=path, size=each.size, version=version, sha256=sha256)
-                )
-        files.sort(key=attrgetter("name"))
-        if files and getattr(info, "gated", False):  # Anyone may list such a repository.
+        for each in sorted(found.files, key=attrgetter("name")):
+            if patterns.selects(each.name):
+                is_file = each.name == wanted
+                path = SINGLE_FILE if is_file else each.name.removeprefix(f"{wanted}/")
+                files.append(changed(each, path=path))
+        if files and found.may_be_gated:
             largest = max(files, key=lambda file: file.size or 0)
-            _hub_file(self._http, uri, info.sha or "", largest.name).probe()
-        return SourceListing(files, f"{api.endpoint} {info.sha}" if info.sha else "", is_file)
+            repository.open(largest.name, found.version).locate()
+        version = found.version and f"{repository.endpoint} {found.version}"
+        return SourceListing(files, version, is_file)
 
     def _list_https(self, uri: str) -> SourceListing:
         url, sha256 = parse_https(uri)
@@ -250,18 +246,9 @@ def _open_url(client: "httpx.Client", uri: str, file: ListedFile) -> RemoteFile:
     return RemoteFile(file.path, file.size, web.read, sha256, web.has_ranges)
 
 
-def _open_in_hub(client: "httpx.Client", uri: str, commit: str, file: ListedFile) -> RemoteFile:
-    web = _hub_file(client, uri, commit, file.name)
+def _open_in_hub(repository: _Repository, version: str, file: ListedFile) -> RemoteFile:
+    web = repository.open(file.name, version)
     return RemoteFile(file.path, file.size, web.read, file.sha256, web.has_ranges)
-
-
-def _hub_file(client: "httpx.Client", uri: str, commit: str, name: str) -> WebFile:
-    from huggingface_hub import hf_hub_url  # The import takes longer than most S3 jobs
-
-    repo = parse_hub(uri)
-    url = hf_hub_url(repo.repository, name, repo_type=repo.kind, revision=commit or repo.revision)
-    token = os.environ.get("HF_TOKEN")
-    return WebFile(client, url, {"Authorization": f"Bearer {token}"} if token else {}, decodes=True)
 
 
 def _listed_object(meta: "ObjectMeta", key: str) -> ListedFile:

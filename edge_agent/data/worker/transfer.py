@@ -11,7 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from threading import Lock, Semaphore
+from threading import Lock, Semaphore, get_ident
 from typing import TypeVar, assert_never
 
 from obstore import exceptions
@@ -28,7 +28,7 @@ from edge_agent.data.jobs import (
     SourceVersion,
 )
 from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
-from edge_agent.data.worker.errors import name_error, status_error
+from edge_agent.data.worker.errors import name_error, response_error, status_error
 from edge_agent.data.worker.mounts import check_mount
 from edge_agent.data.worker.prune import superseded_keys
 from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
@@ -47,6 +47,8 @@ MAX_STREAMS = 16
 """Larger files that are read at once. Each needs megabytes of buffers."""
 RANGE_BYTES = 16 << 20
 """A larger file is read in ranges of this size. At most `THREADS` of them are in memory."""
+RATE_LIMIT_STALLS = 10
+"""A rate limit may last this many times `stall_ms`. Those of Hugging Face last five minutes."""
 _MAX_PARTS = 9_000
 """S3 allows 10,000 parts in one upload."""
 _S3_STATUS = re.compile(r"status code: (\d{3})")
@@ -56,10 +58,14 @@ T = TypeVar("T")
 
 
 class Transfer:
-    """Runs a job. Another thread may read `done` and `total`, which are in bytes."""
+    """Runs a job. Another thread may read `done` and `total`, which are in bytes.
+
+    It may also read `rate_limited`, which has the threads that wait after a 429.
+    """
 
     def __init__(self, sources: Sources, stall_ms: int, clock: Clock) -> None:
         self.done = self.total = 0
+        self.rate_limited: set[int] = set()
         self._sources = sources
         self._stall_ms = stall_ms
         self._clock = clock
@@ -261,15 +267,30 @@ class Transfer:
     def _retry(self, attempt: Callable[[], T], position: Callable[[], int] = lambda: 0) -> T:
         """Repeat a call while its server is unreachable, until `position` has stalled too long."""
         backoff = Backoff()
+        rate_limit = Backoff(max_s=60)
         while True:
             try:
                 return attempt()
             except Exception as exc:
                 problem = explain(exc)
+                if problem.retry_after_ms is not None:
+                    self._wait_for_rate_limit(problem, rate_limit)
+                    backoff.reset()
+                    continue
                 is_stalled = 1000 * backoff.stalled_s(self._clock, position()) >= self._stall_ms
                 if problem.reason is not Reason.UNREACHABLE or is_stalled:
                     raise problem from exc
             time.sleep(backoff.next_delay_s())
+
+    def _wait_for_rate_limit(self, problem: IntertieError, backoff: Backoff) -> None:
+        """Wait as long as the server asks. Raise `problem` if the job has stalled too long."""
+        limit_s = RATE_LIMIT_STALLS * self._stall_ms / 1000
+        left_s = limit_s - backoff.stalled_s(self._clock, self.done)
+        if left_s <= 0:
+            raise problem
+        self.rate_limited.add(get_ident())
+        time.sleep(min(left_s, (problem.retry_after_ms or 0) / 1000 + backoff.next_delay_s()))
+        self.rate_limited.remove(get_ident())
 
 
 def _each(work: Callable[[T], None], items: Iterable[T], threads: int = THREADS) -> None:
@@ -308,8 +329,8 @@ def explain(exc: Exception) -> IntertieError:
     response = getattr(exc, "response", None)
     if isinstance(exc, IntertieError):
         return exc
-    if status := getattr(response, "status_code", 0):  # huggingface_hub
-        return status_error(status, f" ({type(exc).__name__})")
+    if response is not None:  # huggingface_hub
+        return response_error(response, type(exc).__name__.removesuffix("Error"))
     if found := _S3_STATUS.search(text):
         code = _S3_CODE.search(text)
         return status_error(int(found[1]), f" ({code[1]})" if code else "")

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
-from edge_agent.data.worker.errors import changed_error, status_error
+from edge_agent.data.worker.errors import changed_error, response_error
 from intertie.errors import CallerError, Reason, error
 
 if TYPE_CHECKING:
@@ -46,6 +46,8 @@ class WebFile:
         """Ask for one byte, because `Accept-Ranges` is optional (RFC 9110, section 14.3)."""
         headers = {**self._headers, "Range": "bytes=0-0"}
         with self._client.stream("GET", self._url, headers=headers) as response:
+            if response.status_code == 429:
+                raise response_error(response)
             return response.status_code == 206
 
     def read(self, offset: int, end: int | None) -> Iterator[bytes]:
@@ -72,7 +74,7 @@ class WebFile:
         response = self._client.send(request, stream=True)
         if response.status_code >= 300 and not (offset and response.status_code == 416):
             response.close()
-            raise status_error(response.status_code, "")
+            raise response_error(response)
         return response
 
     def _body(self, response: "httpx.Response", offset: int, end: int | None) -> Iterator[bytes]:
@@ -93,6 +95,38 @@ class WebFile:
                 position += len(data)
             if total is not None and position < min(total, end or total):
                 raise error(Reason.UNREACHABLE, "the server sent only a part of a range.")
+
+
+class HubFile:
+    """Reads a file of a model hub, which limits the requests to itself, but not those to its CDN.
+
+    Only a file that the hub redirects is therefore read in ranges, from the target of the redirect.
+    """
+
+    def __init__(self, client: "httpx.Client", url: str, headers: Mapping[str, str]) -> None:
+        self._client = client
+        self._origin = WebFile(client, url, headers, decodes=True)
+        self._target: WebFile | None = None
+
+    def locate(self) -> None:
+        """Ask the hub where the file is. Raises IntertieError if it may not be read."""
+        response = self._origin.probe()  # Without a range, to which a signed URL could be bound.
+        if response.history:
+            headers = response.request.headers  # They have the token only if the host is the hub.
+            self._target = WebFile(self._client, str(response.url), headers, decodes=True)
+
+    def has_ranges(self) -> bool:
+        """See `RemoteFile.has_ranges`."""
+        self.locate()
+        return self._target is not None and self._target.has_ranges()
+
+    def read(self, offset: int, end: int | None) -> Iterator[bytes]:
+        """See `RemoteFile.read`."""
+        if self._target is not None:
+            with suppress(CallerError):  # Its signature may have expired.
+                return self._target.read(offset, end)
+            self.locate()
+        return (self._target or self._origin).read(offset, end)
 
 
 def _range_of(response: "httpx.Response", offset: int) -> tuple[int, int | None]:

@@ -18,7 +18,7 @@ import json
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.machine import linux, procfs
@@ -39,6 +39,7 @@ _PASS_PRIORITY, _DROP_PRIORITY = 32_700, 32_701
 _LOCK: Final = "/run/intertie-network.lock"
 _SYSCTL: Final = "/proc/sys/net"
 _SIOCGIFMTU: Final = 0x8921
+_IP_MTU: Final = 14
 _OWN_NAMESPACE: Final = "/proc/self/ns/net"
 _PROBE_TIMEOUT_S: Final = 1.5
 """Allows one retransmission. The kernel answers at once, however loaded the host is."""
@@ -73,6 +74,8 @@ class VethSpec(NamedTuple):
     rules: str
     """The commands of nft(8) for the sandbox's namespace, apart from the egress filter."""
     overlay: OverlaySpec | None = None
+    peers: Sequence[str] = ()
+    """The addresses of the other hosts of its gang."""
 
     @classmethod
     def parse(cls, text: str) -> "VethSpec":
@@ -182,12 +185,15 @@ def restore_forwarding(ip: str) -> None:
 def _add_interface(spec: VethSpec, link: VethPair, namespace: str) -> None:
     ip, uplinks = spec.ip, _uplinks()
     mtu = min((_mtu(name) for name, is_default in uplinks.items() if is_default), default=1500)
+    gang_mtu = min(map(_path_mtu, spec.peers), default=mtu)
+    if not spec.overlay:  # Any traffic between ranks then passes through the pair itself.
+        mtu = gang_mtu
     # udev would replace a random MAC address after the sandbox has learned it.
     mac = "02:00:" + socket.inet_aton(link.address).hex(":")
     peer = f"peer name {spec.interface} mtu {mtu} netns {namespace}"
     _ip(ip, f"link add {link.name} address {mac} mtu {mtu} type veth {peer}")
     if spec.overlay:
-        inside = f"{OVERLAY_INTERFACE} mtu {mtu - _VXLAN_HEADER_BYTES} netns {namespace}"
+        inside = f"{OVERLAY_INTERFACE} mtu {gang_mtu - _VXLAN_HEADER_BYTES} netns {namespace}"
         _ip(ip, f"link add {inside} type vxlan {spec.overlay.options}")
     with contextlib.suppress(FileNotFoundError):
         _set(f"ipv6/conf/{link.name}/disable_ipv6", 1)
@@ -240,6 +246,13 @@ def _mtu(interface: str) -> int:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         reply = fcntl.ioctl(any_socket, _SIOCGIFMTU, struct.pack("40s", os.fsencode(interface)))
     return min(int(struct.unpack_from("16si", reply)[1]), 65_535)
+
+
+def _path_mtu(address: str) -> int:
+    """Return the MTU of the route to an address. Nothing is sent."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as unused:
+        unused.connect((address, 9))
+        return unused.getsockopt(socket.IPPROTO_IP, _IP_MTU)
 
 
 def _set(sysctl: str, value: int) -> None:

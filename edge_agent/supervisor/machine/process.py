@@ -103,7 +103,7 @@ def _limits(plan: LaunchPlan) -> Iterator[tuple[int, tuple[int, int]]]:
         file_bytes = max(file_bytes, _RUNTIME_BYTES)
     requested = (
         (resource.RLIMIT_CORE, 0),
-        (resource.RLIMIT_FSIZE, file_bytes),
+        (resource.RLIMIT_FSIZE, None if limits.writes_to_volume else file_bytes),
         (resource.RLIMIT_NPROC, plan.processes),
     )
     for which, value in requested:

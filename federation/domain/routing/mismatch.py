@@ -86,7 +86,8 @@ _TAG_ADVICE = {
     ),
     INTERNET: "The closest node gives tasks no internet: remove `run.network`.",
     GANG_NETWORK: (
-        "The closest node runs no gangs: its operator can enable veth "
+        "The closest node runs no gangs, often because Docker's or another firewall does not "
+        "forward its packets: its operator can allow the interfaces `itie*` and enable veth "
         "(docs/tasks/sandbox.md), or set `sandbox.gang_host_network`."
     ),
 }

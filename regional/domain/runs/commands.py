@@ -86,6 +86,7 @@ def start_command(
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
         has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,
+        needs_rdma=run.resources.rdma,
         principal=run.request.cache_owner,
         allow_submit=bool(run.request.submit_user),
         is_preparation=bool(run.preparation),

@@ -1,5 +1,6 @@
 """The contract of device plug-ins, checked for every vendor through the real monitor."""
 
+import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -8,6 +9,7 @@ import pytest
 
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.devices.monitor import DeviceMonitor, discover_devices
+from edge_agent.drivers.device_access import with_defaults
 from intertie.base.clock import SystemClock
 from intertie.model.devices import Severity
 from intertie.rules.capability.matching import model_matches
@@ -207,7 +209,7 @@ async def test_ascend_task_gets_the_driver_and_files_that_appear_late(
         {
             "etc/ascend_install.info": "Driver_Install_Path_Param=/opt/npu/\n",
             "opt/npu/driver/lib64/driver/libascend_hal.so": "",
-            "opt/npu/ascend-toolkit/set_env.sh": "",
+            "opt/npu/ascend-toolkit/set_env.sh": "echo hi; export OPP=/opp PYTHONPATH=/tbe:",
             "opt/npu/unrelated": "",
         }
     )
@@ -219,6 +221,8 @@ async def test_ascend_task_gets_the_driver_and_files_that_appear_late(
     assert node.driver_paths([0, 1]) == ["/etc/ascend_install.info", "/etc/hccn.conf", driver]
     assert node.library_directories([0, 1]) == [f"{driver}/lib64/driver", f"{driver}/lib64"]
     assert node.toolkit_paths([0]) == ["/opt/npu/ascend-toolkit"]
+    env = with_defaults({"PYTHONPATH": "/own"}, node.toolkit_variables([0, 1]))
+    assert env == {"OPP": "/opp", "PYTHONPATH": "/own:/tbe", "PATH": os.defpath}
     assert not node.driver_paths([])
 
 

@@ -18,6 +18,7 @@ import pytest
 from intertie.model.agent_session import StartRun
 from intertie.model.egress import RankEndpoint, has_overlay
 from intertie.model.evidence import Evidence
+from intertie.sdk.membership.node_setup import sharing_warnings
 from regional.domain.runs.endpoints import choose_endpoints
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
@@ -383,6 +384,35 @@ async def test_ranks_on_one_machine_meet_at_its_loopback(world: World) -> None:
     for agent, rank in zip(agents, ranks, strict=True):
         proceed(agent, rank, "end")
         assert await world.lines(rank) == ["waiting for end"]
+
+
+@pytest.mark.heavy
+async def test_a_gang_has_the_mtu_of_its_own_network(world: World) -> None:
+    first, second = world.nodes
+    first.shell(f"ip link add fast type veth peer name fast netns {second.path}")
+    places = [("n1", "10.8.0.1"), ("n2", "10.8.0.2")]
+    agents = []
+    for node, (name, address) in zip(world.nodes, places, strict=True):
+        node.shell(f"ip address add {address}/24 dev fast; ip link set fast mtu 9000 up")
+        agents.append(await world.start(name, node))
+    code = "for each in 'gang0', 'eth0': print(int(open(f'/sys/class/net/{each}/mtu').read()))\n"
+    ranks = world.send_gang(places, code + ALL_TO_ALL.format(targets=[]))
+    for agent, rank in zip(agents, ranks, strict=True):
+        await world.site.wait_output(agent.name, rank, b"waiting")
+    for agent, rank in zip(agents, ranks, strict=True):
+        proceed(agent, rank, "end")
+        assert await world.lines(rank) == ["8950", "1500", "waiting for end"]
+
+
+def test_join_warns_of_a_firewall_that_does_not_forward() -> None:
+    with network(1) as (_, [node]):
+        before = node.call(sharing_warnings)
+        node.shell(
+            "nft 'table ip t { chain c { type filter hook forward priority 0; policy drop; }; }'"
+        )
+        assert "DOCKER-USER" in node.call(sharing_warnings)[0]
+        node.shell("""nft 'add rule ip t c iifname "itie*" accept'""")
+        assert node.call(sharing_warnings) == before
 
 
 ALL_REDUCE = """

@@ -8,6 +8,9 @@ from edge_agent.drivers import nccl
 from edge_agent.drivers.device_access import has_infiniband
 from edge_agent.drivers.translate import end_evidence
 from edge_agent.supervisor.report import BY_SELF, Ended
+from intertie.errors import CallerError
+from intertie.model.evidence import Evidence
+from intertie.model.spec import RunSpec
 from intertie.rules.failure.diagnosis import Observations, diagnose
 
 
@@ -59,3 +62,26 @@ def test_failure_names_the_thread_limit() -> None:
     found = diagnose(Observations(exit_code=1, evidence=evidence))
     assert "limit of 4096 processes and threads" in found.summary
     assert "resources.cpu" in found.action
+
+
+def test_a_gang_with_rdma_never_uses_tcp_in_silence(tmp_path: Path) -> None:
+    run = RunSpec(image="slim")
+    root = (str(tmp_path),)
+    with pytest.raises(CallerError, match=r"gang\.rdma.*the image lacks libibverbs"):
+        nccl.require_rdma(run, root, {})
+    assert nccl.require_rdma(run, root, {"NCCL_NET": "Libfabric"}) == {}
+    assert nccl.require_rdma(RunSpec(setup="make"), root, {}) == {"NCCL_NET": "IB"}
+    (tmp_path / "usr/lib64").mkdir(parents=True)
+    (tmp_path / "usr/lib64/libibverbs.so.1").touch()
+    assert nccl.require_rdma(run, root, {}) == {"NCCL_NET": "IB"}
+    assert nccl.require_rdma(run, ("/",), {"LD_LIBRARY_PATH": f"{tmp_path}/usr/lib64"}).keys() <= {
+        "NCCL_NET"
+    }
+    (tmp_path / "etc/libibverbs.d").mkdir(parents=True)
+    assert nccl.require_rdma(run, root, {}) == {}
+
+
+@pytest.mark.parametrize("in_gang", [False, True])
+def test_the_full_disk_of_a_rank_names_the_recipe(in_gang: bool) -> None:
+    seen = Observations(exit_code=1, in_gang=in_gang, evidence={Evidence.DISK: "kernel"})
+    assert ("large-models.md" in diagnose(seen).summary) is in_gang

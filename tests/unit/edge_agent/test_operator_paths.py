@@ -1,7 +1,9 @@
 """The agent neither deletes its operator's files nor waits for their mounts."""
 
 import asyncio
+import os
 import stat
+import tempfile
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -107,6 +109,20 @@ async def test_a_volume_must_be_more_than_a_mount_point(
         assert not await problem()
     create(path / "left-below-the-mount")
     assert "no longer mounted" in await problem()
+
+
+async def test_a_volume_that_refuses_root_names_the_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+    squash = "import json, os; os.getuid() or os.setuid(65534)"
+    monkeypatch.setattr(volumes, "_PROBE", squash + volumes._PROBE)
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as path:
+        volume = Volume(path=path, projects=("*",), writable=True)
+        monitor = volumes.PathMonitor({"v": volume}, (), Mock())
+        await asyncio.to_thread(os.chmod, path, 0)
+        await monitor.check(path)
+        assert "root_squash" in monitor.problems[path]
+        await asyncio.to_thread(os.chmod, path, 0o111)
+        await monitor.check(path)
+        assert not monitor.problems
 
 
 async def test_a_silent_host_path_blocks_nothing(

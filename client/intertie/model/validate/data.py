@@ -16,11 +16,16 @@ from intertie.model.validate.variants import smallest_disk
 from intertie.model.validate.violations import Violations
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,62}")
-_SCHEMES = "file:, https://, s3://, hf://, volume: or task:"
+_SCHEMES = "file:, https://, s3://, hf://, modelscope://, volume: or task:"
 _CLASS = re.compile(r"[a-z][a-z0-9_-]{0,62}")
-_PARSERS = {inputs.S3: parse_s3, inputs.HUB: parse_hub, inputs.HTTPS: parse_https}
+_PARSERS = {
+    inputs.S3: parse_s3,
+    inputs.HTTPS: parse_https,
+    **dict.fromkeys(inputs.HUB_SCHEMES, parse_hub),
+}
 _URI_REMEDY = (
-    "Use file:PATH, s3://, hf://, https://, volume:NAME or task:NAME (docs/tasks/datasets.md)."
+    "Use file:PATH, s3://, hf://, modelscope://, https://, volume:NAME or task:NAME "
+    "(docs/tasks/datasets.md)."
 )
 
 

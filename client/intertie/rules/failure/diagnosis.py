@@ -18,6 +18,7 @@ MIN_CONFIDENCE = 0.5
 _SIGBUS = 7
 _CRASH_SIGNALS = frozenset({4, 6, _SIGBUS, 8, 11, 31})
 """SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS, which the program itself causes."""
+_OLD_SAVES = "each node must delete its old saves; see docs/tasks/large-models.md"
 KILLED_IN_SHELL = 128 + 9
 LIMITS: Mapping[Evidence, tuple[FailureClass, str]] = {
     Evidence.OOM: (FailureClass.OOM_HOST, "it needed more memory than it requested"),
@@ -53,6 +54,8 @@ class Observations(Value, frozen=True, kw_only=True):
 def diagnose(seen: Observations) -> Diagnosis:
     """Return the best explanation for a run that did not succeed."""
     found = _from_node(seen) or _from_task(seen)
+    if seen.in_gang and seen.evidence.get(Evidence.DISK):
+        found = changed(found, summary=f"{found.summary} ({_OLD_SAVES})")
     limit = seen.evidence.get(Evidence.THREADS, "")[:10]
     if limit.isdecimal():  # A summary is not redacted.
         # A program can survive a refused thread, so the class stays.

@@ -2,7 +2,10 @@
 
 import os
 import platform
+import re
+import shutil
 import stat
+import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -61,6 +64,28 @@ def _check_same_node(config: Path, node: str, region: str) -> None:
         )
 
 
+def sharing_warnings() -> list[str]:
+    """Return what other software on this host means for its tasks. Changes nothing."""
+    rules = ""
+    for command in (["iptables-save"], ["nft", "--terse", "list", "ruleset"]):
+        if os.geteuid() == 0 and shutil.which(command[0]):
+            done = subprocess.run(command, capture_output=True, check=False)
+            rules += done.stdout.decode(errors="replace")
+    warnings = []
+    if re.search(r":FORWARD DROP|hook forward .*policy drop", rules) and "itie" not in rules:
+        warnings.append(
+            "warning: the firewall does not forward packets, so this node runs no gangs. With "
+            "Docker, run `iptables -I DOCKER-USER -i itie+ -j ACCEPT`, and the same with -o "
+            "(docs/tasks/sandbox.md)"
+        )
+    if shutil.which("npu-smi"):
+        warnings.append(
+            "warning: an Ascend chip admits one container at a time, so yours fails beside a "
+            "guest. Reclaim the chip or pause lending first (docs/operate/owner-first.md)"
+        )
+    return warnings
+
+
 async def join_node(
     joiner: JoinClient, directory: Path, node: str, report: Callable[[Sequence[str]], None]
 ) -> None:
@@ -106,5 +131,6 @@ async def join_node(
             python_note,
             *notes,
             *_sandbox_warning(),
+            *sharing_warnings(),
         ]
     )

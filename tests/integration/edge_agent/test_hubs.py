@@ -1,0 +1,178 @@
+"""The transfer helper against stand-ins for Hugging Face and ModelScope."""
+
+import os
+import random
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from unittest.mock import Mock
+
+import huggingface_hub
+import pytest
+
+from edge_agent.data.jobs import Download, Resolve
+from edge_agent.data.worker import hubs, transfer
+from edge_agent.data.worker.sources import Sources
+from edge_agent.data.worker.transfer import Transfer
+from intertie.base.clock import SystemClock
+from intertie.base.interfaces import Clock
+from intertie.errors import CallerError, IntertieError
+from tests.support.hubs import Hub, answer
+from tests.support.web_server import WebServer
+
+MODELSCOPE_PYTHON = os.environ.get("INTERTIE_TEST_MODELSCOPE_PYTHON", "")
+FILES = {"weights": random.Random(0).randbytes(2_000), "配置/a b+c.json": b"{}"}
+Servers = tuple[WebServer, WebServer]
+both_hubs = pytest.mark.parametrize("scheme", ["hf", "modelscope"])
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
+    with (
+        closing(WebServer(tmp_path_factory.mktemp("hub"))) as web,
+        closing(WebServer(tmp_path_factory.mktemp("cdn"))) as cdn,
+    ):
+        web.certificate.write_text(web.certificate.read_text() + cdn.certificate.read_text())
+        yield web, cdn
+        huggingface_hub.close_session()
+
+
+@pytest.fixture
+def hub(servers: Servers, monkeypatch: pytest.MonkeyPatch) -> Hub:
+    web, _ = servers
+    for server in servers:
+        monkeypatch.setattr(server, "respond", server.respond)
+    monkeypatch.setenv("SSL_CERT_FILE", str(web.certificate))
+    for name in ("HF_ENDPOINT", "MODELSCOPE_ENDPOINT"):
+        monkeypatch.setenv(name, web.url(""))
+    for name in ("HF_TOKEN", "MODELSCOPE_API_TOKEN"):
+        monkeypatch.setenv(name, "secret")
+    monkeypatch.setattr(transfer, "RANGE_BYTES", 100)
+    hub = Hub(web)
+    hub.token = "secret"
+    hub.commit("team/model", FILES)
+    return hub
+
+
+def files_in(root: Path) -> dict[str, bytes]:
+    return {str(p.relative_to(root)): p.read_bytes() for p in root.rglob("*") if p.is_file()}
+
+
+def fetch(uri: str, target: Path, clock: Clock | None = None) -> dict[str, bytes]:
+    helper = Transfer(Sources(None), 60_000 if clock else 1, clock or SystemClock())
+    version = helper.run(Resolve(uri=uri, target=str(target)))
+    helper.run(Download(uri=uri, version=version.id, target=str(target), max_bytes=1 << 20))
+    return files_in(target / "files")
+
+
+@both_hubs
+def test_ranges_go_to_the_cdn_without_the_token(
+    hub: Hub, servers: Servers, tmp_path: Path, scheme: str
+) -> None:
+    cdn = hub.cdn = servers[1]
+    respond = cdn.respond
+    seen: list[str] = []
+
+    def expire_once(request: BaseHTTPRequestHandler) -> None:
+        seen.append(str(request.headers))
+        if "=1000-" in str(request.headers) and sum("=1000-" in each for each in seen) == 1:
+            answer(request, 403, {})
+        else:
+            respond(request)
+
+    cdn.respond = expire_once
+    assert fetch(f"{scheme}://team/model", tmp_path) == FILES
+    assert len(hub.take_downloads()) == len(FILES) + 2, "one checks access, and one renews the URL"
+    assert len(seen) > 20
+    assert "secret" not in "".join(seen)
+
+
+def test_a_hub_without_a_cdn_sends_a_file_in_one_response(hub: Hub, tmp_path: Path) -> None:
+    assert fetch("hf://team/model", tmp_path) == FILES
+    assert len(hub.take_downloads()) == len(FILES) + 2
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "max_requests"),
+    [
+        ("/api/", {"RateLimit": '"api";r=0;t=300'}, 1),
+        ("/resolve/", {"Retry-After": "300"}, 1),
+        ("/", {}, 20),
+    ],
+)
+def test_a_rate_limit_is_waited_out_but_not_for_ever(
+    hub: Hub,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    path: str,
+    headers: dict[str, str],
+    max_requests: int,
+) -> None:
+    waits_s: list[float] = []
+    monkeypatch.setattr(transfer, "time", Mock(sleep=waits_s.append))
+    clock = Mock(now=lambda: Mock(boot_ns=round(sum(waits_s) * 1e9)))
+    respond = hub.web.respond
+    ends_s = 300
+
+    def limit(request: BaseHTTPRequestHandler) -> None:
+        if path in request.path and sum(waits_s) < ends_s:
+            answer(request, 429, headers)
+        else:
+            respond(request)
+
+    hub.web.respond = limit
+    assert fetch("hf://team/model", tmp_path, clock) == FILES
+    assert 1 <= len(waits_s) <= max_requests
+    waits_s.clear()
+    ends_s = 3_600
+    with pytest.raises(IntertieError, match=r"429.*rate limit"):
+        fetch("hf://team/model", tmp_path, clock)
+    assert sum(waits_s) == pytest.approx(600)
+
+
+@pytest.mark.parametrize(
+    ("uri", "cause"),
+    [
+        ("hf://team/model", "is gated.*HF_TOKEN"),
+        ("hf://team/absent", "missing or private"),
+        ("modelscope://team/model", "403.*run.secrets"),
+        ("modelscope://team/absent", "missing or private"),
+    ],
+)
+def test_a_refusal_names_its_cause_before_any_cache_is_used(hub: Hub, uri: str, cause: str) -> None:
+    hub.token = "another"
+    with pytest.raises(CallerError, match=cause):
+        Transfer(Sources(None), 1, SystemClock()).run(Resolve(uri=uri))
+
+
+@pytest.mark.usefixtures("hub")
+def test_a_listing_of_modelscope_is_never_cut_off(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hubs, "PAGE_ENTRIES", 1)
+    assert fetch("modelscope://datasets/team/model", tmp_path) == FILES
+    monkeypatch.setattr(hubs, "MAX_MODEL_ENTRIES", 4)
+    assert fetch("modelscope://team/model", tmp_path) == FILES
+    monkeypatch.setattr(hubs, "MAX_MODEL_ENTRIES", 3)
+    with pytest.raises(CallerError, match="3 or more entries"):
+        fetch("modelscope://team/model", tmp_path)
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(not MODELSCOPE_PYTHON, reason="needs a Python that has modelscope")
+@pytest.mark.parametrize(
+    ("kind", "is_pinned"), [("model", False), ("model", True), ("dataset", False)]
+)
+def test_the_client_of_modelscope_gets_the_same_files(
+    hub: Hub, tmp_path: Path, kind: str, is_pinned: bool
+) -> None:
+    revision = hub.commit("team/model", FILES) if is_pinned else "master"
+    options = f"revision='{revision}', repo_type='{kind}', local_dir='own'"
+    call = f"snapshot_download('team/model', {options})"
+    env = {**os.environ, "HOME": str(tmp_path), "REQUESTS_CA_BUNDLE": str(hub.web.certificate)}
+    command = [MODELSCOPE_PYTHON, "-c", f"import modelscope; modelscope.{call}"]
+    subprocess.run(command, cwd=tmp_path, env=env, check=True)
+    own = {name: data for name, data in files_in(tmp_path / "own").items() if name[0] != "."}
+    assert own == fetch(f"modelscope://{kind}s/team/model@{revision}", tmp_path) == FILES
