@@ -300,6 +300,7 @@ class Application(BaseApplication):
                 self._ids,
                 enrollment.site.join_endpoints[0],
                 enrollment.issue_pilot_token,
+                enrollment.delete_pilot_token,
             )
             for name in config.providers
         }

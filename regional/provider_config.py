@@ -1,5 +1,6 @@
 """The `[providers.NAME]` tables of a region's configuration (docs/operate/existing-clusters.md)."""
 
+import hashlib
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
@@ -73,8 +74,8 @@ class ProviderSection(Section):
     pending_timeout: Millis = Field(
         default=millis("1h"),
         gt=0,
-        le=millis("23h"),
-        description="Time after which a pilot that waits in the cluster's queue is cancelled.",
+        description="Time after which other providers are tried too. A queued pilot keeps its "
+        "place, but one that has a node and does not start is cancelled.",
     )
     start_timeout: Millis = Field(
         default=millis("5m"),
@@ -129,6 +130,7 @@ class ProviderSection(Section):
             pending_timeout_ms=self.pending_timeout,
             start_timeout_ms=self.start_timeout,
             project=self.project,
+            settings_digest=hashlib.sha256(self.model_dump_json().encode()).hexdigest(),
             scale_ahead=self.scale_ahead,
         )
 

@@ -2,7 +2,7 @@
 
 A vendor's tool, such as `nvidia-ctk cdi generate`, describes both in a file of the Container Device
 Interface (github.com/cncf-tags/container-device-interface, SPEC.md). Unknown fields are ignored, so
-that files of newer versions work.
+that files of newer versions work. Without a usable file, the agent mounts NVIDIA's driver itself.
 """
 
 import errno
@@ -17,6 +17,7 @@ import yaml
 from msgspec.structs import replace
 
 from edge_agent.devices.inventory import INDEXES_PER_PLUGIN
+from edge_agent.devices.nvidia.driver_files import LIBRARY_DIRECTORY, driver_files
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.model.pool import Device
@@ -120,20 +121,46 @@ def _is_for_wsl(device: _Device) -> bool:
 
 
 def device_edits(
-    devices: Iterable[Device], directories: Iterable[str], hook_timeout_s: int = HOOK_TIMEOUT_S
+    devices: Sequence[Device], directories: Iterable[str], hook_timeout_s: int = HOOK_TIMEOUT_S
 ) -> tuple[ContainerEdits, ...]:
     """Return the edits for a run's devices, each once. Blocks.
 
     Raises:
-        OSError: No file describes a device, or the file is out of date. The run would be billed for
-            a device that it cannot use.
+        OSError: No current file describes a device, and its driver was not found either. The run
+            would be billed for a device that it cannot use.
     """
-    specs = load_specs(directories)
+    try:
+        return _described_edits(devices, load_specs(directories), hook_timeout_s)
+    except FileNotFoundError:
+        files = driver_files() if any(map(_needs_host_libraries, devices)) else {}
+        if not files:
+            raise
+    options = ("bind", "ro", "nosuid", "nodev")
+    mounts = tuple(_Mount(source, target, options) for target, source in files.items())
+    return (ContainerEdits(mounts=mounts),)
+
+
+def library_directories(edits: Iterable[ContainerEdits]) -> list[str]:
+    """Return what `LD_LIBRARY_PATH` needs, because no hook adds it to the loader's cache."""
+    targets = (mount.container_path for each in edits for mount in each.mounts)
+    return [LIBRARY_DIRECTORY] if f"{LIBRARY_DIRECTORY}/libcuda.so.1" in targets else []
+
+
+def _needs_host_libraries(device: Device) -> bool:
+    return device.vendor in _NEED_HOST_LIBRARIES and not is_simulated(device)
+
+
+def _described_edits(
+    devices: Iterable[Device], specs: Sequence[CdiSpec], hook_timeout_s: int
+) -> tuple[ContainerEdits, ...]:
     edits: list[ContainerEdits] = []
     for device in devices:
         found = edits_for(device, specs)
-        if not found and device.vendor in _NEED_HOST_LIBRARIES and not is_simulated(device):
-            message = f"no CDI file describes {device.vendor} device {device.index}; {_REMEDY}"
+        if not found and _needs_host_libraries(device):
+            message = (
+                f"libcuda.so.1 was not found, and no CDI file describes device {device.index}; "
+                f"add the driver's directory to the agent's LD_LIBRARY_PATH, or {_REMEDY}"
+            )
             raise OSError(errno.ENOENT, message)
         edits += found
     return tuple(_usable(each, hook_timeout_s) for each in dict.fromkeys(edits))

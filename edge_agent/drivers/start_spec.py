@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from edge_agent.devices.cdi import apply_edits
+from edge_agent.devices.cdi import apply_edits, library_directories
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.domain.events import (
     StartProcess,
@@ -159,6 +159,7 @@ class StartSpecBuilder:
         if command.allow_submit:
             env["PYTHONPATH"] = f"{env.get('PYTHONPATH', '')}:{paths.client}".removeprefix(":")
         env = self._with_device_software(env, command, prepared)
+        env = device_access.with_libraries(env, library_directories(prepared.device_edits))
         command = with_expanded_arguments(command, prepared.image, env)
         execution = with_launcher(command, self._bin_directory(container))
         handover = handover_script(command, paths)

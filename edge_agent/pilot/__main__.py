@@ -6,11 +6,14 @@
 import os
 import signal
 import sys
+from pathlib import Path
 
-from intertie.base.clock import SystemClock
+from intertie.base.interfaces import NS_PER_S
 
 if __name__ == "__main__":
-    started_ns = SystemClock().now().boot_ns
+    # This process began as the job's script, whose `setup` has used a part of the wall time.
+    start_ticks = int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19])
+    started_ns = start_ticks * NS_PER_S // os.sysconf("SC_CLK_TCK")
     # The first process of a container ignores the signals that it does not handle.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     # uvloop starts helpers with fork(2), and gRPC's fork handlers often abort the child.

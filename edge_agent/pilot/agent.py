@@ -112,11 +112,14 @@ class PilotAgent(Application):
             self.session.announce(self._status())
 
     def _status(self) -> PilotStatus:
+        notice_ms = int(self._final_grace_ms * _TASK_SHARE)
+        if self._leaving:
+            notice_ms = max(0, self._kill_ms - self._now_ms)
         return PilotStatus(
             remaining_ms=self._end_ms and max(1, self._end_ms - self._now_ms),
             leaving=self._leaving,
             is_planned=not self._is_signalled,
-            notice_ms=max(0, self._kill_ms - self._now_ms),
+            notice_ms=notice_ms,
         )
 
     def _on_session_error(self, cause: IntertieError) -> bool:

@@ -68,6 +68,8 @@ def agent_defaults(pilot: PilotConfig, environment: Mapping[str, str]) -> dict[s
 
     cores = slurm("CPUS_ON_NODE")
     memory = (slurm("MEM_PER_NODE") or slurm("MEM_PER_CPU") * cores) << 20
+    if memory == 1 << 20:  # The size of a node whose memory Slurm does not know.
+        memory = 0
     disk = pilot.disk or DEFAULT_DISK
     spare = shutil.disk_usage(pilot.scratch or tempfile.gettempdir()).free - disk
     return {

@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import sys
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -14,8 +13,8 @@ from edge_agent.config import Config
 from edge_agent.pilot.agent import PilotAgent
 from edge_agent.pilot.config import PilotConfig, agent_defaults
 from edge_agent.pilot.identity import MemoryIdentity, enroll
-from edge_agent.run_files.directories import TRAVERSABLE, UMASK
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.pilot.scratch import scratch_directory
+from edge_agent.run_files.directories import UMASK
 from edge_agent.supervisor.machine import linux
 from intertie.base import garbage_collection, logs
 from intertie.base.clock import SystemClock
@@ -65,9 +64,7 @@ async def _run(
     pilot: PilotConfig, file: Path | None, flags: Sequence[str], started_ns: int
 ) -> None:
     enrollment, identity = await _join(pilot)
-    directory = tempfile.mkdtemp(prefix=f"intertie-{pilot.name}-", dir=pilot.scratch)
-    try:
-        Path(directory).chmod(TRAVERSABLE)
+    with scratch_directory(pilot.scratch, pilot.name) as directory:
         defaults = agent_defaults(pilot, os.environ) | {
             "node": pilot.name,
             "region": enrollment.region,
@@ -85,8 +82,6 @@ async def _run(
             asyncio.get_running_loop().add_signal_handler(number, agent.on_signal)
         garbage_collection.tune_for_service()
         await agent.run()
-    finally:
-        remove_tree(directory)
 
 
 async def _join(pilot: PilotConfig) -> tuple[Enrollment, MemoryIdentity]:

@@ -14,6 +14,7 @@ from regional.domain.health.store import Quarantined
 from regional.domain.nodes.leases import LeaseDuration
 from regional.domain.nodes.pool import NodeRecord
 from regional.domain.nodes.removal import Removed
+from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.restore.status import AwaitedNode, RestoreMarker
 from regional.domain.rows import (
     AWAITED,
@@ -32,6 +33,7 @@ from regional.domain.rows import (
     POOL,
     PREPARATION,
     PREPARED,
+    PROVIDER,
     QUARANTINED,
     RECLAIM,
     REMOVED,
@@ -66,6 +68,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     AWAITED: decoder(AwaitedNode),
     METERED: decoder(NodeRecord),
     PILOT: decoder(PilotRecord),
+    PROVIDER: decoder(ProviderRecord),
     LEASED: decoder(LeaseDuration),
 }
 

@@ -123,6 +123,7 @@ from regional.domain.nodes.reconciler import RunReconciler
 from regional.domain.nodes.removal import NodeRemoval, Removed
 from regional.domain.operator import RunRequests
 from regional.domain.provisioning.controller import PilotController
+from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.restore.status import AwaitedNode, RestoreMarker, RestoreStatus
@@ -557,6 +558,7 @@ class RegionCore:
                 self.lender.yield_to_owner(node)
                 self.health.on_heartbeat()
                 self._bill_overhead(node)
+                self._drains.on_heartbeat(node)
             case DeviceReport():
                 self.health.on_device_report(node, message)
             case AgentRunUpdate():
@@ -654,6 +656,8 @@ class RegionCore:
                 self.pool.load(value)
             case PilotRecord():
                 self._pilots.load(value)
+            case ProviderRecord():
+                self.pilot_controller.load(value)
             case LeaseDuration():
                 self._leases.load(value)
             case Removed():

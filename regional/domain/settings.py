@@ -22,7 +22,7 @@ class ProviderPolicy(Value, frozen=True, kw_only=True):
     """The size and the limits of one provider's pilots.
 
     Attributes:
-        tags: Override the derived ones.
+        tags: Override the derived ones until a pilot has joined.
         project: The only project that its pilots serve, or empty for any.
     """
 
@@ -36,6 +36,7 @@ class ProviderPolicy(Value, frozen=True, kw_only=True):
     pending_timeout_ms: int
     start_timeout_ms: int
     project: str
+    settings_digest: str
     scale_ahead: bool = False
 
     def owns(self, node_id: str) -> bool:

@@ -33,8 +33,8 @@ from intertie.identity.key_proof import credential_error, verify_request
 from intertie.identity.public_keys import key_digest
 from intertie.identity.requests import JoinRequest
 from intertie.identity.spiffe import Role, SpiffeId, parse
-from intertie.model.pilots import PILOT_PREFIX, is_pilot
-from intertie.model.units import DAY_MS, HOUR_MS
+from intertie.model.pilots import MAX_QUEUE_WAIT_MS, PILOT_PREFIX, is_pilot
+from intertie.model.units import HOUR_MS
 from intertie.transport.versions import negotiate
 from intertie.wire.join import credentials_to_pb
 from regional.config import Config
@@ -111,12 +111,11 @@ class NodeEnrollment(BaseEnrollment):
         domain = f"{self.site.region}.{self.site.trust_domain}"
         return parse(f"spiffe://{domain}/node/{id_}", self.site.trust_domain)
 
-    async def issue_pilot_token(self, name: str, ttl_ms: int = DAY_MS) -> str:
+    async def issue_pilot_token(self, name: str) -> str:
         """Return a join string that admits one pilot, once, under this name. Never log it.
 
         Args:
             name: The pilot's node ID. It starts with `PILOT_PREFIX` and is never used again.
-            ttl_ms: How long the pilot may wait in the other scheduler's queue; at most a day.
         """
         assert is_pilot(name), "the prefix makes a node a pilot"
         join_string = new_join_string(Purpose.NODE, self.pin, self.ids, region=self.site.region)
@@ -128,12 +127,16 @@ class NodeEnrollment(BaseEnrollment):
             subject=str(self.node(name)),
             creator="pilot controller",
             created_ms=now_ms,
-            expires_ms=now_ms + ttl_ms,
+            expires_ms=now_ms + MAX_QUEUE_WAIT_MS,
             pre_approved=True,
         )
         await self.registry.purge_expired(str(self.node(f"{PILOT_PREFIX}x")).removesuffix("x"))
         await self.registry.create_token(token)
         return join_string.reveal()
+
+    async def delete_pilot_token(self, name: str) -> None:
+        """Delete the token of a pilot that is no longer wanted."""
+        await self.registry.delete_tokens(str(self.node(name)))
 
     def resolve_member(self, name: str) -> str:
         """Resolve `nodes/ID` or a SPIFFE ID to a node or operator of this region.

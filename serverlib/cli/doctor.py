@@ -2,6 +2,7 @@
 
 import json
 import os
+import platform
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -91,6 +92,12 @@ def _write_capture(path: Path, probes: Mapping[str, Any], report: Mapping[str, A
         for device in value.get("devices", ())
     ]
     results = {"devices": devices, "problems": report["devices"], "checks": report["checks"]}
+    results |= {
+        "intertie": probes["intertie"]["value"],
+        "platform": platform.platform(),
+        "isolation": probes["isolation"]["value"],
+        "parts": {name: problem or "no problem" for name, problem in report["parts"].items()},
+    }
     try:
         path.write_text(json.dumps(results | _probe("edge_agent.devices.capture"), indent=1))
     except (OSError, IntertieError) as exc:

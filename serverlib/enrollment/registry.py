@@ -200,6 +200,12 @@ class Registry:
         if keys:
             await self._try_write((), tuple(map(Remove, keys)))
 
+    async def delete_tokens(self, subject: str) -> None:
+        """Delete the tokens that were issued for one SPIFFE ID."""
+        for token in await self.tokens():
+            if token.subject == subject:
+                await self._try_write((), (Remove(TOKENS + token.id),))
+
     async def _purge_tokens(self) -> None:
         for token in await self.tokens():
             if token.is_purgeable(self._now_ms):

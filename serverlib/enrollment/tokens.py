@@ -10,6 +10,7 @@ from ipaddress import ip_address, ip_network
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.join_string import Purpose, secret_matches
+from intertie.model.pilots import MAX_QUEUE_WAIT_MS, is_pilot
 from intertie.model.units import DAY_MS, HOUR_MS, MINUTE_MS
 
 REPLAY_MS = 10 * MINUTE_MS
@@ -79,6 +80,8 @@ def check_new(token: StoredJoinToken) -> None:
         IntertieError: INVALID_FIELD.
     """
     ttl_ms, max_ttl_ms = token.expires_ms - token.created_ms, MAX_TTL_MS[token.purpose]
+    if token.purpose is Purpose.NODE and is_pilot(token.subject.rpartition("/")[2]):
+        max_ttl_ms = MAX_QUEUE_WAIT_MS
     if not 0 < ttl_ms <= max_ttl_ms:
         limit = f"{max_ttl_ms // HOUR_MS} h"
         raise invalid("ttl", f"must be above 0 and at most {limit} for a {token.purpose}.")

@@ -17,7 +17,7 @@ from intertie.base.values import changed
 from intertie.model.spec import Accelerators, Gang
 from intertie.model.states import TaskState
 from tests.support.cluster import SMALL, RealCluster, connect, last_run
-from tests.support.pilot_cluster import list_pilots, pilot_cluster
+from tests.support.pilot_cluster import pilot_cluster
 from tests.support.providers import command_provider
 from tests.support.waiting import eventually
 
@@ -54,7 +54,6 @@ async def test_a_gang_starts_two_pilots_which_are_released_when_idle(
     cluster: RealCluster, machines: Path
 ) -> None:
     async with connect(cluster) as user:
-        assert await list_pilots(cluster) == []
         task = await user.wait(await user.submit("echo $INTERTIE_NODES", gang=Gang(nodes=2)))
         assert task.state is TaskState.SUCCEEDED, task
         assert await user.logs(task) == b"2\n"

@@ -60,7 +60,7 @@ async def assert_resumed(user: User, task: Task) -> None:
 
 
 async def test_a_task_starts_from_zero(user: User, slurm: Slurm) -> None:
-    assert not slurm.jobs()
+    await eventually(lambda: not slurm.jobs(), every_s=0.3, what="the first pilots to end")
     task = await user.wait(await user.submit("echo hello"))
     assert task.state is TaskState.SUCCEEDED, task
     assert await user.logs(task) == b"hello\n"

@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -57,8 +57,7 @@ JobAcctGatherType=jobacct_gather/none
 MpiDefault=none
 MailProg=/bin/true
 SelectType=select/cons_tres
-SelectTypeParameters=CR_Core_Memory
-DefMemPerCPU=64
+SelectTypeParameters={resources}
 SlurmdParameters=config_overrides
 SlurmctldParameters=preempt_send_user_signal
 PreemptType=preempt/partition_prio
@@ -76,9 +75,10 @@ PartitionName=private Nodes=ALL AllowGroups=root
 
 @dataclass(frozen=True)
 class Slurm:
-    """A running cluster whose files are in `root`."""
+    """A running cluster whose files are in `root`, and whose processes descend from `pid`."""
 
     root: Path
+    pid: int
 
     @property
     def wrapper(self) -> list[str]:
@@ -126,30 +126,36 @@ class Slurm:
 
 
 @contextlib.contextmanager
-def running_slurm() -> Iterator[Slurm]:
-    """Install Slurm if it is missing, and run a cluster for the duration of the block."""
+def running_slurm(
+    nodes: int = NODES, *, counts_memory: bool = True, setup: Sequence[str] = ()
+) -> Iterator[Slurm]:
+    """Install Slurm if it is missing, and run a cluster for the duration of the block.
+
+    The shell commands of `setup` run in its namespaces, before its daemons start.
+    """
     if os.geteuid() != 0:
         pytest.skip("only root can start a Slurm cluster")
     missing = (names for program, names in SLURM_PROGRAMS.items() if not shutil.which(program))
     install_debian_packages([name for names in missing for name in names])
     root = Path(tempfile.mkdtemp(prefix="slurm-"))
-    _write_files(root)
+    _write_files(root, nodes, counts_memory=counts_memory)
+    script = _start_script(root, nodes, setup)
     unshare = ("unshare", "--pid", "--mount", "--uts", "--fork", "--kill-child", "--mount-proc")
     with (root / "daemons.log").open("wb") as log:
         process = subprocess.Popen(
-            ("setpriv", "--pdeathsig=KILL", *unshare, "bash", "-ec", _start_script(root)),
+            ("setpriv", "--pdeathsig=KILL", *unshare, "bash", "-ec", script),
             env={"PATH": os.environ["PATH"], "SLURM_CONF": str(root / "slurm.conf")},
             cwd=ROOT,
             stdout=log,
             stderr=log,
         )
-    slurm = Slurm(root)
+    slurm = Slurm(root, process.pid)
 
     def is_ready() -> bool:
         assert process.poll() is None, (root / "daemons.log").read_text()
         assert (root / "slurmctld.pid").exists()
         states = slurm.run("sinfo", "--Node", "--noheader", "--partition=owner", "--format=%t")
-        assert states.split() == ["idle"] * NODES, (root / "daemons.log").read_text()[-2_000:]
+        assert states.split() == ["idle"] * nodes, (root / "daemons.log").read_text()[-2_000:]
         return True
 
     try:
@@ -161,37 +167,43 @@ def running_slurm() -> Iterator[Slurm]:
         shutil.rmtree(root, ignore_errors=True)
 
 
-def _write_files(root: Path) -> None:
+def _write_files(root: Path, count: int, *, counts_memory: bool) -> None:
     root.chmod(0o755)
     (root / "jobs").mkdir()
     (root / "jobs").chmod(0o1777)
     (root / "munge.key").touch(0o600)
     (root / "munge.key").write_bytes(secrets.token_bytes(128))
-    port, *node_ports = free_ports(1 + NODES)
+    port, *node_ports = free_ports(1 + count)
     nodes = "\n".join(
         f"NodeName=n{n} NodeHostname=localhost NodeAddr=127.0.0.1 Port={node_port} "
-        f"CPUs={CORES} RealMemory={MEMORY_MIB} Gres=gpu:{GPUS}"
+        f"CPUs={CORES} RealMemory={MEMORY_MIB if counts_memory else 1} Gres=gpu:{GPUS}"
         for n, node_port in enumerate(node_ports)
     )
     (root / "slurm.conf").write_text(
         _CONFIG.format(
-            root=root, port=port, nodes=nodes, kill_wait=KILL_WAIT_S, grace_time=GRACE_TIME_S
+            resources="CR_Core_Memory\nDefMemPerCPU=64" if counts_memory else "CR_Core",
+            root=root,
+            port=port,
+            nodes=nodes,
+            kill_wait=KILL_WAIT_S,
+            grace_time=GRACE_TIME_S,
         )
     )
     (root / "gres.conf").write_text("Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n")
 
 
-def _start_script(root: Path) -> str:
+def _start_script(root: Path, nodes: int, setup: Sequence[str]) -> str:
     installation = (sys.base_prefix, sys.prefix, str(ROOT))
     munge = " ".join(f"--{name}-file={root}/munge.{name}" for name in ("key", "pid", "seed", "log"))
     return "\n".join(
         (
             "hostname localhost",  # The daemons listen on the address of the host name.
             shlex.join((sys.executable, "-c", _EXPOSE, *installation)),
+            *setup,
             f"cd {root}",
             f"munged --force --socket={root}/munge.socket {munge}",
             "slurmctld -D &",
-            *(f"slurmd -D -N n{n} &" for n in range(NODES)),
+            *(f"slurmd -D -N n{n} &" for n in range(nodes)),
             "wait",
         )
     )

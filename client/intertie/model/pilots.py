@@ -5,12 +5,15 @@ that a node is a pilot. See docs/operate/existing-clusters.md.
 """
 
 from intertie.base.values import Value
+from intertie.model.units import DAY_MS
 
 PILOT_PREFIX = "pilot-"
 PILOT_ARGUMENTS = ("-m", "edge_agent.pilot")
 """The arguments of Python that start a pilot. `--config FILE` and `--set KEY=VALUE` may follow."""
 TOKEN_VARIABLE = "INTERTIE_PILOT_TOKEN"  # noqa: S105 - the name of a variable
 """Passes the one-use token. `INTERTIE_PILOT_TOKEN_FILE` may name a file instead."""
+MAX_QUEUE_WAIT_MS = 14 * DAY_MS
+"""How long a pilot may wait in its cluster's queue. Its token is valid for that long."""
 DEFAULT_DISK = 20 << 30
 MODEL_CACHE = 40 << 30
 """A pilot's cache may grow to this size on a free disk: a 7B model (15 GB) and its image."""
@@ -73,7 +76,7 @@ class PilotStatus(Value, frozen=True, kw_only=True):
     Attributes:
         remaining_ms: The time until it must leave, or 0 if it has no time limit.
         leaving: Why it is leaving, or empty.
-        notice_ms: The time that its tasks then have to save their work.
+        notice_ms: The time that its tasks have to save their work when it leaves.
         is_planned: Whether it leaves at its wall time, so that no other job waits for it.
     """
 
@@ -88,6 +91,7 @@ class PilotRecord(Value, frozen=True, kw_only=True):
 
     Attributes:
         incarnation: The only agent process that may use the pilot's identity.
+        joined_ms: When it first connected.
         end_ms: When it must leave, or 0.
         is_sandboxed: Whether it is trusted to isolate its tasks. If not, it serves one project.
         project: That project: its provider's, or else that of its first run.
@@ -98,8 +102,14 @@ class PilotRecord(Value, frozen=True, kw_only=True):
 
     node: str
     incarnation: str
+    joined_ms: int = 0
     end_ms: int = 0
     is_sandboxed: bool = False
     project: str = ""
     leaving: str = ""
     ended_ms: int = 0
+
+    @property
+    def midpoint_ms(self) -> int:
+        """When half of its time is over, or 0 if it has no time limit."""
+        return self.end_ms and (self.joined_ms + self.end_ms) // 2

@@ -96,7 +96,7 @@ TAGS: Mapping[str, Tag] = {
     "infiniband": Tag(Flag(), "The node has an active InfiniBand port.", default="false"),
     "images": Tag(Flag(), "The node can run container images.", default="true"),
     "device_images": Tag(
-        Flag(), "An image can use the node's accelerators: its CDI files work.", default="true"
+        Flag(), "An image can use the node's accelerators and their driver.", default="true"
     ),
     "image_users": Tag(
         Flag(), "An image can change its user, as with `su` or `gosu`.", default="false"

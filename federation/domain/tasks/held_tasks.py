@@ -7,7 +7,7 @@ task FAILED at once (see `intertie.rules.failure.recovery`).
 
 from intertie.model.failure import EvidenceSource, Failure, Held
 from intertie.model.snapshot_choice import is_torn
-from intertie.model.states import FailureClass, TaskState
+from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Task
 from intertie.rules.failure.remedies import NODE_FAULT, remedy
 from serverlib.scheduling.blame import repeated_signature
@@ -15,6 +15,7 @@ from serverlib.scheduling.blame import repeated_signature
 MAX_LISTED_FAILURES = 8
 """An explanation lists at most this many of the newest failures."""
 MAX_FALLBACKS = 3
+MAX_WALL_TIMES = 2
 
 
 def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held | None:
@@ -66,6 +67,25 @@ def fallback_hold(task: Task, now_ms: int) -> Held | None:
         reason=f"{MAX_FALLBACKS} runs in a row were stopped within a save, and made no progress",
         remedy="see which file is cut off (intertie task checkpoint --last-disk); it may need a "
         "longer checkpoint.write_time, or an entry in checkpoint.ignore",
+        since_ms=now_ms,
+    )
+
+
+def wall_time_hold(task: Task, now_ms: int) -> Held | None:
+    """Return a hold if several runs have used up a pilot's wall time since the last snapshot."""
+    count = 0
+    for run in task.runs:
+        has_saved = run.checkpoint is not None and run.checkpoint.token.epoch == run.token.epoch
+        if has_saved or run.n <= task.retried_run:
+            count = 0
+        elif run.outcome is Outcome.PREEMPTED and run.failure_class is FailureClass.TIME_LIMIT:
+            count += 1
+    if count < MAX_WALL_TIMES:
+        return None
+    return Held(
+        reason=f"{count} runs reached the wall time of their pilots without a new checkpoint",
+        remedy="save to $INTERTIE_CHECKPOINT_DIR, or set estimate.duration so that it gets a node "
+        "with enough time",
         since_ms=now_ms,
     )
 

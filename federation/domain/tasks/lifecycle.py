@@ -424,7 +424,7 @@ def _after_end(
     # Even if this end is free, the placements before it can have used the last attempt.
     is_used_up = attempts >= spec_of(task).tolerance.max_attempts
     ended = changed(task, **changes)
-    held = held_tasks.fallback_hold(ended, now_ms)
+    held = held_tasks.fallback_hold(ended, now_ms) or held_tasks.wall_time_hold(ended, now_ms)
     if (outcome not in UNCOUNTED_OUTCOMES or is_used_up) and not is_own_failure:
         held = held_tasks.evaluate_hold(ended, failure, now_ms) or held
     if held is not None:

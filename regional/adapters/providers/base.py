@@ -29,6 +29,7 @@ class PilotRequest:
         environment: Variables for the agent. None of them is secret.
         token: The one-use join token, for the variable `intertie.model.pilots.TOKEN_VARIABLE`.
             It must not appear on any command line.
+        excluded_hosts: The nodes to avoid, as in `PilotJob.host`.
     """
 
     name: str
@@ -41,6 +42,7 @@ class PilotRequest:
     command: Sequence[str]
     environment: Mapping[str, str]
     token: str = field(repr=False)
+    excluded_hosts: Sequence[str] = ()
 
 
 class Provider(Protocol):

@@ -4,6 +4,7 @@ import hashlib
 import sys
 from typing import assert_never
 
+from intertie.base.programs import bundle_directory, intertie_command
 from intertie.model.pilots import PILOT_ARGUMENTS, PilotLaunch
 from regional.adapters.providers.base import PilotRequest, Provider
 from regional.adapters.providers.command import CommandProvider
@@ -35,6 +36,13 @@ def open_provider(config: Config, name: str) -> Provider:
             assert_never(section)
 
 
+def _own_agent() -> tuple[str, ...]:
+    # An upgrade can remove this version of the bundle while a pilot waits in the queue.
+    if bundle_directory():
+        return (*intertie_command(), "server", "agent", "serve", "--pilot")
+    return (sys.executable, *PILOT_ARGUMENTS)
+
+
 def pilot_request(section: ProviderSection, name: str, endpoint: str, token: str) -> PilotRequest:
     """Describe one pilot that joins at `endpoint` (host:port)."""
     launch = PilotLaunch(
@@ -59,7 +67,7 @@ def pilot_request(section: ProviderSection, name: str, endpoint: str, token: str
         devices=launch.devices,
         wall_time_ms=launch.wall_time_ms,
         grace_ms=launch.grace_ms,
-        command=section.agent or (sys.executable, *PILOT_ARGUMENTS),
+        command=section.agent or _own_agent(),
         environment={**section.environment, **launch.environment()},
         token=token,
     )

@@ -10,6 +10,7 @@ owns, so Kubernetes deletes both together. The region needs these permissions in
 If it may also list nodes, it advertises only the pilots that fit on them.
 """
 
+import copy
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from http import HTTPStatus
@@ -69,17 +70,20 @@ class KubernetesProvider:
     async def capacity(self) -> PilotCapacity:
         """Count the pilots that fit on the nodes. `free` ignores the pods of others."""
         section = self._section
+        hosts = {}
         async with self._api() as client:
             try:
                 nodes = client.list(Node, labels=dict(section.node_selector) or None)
-                total = sum([pilots_per_node(section, node.to_dict()) async for node in nodes])
+                for node in [each.to_dict() async for each in nodes]:
+                    hosts[node["metadata"]["name"]] = pilots_per_node(section, node)
+                total = sum(hosts.values())
             except ApiError as exc:
                 if exc.status.code != HTTPStatus.FORBIDDEN:
                     raise
                 total = section.max_pilots
         states = [job.state for job in await self.list()]
         free = 0 if JobState.PENDING in states else total - states.count(JobState.RUNNING)
-        return PilotCapacity(total=total, free=max(0, free))
+        return PilotCapacity(total=total, free=max(0, free), hosts=hosts)
 
     async def submit(self, request: PilotRequest) -> None:
         """Create the Job and then its Secret. In this order, a crash leaves no Secret behind."""
@@ -163,7 +167,8 @@ def job_manifest(section: KubernetesSection, scope: str, request: PilotRequest) 
     labels = {SCOPE_LABEL: scope, PILOT_LABEL: request.name}
     pod = {
         "restartPolicy": "Never",
-        "activeDeadlineSeconds": -(-request.wall_time_ms // 1000),
+        # This includes the pull of the image, which the pilot cannot count. It leaves by itself.
+        "activeDeadlineSeconds": -(-(request.wall_time_ms + section.start_timeout) // 1000),
         "terminationGracePeriodSeconds": -(-request.grace_ms // 1000),
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -173,15 +178,30 @@ def job_manifest(section: KubernetesSection, scope: str, request: PilotRequest) 
         "volumes": [{"name": "scratch", "emptyDir": {}}],
         "containers": [_merge(_container(section, request), section.container)],
     }
+    pod = _avoiding(_merge(pod, section.pod), request.excluded_hosts)
     queue = {QUEUE_LABEL: section.queue} if section.queue else {}
     return {
         "metadata": {"name": request.name, "labels": labels | queue},
         "spec": {
             "backoffLimit": 0,
             "ttlSecondsAfterFinished": _KEEP_FINISHED_S,
-            "template": {"metadata": {"labels": labels}, "spec": _merge(pod, section.pod)},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
         },
     }
+
+
+def _avoiding(pod: Manifest, hosts: Sequence[str]) -> Manifest:
+    """Keep a pod off some nodes. The operator's terms are alternatives, so each gets the rule."""
+    if not hosts:
+        return pod
+    pod = copy.deepcopy(pod)
+    affinity = pod.setdefault("affinity", {}).setdefault("nodeAffinity", {})
+    required = affinity.setdefault("requiredDuringSchedulingIgnoredDuringExecution", {})
+    # A field selector takes only one value.
+    rules = [{"key": "metadata.name", "operator": "NotIn", "values": [host]} for host in hosts]
+    for term in required.setdefault("nodeSelectorTerms", [{}]):
+        term.setdefault("matchFields", []).extend(rules)
+    return pod
 
 
 def _container(section: KubernetesSection, request: PilotRequest) -> Manifest:
@@ -260,7 +280,8 @@ def pilot_job(job: Manifest, pod: Manifest | None) -> PilotJob:
         state, detail = JobState.PENDING, "waiting for admission by Kueue"
     else:
         state, detail = JobState.PENDING, f"it has no pod yet; see `kubectl describe job {name}`"
-    return PilotJob(name=name, state=state, job_id=name, detail=detail)
+    host = (pod or {}).get("spec", {}).get("nodeName", "")
+    return PilotJob(name=name, state=state, job_id=name, detail=detail, host=host)
 
 
 def _describe(status: Mapping[str, Any]) -> str:

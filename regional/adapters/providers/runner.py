@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import sys
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
@@ -23,7 +24,6 @@ from serverlib.runtime.commit_loop import CommitLoop
 CALL_TIMEOUT_S = 60
 _IDLE_POLL_FACTOR = 6
 """A healthy provider without pilots is queried this much less often."""
-_MAX_TOKEN_TTL_MS = 24 * 3_600_000
 
 T = TypeVar("T")
 _log = logger(__name__)
@@ -38,7 +38,8 @@ class ProviderRunner:
         commit_loop: Runs the core.
         ids: Generates the names of pilots.
         endpoint: host:port at which pilots join.
-        issue_token: Returns a one-use token for a pilot's name and a TTL in milliseconds.
+        issue_token: Returns a one-use token for a pilot's name.
+        delete_token: Deletes that token.
     """
 
     def __init__(
@@ -48,7 +49,8 @@ class ProviderRunner:
         commit_loop: CommitLoop,
         ids: IdSource,
         endpoint: str,
-        issue_token: Callable[[str, int], Awaitable[str]],
+        issue_token: Callable[[str], Awaitable[str]],
+        delete_token: Callable[[str], Awaitable[None]],
     ) -> None:
         self._name = name
         self._section = section = config.providers[name]
@@ -59,6 +61,7 @@ class ProviderRunner:
         self._ids = ids
         self._endpoint = endpoint
         self._issue_token = issue_token
+        self._delete_token = delete_token
         self._is_checked = False
         self._submitted: list[str] = []
         self._submit_error = self._problem = ""
@@ -115,19 +118,19 @@ class ProviderRunner:
         )
 
     async def _apply(self, actions: Actions) -> None:
-        section = self._section
         if actions.problem not in ("", self._problem):
             _log.warning("pilots do not start", provider=self._name, error=actions.problem)
         self._problem = actions.problem
         for name in actions.cancel:
             try:
                 await _call(self._provider.cancel(name))
-            except ProviderError as exc:  # The core asks again while the job is listed.
+                await self._delete_token(name)
+            except (ProviderError, IntertieError) as exc:  # The core asks again while it is listed.
                 _log.warning("cannot cancel a pilot", pilot=name, error=str(exc))
-        ttl_ms = min(section.pending_timeout + section.start_timeout, _MAX_TOKEN_TTL_MS)
         for _ in range(actions.submit):
             name = f"{PILOT_PREFIX}{self._name}-{self._ids.token_hex(6)}"
-            request = self._request(name, await self._issue_token(name, ttl_ms))
+            request = self._request(name, await self._issue_token(name))
+            request = replace(request, excluded_hosts=actions.excluded_hosts)
             self.wake()
             try:
                 await _call(self._provider.submit(request))

@@ -26,6 +26,9 @@ _INHERITED = (
 """sbatch passes its environment to the job, and the region's may contain secrets."""
 _PENDING = ("PENDING", "CONFIGURING", "REQUEUED", "REQUEUE_HOLD", "RESV_DEL_HOLD")
 _RUNNING = ("RUNNING", "SUSPENDED", "STOPPED", "SIGNALING", "RESIZING")
+_STOPPED_BY_OTHERS = ("CANCELLED", "PREEMPTED")
+_UNKNOWN_MEMORY_MIB = 1
+"""The default `RealMemory`. Slurm refuses a job that asks such a node for more."""
 _TAIL_BYTES = 4_096
 
 
@@ -37,9 +40,11 @@ class SlurmProvider:
         self._prefix = f"{scope}."
         self._log_dir = section.log_dir.absolute()
         self._gres = section.gres or (f"gpu:{section.devices}" if section.devices else "")
+        self._counts_memory = True
 
     async def check(self, request: PilotRequest) -> None:
         """Let Slurm validate a job, and check the log directory and the time limits."""
+        await self.capacity()  # It finds out whether a job may ask for memory.
         await self._run("sbatch", "--test-only", *self._options(request), stdin="#!/bin/sh\n")
         try:
             await self._run("test", "-d", str(self._log_dir), "-a", "-w", str(self._log_dir))
@@ -66,18 +71,19 @@ class SlurmProvider:
     async def capacity(self) -> PilotCapacity:
         """Count the pilots that fit on the partition's nodes, except those down or drained."""
         section = self._section
-        total = 0
+        hosts = {}
         free = 0
-        fields = "--Format=CPUsState:|,Memory:|,AllocMem:|,Gres:|,GresUsed:|"
+        fields = "--Format=NodeList:|,CPUsState:|,Memory:|,AllocMem:|,Gres:|,GresUsed:|"
         partition = f"--partition={section.partition}"
         output = await self._run("sinfo", "--Node", "--noheader", partition, fields)
-        for line in output.splitlines():
-            cpus, memory, used_memory, gres, used_gres = line.split("|")[:5]
+        rows = [line.split("|")[:6] for line in output.splitlines()]
+        self._counts_memory = any(int(row[2]) > _UNKNOWN_MEMORY_MIB for row in rows)
+        for host, cpus, memory, used_memory, gres, used_gres in rows:
             busy, idle = map(int, cpus.split("/")[:2])
             devices, used_devices = (_count_gres(self._gres, each) for each in (gres, used_gres))
-            total += self._pilots_in(busy + idle, int(memory), devices)
+            hosts[host] = self._pilots_in(busy + idle, int(memory), devices)
             free += self._pilots_in(idle, int(memory) - int(used_memory), devices - used_devices)
-        return PilotCapacity(total=total, free=free)
+        return PilotCapacity(total=sum(hosts.values()), free=free, hosts=hosts)
 
     async def submit(self, request: PilotRequest) -> None:
         """Pass the start script to sbatch as its input."""
@@ -87,11 +93,11 @@ class SlurmProvider:
 
     async def list(self) -> Sequence[PilotJob]:
         """List the user's jobs. Slurm keeps ended ones for MinJobAge, by default five minutes."""
-        options = ("--me", "--all", "--noheader", "--states=all", "--format=%i|%j|%T|%r")
-        rows = (line.split("|", 3) for line in (await self._run("squeue", *options)).splitlines())
+        options = ("--me", "--all", "--noheader", "--states=all", "--format=%i|%j|%T|%N|%r")
+        rows = (line.split("|", 4) for line in (await self._run("squeue", *options)).splitlines())
         # A task without a sandbox can submit jobs, and their names become paths.
         name = re.compile(re.escape(self._prefix) + r"[a-z0-9-]+")
-        ours = [row for row in rows if row[3:] and name.fullmatch(row[1])]
+        ours = [row for row in rows if row[4:] and name.fullmatch(row[1])]
         return await asyncio.to_thread(lambda: [self._job(*row) for row in ours])
 
     async def cancel(self, name: str) -> None:
@@ -109,6 +115,13 @@ class SlurmProvider:
     def _options(self, request: PilotRequest) -> Sequence[str]:
         section = self._section
         optional = {"account": section.account, "qos": section.qos, "gres": self._gres}
+        if self._counts_memory:
+            optional["mem"] = f"{-(-request.memory // MIB)}M"
+        if request.excluded_hosts:  # Only the last --exclude counts, so repeat the operator's.
+            own = re.findall(
+                r"(?:^| )(?:--exclude[= ]|-x ?)(\S+)", " ".join(section.sbatch_options)
+            )
+            optional["exclude"] = ",".join((*own, *request.excluded_hosts))
         return (
             *section.sbatch_options,  # First, so that they cannot override the others.
             *(f"--{option}={value}" for option, value in optional.items() if value),
@@ -116,7 +129,6 @@ class SlurmProvider:
             f"--partition={section.partition}",
             *("--nodes=1", "--ntasks=1", "--no-requeue", "--export=ALL"),
             f"--cpus-per-task={-(-request.cpu // 1000)}",
-            f"--mem={-(-request.memory // MIB)}M",
             f"--time={-(-request.wall_time_ms // 60_000)}",
             "--chdir=/",  # `python -m` imports from it, so nobody may be able to write there.
             f"--output={self._log_of(request.name)}",
@@ -126,18 +138,22 @@ class SlurmProvider:
 
     def _pilots_in(self, cores: int, memory_mib: int, devices: int) -> int:
         section = self._section
-        bounds = [cores // section.cpu, memory_mib * MIB // section.memory]
+        bounds = [cores // section.cpu]
+        if self._counts_memory:
+            bounds.append(memory_mib * MIB // section.memory)
         if needed := _count_gres(self._gres, self._gres):
             bounds.append(devices // needed)
         return max(0, min(bounds))
 
-    def _job(self, job_id: str, job_name: str, state: str, reason: str) -> PilotJob:
+    def _job(self, job_id: str, job_name: str, state: str, host: str, reason: str) -> PilotJob:
         name = job_name.removeprefix(self._prefix)
         if state in _PENDING:
             detail = "" if reason == "None" else reason
-            return PilotJob(name=name, state=JobState.PENDING, job_id=job_id, detail=detail)
+            return PilotJob(
+                name=name, state=JobState.PENDING, job_id=job_id, detail=detail, host=host
+            )
         if state in _RUNNING:
-            return PilotJob(name=name, state=JobState.RUNNING, job_id=job_id)
+            return PilotJob(name=name, state=JobState.RUNNING, job_id=job_id, host=host)
         try:
             with open(self._log_of(name), "rb", opener=_open_untrusted) as log:
                 log.seek(max(0, log.seek(0, os.SEEK_END) - _TAIL_BYTES))
@@ -145,7 +161,9 @@ class SlurmProvider:
         except OSError:
             output = "it wrote nothing to log_dir"
         detail = f"job {job_id} is {state}: {output}".removesuffix(": ")
-        return PilotJob(name=name, state=JobState.ENDED, job_id=job_id, detail=detail)
+        if state in _STOPPED_BY_OTHERS:  # Its node is not at fault.
+            host = ""
+        return PilotJob(name=name, state=JobState.ENDED, job_id=job_id, detail=detail, host=host)
 
     def _log_of(self, name: str) -> Path:
         return self._log_dir / f"{self._prefix}{name}.log"

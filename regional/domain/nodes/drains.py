@@ -13,10 +13,12 @@ from dataclasses import dataclass
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.evidence import Evidence
+from intertie.model.inputs import WRITE, items_of
 from intertie.model.pilots import PilotStatus
-from intertie.model.states import Outcome, Party, RunState
+from intertie.model.spec import Kind
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer, RejectNode
-from regional.domain.moves.delayed_stops import DelayedStops
+from regional.domain.moves.delayed_stops import DelayedStops, save_time_ms
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.controller import RunController
@@ -26,6 +28,8 @@ from regional.domain.serving import takes_requests
 from regional.domain.settings import Timing
 
 _SHUTDOWN = "its node is shutting down"
+_WALL_TIME = "its wall time is almost over"
+_UNMEASURED_BYTES_PER_S = 100 << 20
 
 
 @dataclass(eq=False)
@@ -53,7 +57,8 @@ class NodeDrains:
         for run in self.pool.runs_on(node.id):
             if pilot is not None:
                 why = f"its pilot is ending ({status.leaving})"
-                self._preempt(run, why, status.notice_ms, may_wait=status.is_planned)
+                within_ms = status.notice_ms if status.is_planned else None
+                self._preempt(run, why, status.notice_ms, within_ms)
             else:
                 # The host waits for its tasks, so each gets only the time that it normally gets.
                 write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
@@ -61,6 +66,61 @@ class NodeDrains:
                 notice_ms = min(grace_ms(needed_ms, self.timing.notice_ms), status.notice_ms)
                 self._preempt(run, _SHUTDOWN, notice_ms)
         self.close_if_drained(node)
+
+    def on_heartbeat(self, node: PoolNode) -> None:
+        """Preempt a run ahead of its pilot's wall time, if the pilot's own notice is too short."""
+        pilot = self.pool.pilots.get(node.id)
+        if pilot is None or node.hello.pilot is None or not pilot.end_ms:
+            return
+        now_ms = self.effects.now.utc_ms
+        left_ms = pilot.end_ms - now_ms
+        notice_ms = node.hello.pilot.notice_ms
+        for run in self.pool.runs_on(node.id):
+            is_computing = run.state is RunState.RUNNING and run.placement.delayed_stop is None
+            # However slow its saves are, a run computes for half of its time.
+            if not (is_computing and 0 < left_ms <= now_ms - run.placement.started_ms):
+                continue
+            write_ms, upload_ms = self._save_times_ms(run, notice_ms)
+            # After the notice, the pilot stays for half as long again.
+            fits_notice = write_ms <= notice_ms and upload_ms <= notice_ms // 2
+            # The factor is a margin, in which `DelayedStops` may prepare the destination.
+            if fits_notice or left_ms > 2 * (write_ms + upload_ms):
+                continue
+            self._close_pilots(run, ending_before_ms=pilot.end_ms + left_ms)
+            write_ms = min(write_ms, left_ms * write_ms // (write_ms + upload_ms))
+            why = f"its pilot is ending ({_WALL_TIME})"
+            self._preempt(run, why, max(write_ms, notice_ms), left_ms)
+
+    def _save_times_ms(self, run: RegionRun, notice_ms: int) -> tuple[int, int]:
+        """Return how long a run needs to write its last save, and to upload it."""
+        ranks = self.runs.ranks(run)
+        rate = self.stops.rates.current().upload
+        write_ms = save_time_ms(ranks, notice_ms, rate, with_upload=False)
+        total_ms = save_time_ms(ranks, notice_ms, rate, with_upload=True)
+        if write_ms and total_ms:
+            return write_ms, total_ms - write_ms
+        # A task that saves only on SIGTERM has measured nothing in this run.
+        size = max((each.size for each in (run.checkpoint, run.spec.checkpoint) if each), default=0)
+        transfer_ms = 1000 * size // len(ranks) // (rate or _UNMEASURED_BYTES_PER_S)
+        return write_ms or transfer_ms, transfer_ms
+
+    def _close_pilots(self, run: RegionRun, ending_before_ms: int) -> None:
+        """Give no more runs to the pilots of a run that end soon, or it would return to them."""
+        for rank in self.runs.ranks(run):
+            pilot = self.pool.pilots.get(rank.node)
+            if pilot is not None and not pilot.leaving and 0 < pilot.end_ms < ending_before_ms:
+                self.pool.save_pilot(changed(pilot, leaving=_WALL_TIME))
+
+    def _has_wasted_its_pilot(self, run: RegionRun) -> bool:
+        """Return whether a run has had most of its pilot's wall time, and has saved nothing yet."""
+        spec = run.spec
+        # Saves on a volume are invisible to the region.
+        saves_to_volume = spec.checkpoint and any(item.mode == WRITE for _, item in items_of(spec))
+        has_saved = run.checkpoint is not None and run.checkpoint.token == run.token
+        if has_saved or saves_to_volume or spec.kind in (Kind.SERVICE, Kind.WORKSPACE):
+            return False
+        midpoint_ms = self.pool.pilots[run.node].midpoint_ms
+        return run.placement.created_ms < midpoint_ms < self.effects.now.utc_ms
 
     def before_run_update(self, node: PoolNode, update: AgentRunUpdate) -> None:
         """Record a preemption that the node carried out before it could announce its end.
@@ -80,23 +140,36 @@ class NodeDrains:
             if node.id in self.pool.pilots:
                 self.remove_pilot(node.id)
 
-    def _preempt(self, run: RegionRun, why: str, notice_ms: int, *, may_wait: bool = False) -> None:
-        """Stop a run. The federation reschedules a guest; a native run returns to the queue."""
+    def _preempt(
+        self, run: RegionRun, why: str, notice_ms: int, within_ms: int | None = None
+    ) -> None:
+        """Stop a run. The federation reschedules a guest; a native run returns to the queue.
+
+        `within_ms` is the time left until a pilot's planned end, if that is the cause.
+        """
         request = StopIntent(
             outcome=Outcome.PREEMPTED,
             reason=f"preempted, because {why}; this uses no attempt",
             cause=Party.OWNER,
             notice_ms=notice_ms,
         )
+        may_requeue = run.native
+        if within_ms is not None and self._has_wasted_its_pilot(run):
+            # The federation holds a guest if this repeats. A native run cannot be held, so it ends.
+            request = changed(request, failure_class=FailureClass.TIME_LIMIT)
+            if run.native and run.attempts.count > 1 and run.checkpoint is None:
+                may_requeue = False
+                reason = "it needs more than a pilot's wall time, and has written no checkpoint"
+                request = changed(request, outcome=Outcome.TIMED_OUT, reason=reason)
         ranks = self.runs.ranks(run)
         if run.stop is not None:
             self.controller.stop_rank(run, changed(run.stop, notice_ms=notice_ms))
-        elif run.native and all(rank.is_live and rank.stop is None for rank in ranks):
+        elif may_requeue and all(rank.is_live and rank.stop is None for rank in ranks):
             for rank in ranks:
                 refunded = rank.with_attempts(retries_left=rank.attempts.retries_left + 1).revised()
                 self.runs.save(rank, refunded)
                 self.controller.stop_rank(refunded, changed(request, requeue=True))
-        elif may_wait:
-            self.stops.stop_within(run, request, notice_ms, node_ends=True)
+        elif within_ms is not None:
+            self.stops.stop_within(run, request, within_ms, node_ends=True)
         else:
             self.stops.give_notice(run, request)

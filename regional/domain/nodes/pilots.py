@@ -69,6 +69,7 @@ class Pilots:
         return PilotRecord(
             node=hello.node,
             incarnation=hello.incarnation,
+            joined_ms=self.effects.now.utc_ms,
             end_ms=status.remaining_ms and self.effects.now.utc_ms + status.remaining_ms,
             is_sandboxed=hello.capability.isolation == "sandbox" and not project,
             project=project,

@@ -18,10 +18,12 @@ from regional.domain.nodes.pool import NodeAllocation, NodePool, PoolNode
 from regional.domain.provisioning.demand import Demand, DemandPlanner
 from regional.domain.provisioning.observation import Actions, JobState
 from regional.domain.provisioning.provider import Pilot, ProviderState
+from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.provisioning.startable import StartableCapacity
+from regional.domain.rows import PROVIDER, SHARD
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.settings import Site
-from serverlib.runtime.effects import Reply
+from serverlib.runtime.effects import Reply, Write
 
 MAX_SUBMITTED = 16
 """Per round. A broken provider then fails before all of its pilots have been submitted."""
@@ -50,6 +52,11 @@ class PilotController:
         self._next_check_ns = 0
         self.startable.update_pool_size()
 
+    def load(self, record: ProviderRecord) -> None:
+        """Load a stored row."""
+        if provider := self._providers.get(record.name):
+            provider.load(record)
+
     def on_demand_change(self) -> None:
         """Check soon whether the queue needs pilots, so that it need not wait for the next poll."""
         if self._providers and self.loop.queue and self.deadline is None:
@@ -61,6 +68,7 @@ class PilotController:
             if provider.policy.owns(node.id):
                 provider.on_join(node.hardware)
                 self.startable.update_pool_size()
+                self.effects.emit(WakeProvider(provider.policy.name))
 
     def tick(self) -> None:
         """Wake the providers from which the queue needs more pilots."""
@@ -76,11 +84,16 @@ class PilotController:
     def reconcile(self, event: ProviderObserved) -> None:
         """Apply an observation, and reply with the provider's `Actions`."""
         provider, now = self._providers[event.provider], self.effects.now
-        before = provider.problem(), provider.limit
-        provider.observe(event.observation, self.pool.pilots, now)
+        record = provider.record
+        before = provider.problem(), provider.limit, record
+        nodes = (self.pool.nodes[name] for name in provider.pilots if name in self.pool.nodes)
+        faulty = {node.id for node in nodes if node.quarantined or node.reliability.quarantined}
+        provider.observe(event.observation, self.pool.pilots, faulty, now)
+        if provider.record != record:
+            self.effects.emit(Write(SHARD, PROVIDER, record.name, provider.record))
         self.startable.update_pool_size()
-        actions = Actions(problem=provider.problem())
-        if (actions.problem, provider.limit) != before:
+        actions = Actions(problem=provider.problem(), excluded_hosts=provider.excluded_hosts)
+        if (actions.problem, provider.limit, provider.record) != before:
             self.pool.on_capacity_change()
         if event.observation.jobs is not None:
             demand = self._demand()
@@ -89,8 +102,17 @@ class PilotController:
         self.effects.emit(Reply(event.correlation_id, actions))
 
     def _demand(self) -> Demand:
-        state, providers = self.loop.cluster_state(), self.startable.providers
-        return DemandPlanner(state, providers, self.effects.now).plan()
+        """Plan stalled providers apart, so that their pilots stay while the others are tried."""
+        state, now = self.loop.cluster_state(), self.effects.now
+        stalled = [each for each in self.startable.providers if each.is_stalled(now)]
+        others = [each for each in self.startable.providers if each not in stalled]
+        demand = Demand()
+        for providers in filter(None, (others, stalled)):
+            part = DemandPlanner(state, providers, now).plan()
+            demand.new += part.new
+            demand.needed |= part.needed
+            demand.in_the_way |= part.in_the_way
+        return demand
 
     def _scale(self, provider: ProviderState, demand: Demand) -> int:
         """Release the pilots that must go, and return how many to submit."""
@@ -105,6 +127,8 @@ class PilotController:
                 pilot.released = "it has left the pool"
             elif self._update_needed(pilot, demand):
                 needed += 1
+            elif name in self.pool.pilots and self.pool.pilots[name].leaving:
+                pilot.released = self.pool.pilots[name].leaving
             elif name in demand.in_the_way:
                 pilot.released = "a waiting run needs a new pilot"
             else:
@@ -113,10 +137,16 @@ class PilotController:
         new = demand.new[policy.name]
         expected = self.expected_pilots(policy.name, needed + new)
         spare = max(0, expected - needed - new) if policy.scale_ahead else 0
+        submit = new + max(0, spare - len(unneeded))
+        if provider.needs_discovery:
+            if starting := provider.starting():
+                unneeded = [pilot for pilot in unneeded if pilot is not starting[0]]
+            else:
+                submit = max(submit, 1)
         for pilot in unneeded[spare:]:
             if now.boot_ns - pilot.needed_ns >= policy.idle_timeout_ms * NS_PER_MS:
                 pilot.released = "it is idle"
-        return min(new + max(0, spare - len(unneeded)), provider.available(now))
+        return min(submit, provider.available(now))
 
     def _update_needed(self, pilot: Pilot, demand: Demand) -> bool:
         """Return whether a pilot has had a run since the last query, or a run waits for it."""

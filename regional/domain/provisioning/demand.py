@@ -41,7 +41,7 @@ class Demand:
 
 def lasts_for(provider: ProviderState, job: Job) -> bool:
     """Return whether the wall time of a new pilot is long enough for a job."""
-    return pilot_time_ms(job) < provider.policy.usable_ms
+    return bool(job.checkpoint_ms) or pilot_time_ms(job) < provider.policy.usable_ms
 
 
 @dataclass(eq=False)
@@ -86,6 +86,7 @@ class DemandPlanner:
         self._pilots[node_id] = PilotRecord(
             node=node_id,
             incarnation="",
+            joined_ms=self.state.now_ms,
             end_ms=self.state.now_ms + provider.policy.usable_ms,
             is_sandboxed=provider.template.hardware.tags.get("task_isolation") == "sandbox",
             project=provider.policy.project,

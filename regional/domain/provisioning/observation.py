@@ -1,8 +1,9 @@
 """What a provider reports about its cluster."""
 
+from collections.abc import Mapping
 from enum import StrEnum
 
-from intertie.base.values import Value
+from intertie.base.values import Value, field
 
 
 class JobState(StrEnum):
@@ -20,12 +21,14 @@ class PilotJob(Value, frozen=True, kw_only=True):
         name: The pilot's name, which is also the ID of its node.
         job_id: The ID by which the cluster's own tools know the job.
         detail: Why it is pending, or how it ended, with its last output if that is available.
+        host: The cluster's name for the node that the job got, or empty.
     """
 
     name: str
     state: JobState
     job_id: str = ""
     detail: str = ""
+    host: str = ""
 
 
 class PilotCapacity(Value, frozen=True, kw_only=True):
@@ -34,10 +37,12 @@ class PilotCapacity(Value, frozen=True, kw_only=True):
     Attributes:
         total: If it had no other jobs.
         free: In addition to its current jobs, without waiting. This is an estimate.
+        hosts: The part of `total` on each node, if the provider knows its nodes.
     """
 
     total: int
     free: int
+    hosts: Mapping[str, int] = field(default_factory=dict)
 
 
 class ProviderObservation(Value, frozen=True, kw_only=True):
@@ -63,3 +68,4 @@ class Actions(Value, frozen=True, kw_only=True):
     submit: int = 0
     cancel: tuple[str, ...] = ()
     problem: str = ""
+    excluded_hosts: tuple[str, ...] = ()

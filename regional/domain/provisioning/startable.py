@@ -49,13 +49,13 @@ class StartableCapacity:
                 starting = provider.starting()
                 kept = sum(not pilot.released for pilot in provider.pilots.values())
                 slots += provider.slots(
-                    request, provider.limit if provider.is_usable(now) else kept
+                    request, provider.healthy_limit if provider.is_usable(now) else kept
                 )
                 if starting or provider.available(now):
                     is_soon = _starts_soon(starting, provider.capacity.free, now.boot_ns)
                     waits.append(START_MS if is_soon else QUEUED_START_MS)
-                if starting and not detail:
-                    detail = _describe(starting[0].job)
+                if starting:
+                    detail = "; ".join(filter(None, (detail, _describe(starting[0].job))))
             if detail:
                 details.append(f"provider {policy.name}: {detail}")
         return Outlook(slots=slots, wait_ms=min(waits, default=0), detail="; ".join(details))
@@ -70,7 +70,8 @@ class StartableCapacity:
             count = provider.limit - sum(node.is_schedulable for node in self._joined(provider))
             if count <= 0:
                 continue
-            free = min(count, provider.capacity.free) * provider.is_usable(self.effects.now)
+            free = min(count, provider.capacity.free, provider.healthy_limit)
+            free *= provider.is_usable(self.effects.now)
             classes = NodeClasses()
             classes.count(provider.template, count)
             for each in classes.summary(declared):

@@ -11,6 +11,11 @@ def pilot_time_ms(job: Job) -> int:
 
 def has_time_for(pilot: PilotRecord, job: Job, now_ms: int) -> bool:
     """Return whether a job that starts now can finish or reach a checkpoint on a pilot."""
+    if pilot.leaving:
+        return False
+    # The end of a run also takes a snapshot, so no interval is too long for a young pilot.
+    if job.checkpoint_ms and now_ms < pilot.midpoint_ms:
+        return True
     return not pilot.end_ms or now_ms + pilot_time_ms(job) < pilot.end_ms
 
 

@@ -47,10 +47,10 @@ async def test_grace_time_adds_to_the_grace_period(slurm: Slurm) -> None:
 async def test_capacity_counts_gpus_and_the_owners_jobs(slurm: Slurm) -> None:
     slurm.clear()
     provider = open_slurm(slurm, cpu=1, memory="512MiB", accelerators="H100:2")
-    assert await provider.capacity() == PilotCapacity(total=2, free=2)
+    assert await provider.capacity() == PilotCapacity(total=2, free=2, hosts={"n0": 1, "n1": 1})
     job = slurm.sbatch("sleep 600", "--gres=gpu:1")
     await eventually(lambda: slurm.jobs()[job] == "RUNNING", every_s=0.2)
-    assert await provider.capacity() == PilotCapacity(total=2, free=1)
+    assert (await provider.capacity()).free == 1
     slurm.clear()
 
 

@@ -279,7 +279,13 @@ def test_capture_has_no_identifiers_and_can_be_replayed(
     path = tmp_path / "capture.json"
 
     _write_capture(
-        path, {"nvidia": {"value": {"devices": [listed]}}}, {"devices": {}, "checks": []}
+        path,
+        {
+            "nvidia": {"value": {"devices": [listed]}},
+            "intertie": {"value": "0.5.0"},
+            "isolation": {"value": "sandbox"},
+        },
+        {"devices": {}, "checks": [], "parts": {}},
     )
 
     assert "98765" not in path.read_text()

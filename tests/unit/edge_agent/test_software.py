@@ -5,7 +5,13 @@ from typing import Any
 
 import pytest
 
-from edge_agent.devices.cdi import apply_edits, edits_for, load_specs
+from edge_agent.devices.cdi import (
+    apply_edits,
+    device_edits,
+    edits_for,
+    library_directories,
+    load_specs,
+)
 from edge_agent.software.build_output import BuildProgress, warnings_in
 from edge_agent.software.build_plan import plan_build
 from intertie.errors import CallerError
@@ -196,3 +202,21 @@ def test_the_output_of_a_build_is_shown_without_secrets() -> None:
 def test_typical_jobs_of_other_systems_can_be_expressed(system: str) -> None:
     run = load_spec(Path(__file__).parents[2] / "data" / "job_files" / f"{system}.yaml").run
     assert run.image or run.python
+
+
+@pytest.mark.parametrize("cdi_file", ["", NVIDIA], ids=["missing", "outdated"])
+def test_without_a_usable_cdi_file_an_image_gets_only_the_drivers_libraries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cdi_file: str
+) -> None:
+    (tmp_path / "nvidia.yaml").write_text(cdi_file)
+    monkeypatch.setenv("LD_LIBRARY_PATH", str(tmp_path))
+    monkeypatch.setattr("edge_agent.devices.nvidia.driver_files.find_program", lambda _: "")
+    gpus = [Device(index=1, uuid="GPU-b", vendor="nvidia", model="")]
+    with pytest.raises(OSError, match="nvidia-ctk cdi generate"):
+        device_edits(gpus, [str(tmp_path)])
+    for name in ("libcuda.so.1", "libnvidia-ml.so.1", "libcudart.so.12", "libc.so.6"):
+        (tmp_path / name).touch()
+    (edits,) = device_edits(gpus, [str(tmp_path)])
+    (directory,) = library_directories([edits])
+    names = {mount.container_path.removeprefix(f"{directory}/") for mount in edits.mounts}
+    assert names == {"libcuda.so", "libcuda.so.1", "libnvidia-ml.so.1"}

@@ -74,4 +74,16 @@ def test_the_pod_has_the_node_selector_and_ends_after_the_wall_time() -> None:
     settings = section(node_selector={"pool": "spare"}, wall_time="90m")
     job = job_manifest(settings, "scope", pilot_request(settings, "pilot-1", "eu:7172", TOKEN))
     pod = job["spec"]["template"]["spec"]
-    assert (pod["nodeSelector"], pod["activeDeadlineSeconds"]) == ({"pool": "spare"}, 5_400)
+    assert (pod["nodeSelector"], pod["activeDeadlineSeconds"]) == ({"pool": "spare"}, 5_700)
+
+
+def test_excluded_nodes_restrict_each_of_the_operators_alternatives() -> None:
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    terms = [{"matchExpressions": [{"key": key, "operator": "Exists"}]} for key in "ab"]
+    settings = section(pod={"affinity": {"nodeAffinity": {required: {"nodeSelectorTerms": terms}}}})
+    job = job_manifest(settings, "scope", replace(request(), excluded_hosts=("n1",)))
+    rule = {"matchFields": [{"key": "metadata.name", "operator": "NotIn", "values": ["n1"]}]}
+    affinity = job["spec"]["template"]["spec"]["affinity"]["nodeAffinity"]
+    assert affinity[required]["nodeSelectorTerms"] == [term | rule for term in terms]
+    assert "NotIn" not in str(job_manifest(settings, "scope", request()))
+    assert pilot_job(job, {"spec": {"nodeName": "n2"}}).host == "n2"

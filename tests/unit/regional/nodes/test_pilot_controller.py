@@ -10,12 +10,13 @@ from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
 from intertie.model.pilots import PilotStatus
-from intertie.model.pool import Summary
+from intertie.model.pool import Location, Summary
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.requests import resource_requests
 from regional.domain.effects import WakeProvider
 from regional.domain.events import ProviderObserved, SetLending
+from regional.domain.provisioning import provider
 from regional.domain.provisioning.observation import (
     Actions,
     JobState,
@@ -23,6 +24,7 @@ from regional.domain.provisioning.observation import (
     PilotJob,
     ProviderObservation,
 )
+from regional.domain.provisioning.record import FIRST_EXCLUSION_MS
 from regional.provider_config import CommandSection
 from serverlib.runtime.effects import Reply, Tick
 from tests.support.regional import (
@@ -49,6 +51,7 @@ class Cluster:
     settings: dict[str, Any] = field(default_factory=dict)
     jobs: dict[str, PilotJob] = field(default_factory=dict)
     count: int = 0
+    capacity: PilotCapacity = field(default_factory=lambda: PilotCapacity(total=9, free=9))
 
     def restart(self, **settings: Any) -> None:
         self.settings |= settings
@@ -69,7 +72,7 @@ class Cluster:
         return reply
 
     def poll(self, submitted: tuple[str, ...] = ()) -> Actions:
-        jobs, capacity = tuple(self.jobs.values()), PilotCapacity(total=9, free=9)
+        jobs, capacity = tuple(self.jobs.values()), self.capacity
         actions = self.observe(
             ProviderObservation(jobs=jobs, capacity=capacity, submitted=submitted)
         )
@@ -83,11 +86,11 @@ class Cluster:
             assert not self.poll(names).submit, "the same demand is served twice"
         return actions
 
-    def set(self, name: str, state: JobState, detail: str = "") -> None:
-        self.jobs[name] = PilotJob(name=name, state=state, detail=detail)
+    def set(self, name: str, state: JobState, detail: str = "", host: str = "") -> None:
+        self.jobs[name] = PilotJob(name=name, state=state, detail=detail, host=host)
 
-    def join(self, name: str, **capability: Any) -> list[StartRun]:
-        self.set(name, JobState.RUNNING)
+    def join(self, name: str, host: str = "", **capability: Any) -> list[StartRun]:
+        self.set(name, JobState.RUNNING, host=host)
         node = changed(CAPABILITY, **capability)
         return sent(self.region.attach(name, capability=node, pilot=PilotStatus()), StartRun)
 
@@ -113,7 +116,9 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(region: Region) -> Cluster:
+def cluster(region: Region, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """A provider that starts pilots only for tasks."""
+    monkeypatch.setattr(provider, "MAX_DISCOVERY_FAILURES", 0)
     made = Cluster(region)
     made.restart(idle_timeout="1m", pending_timeout="3m", start_timeout="2m")
     return made
@@ -211,11 +216,14 @@ def test_a_pilot_that_does_not_join_is_cancelled_and_explained(
 ) -> None:
     task, _ = cluster.region.assign(HALF)
     cluster.poll()
-    cluster.set("pilot-lab-0", state, "why")
+    cluster.set("pilot-lab-0", state, "why", host="n0")
+    problem += " (excluded nodes: n0)"
     if after_ms:
         cluster.poll()
         cluster.wait(after_ms)
-    assert cluster.poll() == Actions(cancel=("pilot-lab-0",), problem=problem)
+    assert cluster.poll() == Actions(
+        cancel=("pilot-lab-0",), problem=problem, excluded_hosts=("n0",)
+    )
     assert cluster.offer(HALF).refusal == f"provider lab: {problem}"
     cluster.wait(3_000)
     assert problem in present(cluster.region.run(task).wait).detail
@@ -302,3 +310,76 @@ def test_pilots_start_ahead_of_recurring_demand(cluster: Cluster, scale_ahead: b
     assert len(cluster.jobs) == 2 * scale_ahead
     pass_steps(4)
     assert not cluster.jobs, "spare pilots do not count as demand"
+
+
+RDMA_GANG = changed(HALF, gang=Gang(nodes=2, rdma=True))
+TWO_HOSTS = PilotCapacity(total=2, free=2, hosts={"n0": 1, "n1": 1})
+
+
+def test_a_new_provider_finds_out_what_its_hosts_offer_and_remembers_it(region: Region) -> None:
+    cluster = Cluster(region)
+    cluster.restart(idle_timeout=0)
+    assert not cluster.offer(RDMA_GANG).units
+    assert cluster.poll() == Actions()
+    cluster.join("pilot-lab-0", "n0", location=Location(fabric="ib"), disk=1)
+    assert cluster.poll() == Actions(cancel=("pilot-lab-0",))
+    cluster.restart()
+    assert cluster.count == 1
+    region.assign(RDMA_GANG)
+    assert cluster.poll().submit == 2, "a full disk is not remembered"
+    cluster.join("pilot-lab-1", "n1")
+    actions = cluster.poll()
+    assert (actions.submit, actions.problem) == (1, "a pilot lacked RDMA (excluded nodes: n1)")
+    cluster.restart(scratch="/other")
+    assert not cluster.offer(RDMA_GANG).units
+    assert not cluster.poll().excluded_hosts
+
+
+def test_without_a_task_a_broken_provider_stops_trying(
+    region: Region, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(provider, "MAX_BACKOFF_MS", 1_000)
+    cluster = Cluster(region)
+    cluster.restart()
+    for _ in range(3 * provider.MAX_DISCOVERY_FAILURES):
+        cluster.jobs.clear()
+        region.advance_ms(provider.MAX_BACKOFF_MS)
+        cluster.poll()
+    assert cluster.count == provider.MAX_DISCOVERY_FAILURES
+
+
+def test_broken_hosts_are_excluded_for_a_time_that_doubles(cluster: Cluster) -> None:
+    cluster.capacity = TWO_HOSTS
+    for exclusion_ms in (FIRST_EXCLUSION_MS, 2 * FIRST_EXCLUSION_MS):
+        cluster.restart()
+        cluster.region.assign(changed(HALF, gang=Gang(nodes=2)))
+        cluster.poll()
+        for name, host in zip(cluster.jobs, TWO_HOSTS.hosts, strict=True):
+            cluster.set(name, JobState.ENDED, "no driver", host)
+        cluster.poll()
+        cluster.restart()
+        assert "no driver (all nodes are excluded: n0, n1)" in cluster.offer(HALF).refusal
+        cluster.region.advance_ms(exclusion_ms - MINUTE_MS)
+        assert cluster.poll().excluded_hosts == ("n0", "n1")
+        assert not cluster.jobs
+        cluster.region.advance_ms(MINUTE_MS)
+        assert not cluster.poll().excluded_hosts
+
+
+def test_a_queued_pilot_keeps_its_place_while_another_provider_is_tried(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(provider, "MAX_QUEUE_WAIT_MS", 4 * MINUTE_MS)
+    region = cluster.region
+    (lab,) = region.core.site.providers
+    region.restart(site=changed(SITE, providers=(lab, changed(lab, name="cloud"))))
+    region.connect_federation()
+    empty = ProviderObserved(1, "cloud", ProviderObservation(jobs=(), capacity=TWO_HOSTS))
+    region.assign(HALF)
+    assert cluster.poll().submit == 1
+    assert Reply(1, Actions()) in region.handle(empty)
+    cluster.wait(3 * MINUTE_MS)
+    assert Reply(1, Actions(submit=1)) in region.handle(empty)
+    assert cluster.poll() == Actions()
+    cluster.wait(MINUTE_MS)
+    assert "a pilot was pending for" in cluster.poll().problem

@@ -3,11 +3,11 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentWelcome, StartRun, StopRun
+from intertie.model.agent_session import AgentWelcome, CheckpointOffer, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.spec import CheckpointSpec, Estimate, RunSpec, TaskSpec
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import FailureClass, Outcome, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import CreateNative
 from regional.domain.nodes.pilots import RETENTION_MS
@@ -137,3 +137,81 @@ def test_only_the_lease_proves_a_vanished_pilot_dead(
     assert not (run.is_live and run.node)
     assert region.row(PilotRecord, "pilot", PILOT).ended_ms
     assert _rows_about_pilot(region) == {"pilot"}
+
+
+TIMED = PilotStatus(remaining_ms=600_000, notice_ms=20_000)
+AT_WALL_TIME = PilotStatus(leaving="its wall time is over", notice_ms=20_000, is_planned=True)
+
+
+def _wait_for_stop(region: Region, limit_s: int, node: str = PILOT) -> tuple[int, list[StopRun]]:
+    for elapsed_s in range(4, limit_s, 4):
+        region.advance_ms(4_000)
+        region.renew()
+        if stops := sent(region.heartbeat(node) + region.handle(Tick()), StopRun):
+            return elapsed_s, stops
+    return limit_s, []
+
+
+@pytest.mark.parametrize(
+    ("upload_s", "size_mib", "stopped_s"),
+    [(10, 0, 600), (60, 0, 440), (900, 0, 300), (0, 5000, 400)],
+)
+def test_a_run_is_stopped_in_time_for_its_save_and_upload(
+    region: Region, upload_s: int, size_mib: int, stopped_s: int
+) -> None:
+    region.connect_federation()
+    region.attach(PILOT, pilot=TIMED)
+    spec = changed(SPEC, checkpoint=CheckpointSpec(interval=HOUR_MS, size=size_mib << 20))
+    (start,) = sent(region.assign(spec)[1], StartRun)
+    region.report_running(PILOT, start)
+    if upload_s:
+        offer = CheckpointOffer(
+            task=start.task, token=start.token, step=1, manifest="a" * 64, size=1
+        )
+        region.from_node(PILOT, changed(offer, write_ms=10_000, upload_ms=upload_s * 1000))
+    elapsed_s, stops = _wait_for_stop(region, 600)
+    assert elapsed_s == stopped_s
+    assert all(stop.notice_ms == (20_000 if upload_s else 50_000) for stop in stops)
+    assert bool(sent(region.assign(SPEC)[1], StartRun)) == (not stops)
+
+
+@pytest.mark.parametrize(
+    ("start_s", "saves", "is_marked"), [(280, False, True), (320, False, False), (0, True, False)]
+)
+def test_only_a_run_that_wasted_most_of_a_wall_time_is_marked(
+    region: Region, start_s: int, saves: bool, is_marked: bool
+) -> None:
+    region.connect_federation()
+    region.attach(PILOT, pilot=TIMED)
+    _wait_for_stop(region, start_s)
+    (start,) = sent(region.assign(SPEC)[1], StartRun)
+    region.report_running(PILOT, start)
+    if saves:
+        region.checkpoint(PILOT, start, 1)
+    _wait_for_stop(region, 600 - start_s)
+    region.from_node(PILOT, AT_WALL_TIME)
+    region.report_ended(PILOT, start, evidence={Evidence.STOPPED: "1"})
+    assert (region.run(start.task).result.failure_class is FailureClass.TIME_LIMIT) == is_marked
+
+
+def test_a_native_run_without_saves_ends_at_its_second_wall_time(region: Region) -> None:
+    region.connect_federation()
+    task = _of_project("eu", 1)
+    region.handle(
+        CreateNative(
+            correlation_id=1,
+            task=task,
+            spec=SPEC,
+            principal="op",
+            request_id="n",
+            request_digest="d",
+        )
+    )
+    for node in ("pilot-1", "pilot-2"):
+        (start,) = sent(region.attach(node, pilot=changed(TIMED, remaining_ms=20_000)), StartRun)
+        region.report_running(node, start)
+        _wait_for_stop(region, 20, node)
+        (stop,) = sent(region.from_node(node, AT_WALL_TIME), StopRun)
+        region.report_ended(node, start, evidence={Evidence.STOPPED: "1"})
+    assert stop.outcome is Outcome.TIMED_OUT
+    assert not sent(region.attach("pilot-3", pilot=TIMED), StartRun)
