@@ -41,6 +41,7 @@ class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     PROGRESS_STEP_WRITING: _ClassVar[ProgressStep]
     PROGRESS_STEP_WAITING_FOR_INPUT: _ClassVar[ProgressStep]
     PROGRESS_STEP_UPLOADING: _ClassVar[ProgressStep]
+    PROGRESS_STEP_RATE_LIMITED: _ClassVar[ProgressStep]
 CONDITION_KIND_UNSPECIFIED: ConditionKind
 CONDITION_KIND_UNKILLABLE: ConditionKind
 CONDITION_KIND_STOP_UNCONFIRMED: ConditionKind
@@ -68,6 +69,7 @@ PROGRESS_STEP_BUILDING: ProgressStep
 PROGRESS_STEP_WRITING: ProgressStep
 PROGRESS_STEP_WAITING_FOR_INPUT: ProgressStep
 PROGRESS_STEP_UPLOADING: ProgressStep
+PROGRESS_STEP_RATE_LIMITED: ProgressStep
 
 class RunCondition(_message.Message):
     __slots__ = ("kind", "since_time", "detail", "rank", "port")
