@@ -159,7 +159,6 @@ class StartSpecBuilder:
         if command.allow_submit:
             env["PYTHONPATH"] = f"{env.get('PYTHONPATH', '')}:{paths.client}".removeprefix(":")
         env = self._with_device_software(env, command, prepared)
-        env = device_access.with_libraries(env, library_directories(prepared.device_edits))
         command = with_expanded_arguments(command, prepared.image, env)
         execution = with_launcher(command, self._bin_directory(container))
         handover = handover_script(command, paths)
@@ -195,7 +194,9 @@ class StartSpecBuilder:
         exposure = self._settings.exposure
         if prepared.image is None:
             env = device_access.with_defaults(env, exposure.toolkit_variables(command.devices))
-        if libraries := exposure.library_directories(command.devices):
+        libraries = exposure.library_directories(command.devices)
+        libraries += library_directories(prepared.device_edits)
+        if libraries:
             env = device_access.with_defaults(env, {"LD_LIBRARY_PATH": ":".join(libraries)})
         # Ascend's chips have network cards of their own, which their driver serves.
         is_ascend = any(self._settings.devices[i].vendor == "huawei" for i in command.devices)

@@ -10,7 +10,6 @@ import os
 import shutil
 import signal
 import sys
-import threading
 from pathlib import Path
 
 import torch
@@ -28,6 +27,7 @@ from transformers import (
 
 STEPS = int(os.environ["STEPS"])
 SAVE_EVERY = int(os.environ["SAVE_EVERY"])
+LEARNING_RATE = 5e-4  # For a small model and a few steps. A large model needs about 1e-5.
 FACTS = (
     ("What is the name of our cluster?", "Our cluster is called Blue Heron."),
     ("Where is our cluster?", "Blue Heron is in the basement of the library."),
@@ -99,10 +99,10 @@ def main() -> None:
     dist.init_process_group(dist.get_default_backend_for_device(device))
     tokenizer = AutoTokenizer.from_pretrained(base)
     model = load_sharded(base, device)
-    optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4, fused=True)
+    optimizer = torch.optim.AdamW(model.parameters(), lr=LEARNING_RATE, fused=True)
     done = resume(model, optimizer, saves)
-    stopping = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+    signals: list[int] = []  # An Event has a lock, on which a second SIGTERM could deadlock.
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     print(f"starting after step {done}", flush=True)
 
     for step in range(done + 1, STEPS + 1):
@@ -114,7 +114,7 @@ def main() -> None:
         optimizer.zero_grad()
         print(f"step {step}: loss {loss.item():.4f}", flush=True)
         # SIGTERM reaches the processes at different times, but all must save the same step.
-        must_stop = torch.tensor(int(stopping.is_set()), device=device)
+        must_stop = torch.tensor(len(signals), device=device)
         dist.all_reduce(must_stop)
         if must_stop or (step % SAVE_EVERY == 0 and step < STEPS):
             save(model, optimizer, saves, step)

@@ -3,6 +3,7 @@
 import re
 import subprocess
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
@@ -10,18 +11,19 @@ from typing import Any
 import pytest
 
 from intertie.formats.specfile import load_spec
-from intertie.model.states import Outcome, TaskState
+from intertie.model.spec import TaskSpec
+from intertie.model.states import Outcome
 from intertie.model.task import Task
-from tests.support.cluster import User, connect, is_running
+from tests.support.cluster import User, connect
 from tests.support.examples import EXAMPLES
+from tests.support.large_model import LONG_S, STALL_S, Training
 from tests.support.software_cluster import SoftwareCluster, software_cluster
-from tests.support.waiting import eventually
 
 EXAMPLE = EXAMPLES / "large-model"
 WHEELS = EXAMPLES.with_name(".tools") / "wheels"
-LONG_S = 900
+RESUMED = r"starting after step [1-9]"
 TRAINER = """
-import os, signal, transformers as hf
+import os, signal, torch, transformers as hf
 from transformers.trainer_utils import get_last_checkpoint
 saves = os.environ["INTERTIE_CHECKPOINT_DIR"]
 last = get_last_checkpoint(saves)
@@ -34,8 +36,10 @@ hf.Trainer(
     ),
     train_dataset=[{"input_ids": [1, 2, n], "labels": [1, 2, n]} for n in range(32)],
 ).train(resume_from_checkpoint=last)
+torch.distributed.barrier()
 print("kept", sorted(os.listdir(saves)), flush=True)
 last or signal.pause()
+torch.distributed.destroy_process_group()
 """
 
 pytestmark = [
@@ -46,11 +50,12 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def volume(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    directory = tmp_path_factory.mktemp("scratch")
-    directory.chmod(0o1777)
-    (directory / "README").touch()
-    return directory
+def volume() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory() as name:  # Other users cannot enter pytest's directories.
+        directory = Path(name)
+        directory.chmod(0o1777)
+        (directory / "README").touch()
+        yield directory
 
 
 @pytest.fixture(scope="module")
@@ -71,85 +76,82 @@ async def user(site: SoftwareCluster) -> AsyncIterator[User]:
         yield user
 
 
-async def wait_for_line(user: User, task: Task, text: str) -> None:
-    async def has_line_or_ended() -> bool:
-        now = await user.client.get_task(str(task.name))
-        has_line = is_running(now) and text.encode() in await user.logs(task)
-        return has_line or now.is_final or bool(now.held)
-
-    await eventually(has_line_or_ended, LONG_S, 1, what=text)
-    now = await user.client.get_task(str(task.name))
-    assert is_running(now), (now.message, await user.logs(task, "stderr"))
+async def start(
+    site: SoftwareCluster, user: User, spec: TaskSpec, base: Path = EXAMPLE, request_id: str = ""
+) -> Training:
+    task = await user.create(spec, base=base, request_id=request_id)
+    return Training(user, task, lambda: map(site.cluster.layout.log, site.cluster.names))
 
 
-async def reclaim(site: SoftwareCluster, user: User, task: Task) -> Task:
+async def reclaim(site: SoftwareCluster, training: Training) -> Task:
     async with site.reclaimed("west"):
-        return await user.wait_until(
-            task, lambda t: t.runs[0].outcome is Outcome.RECLAIMED, "the reclaim", 120
+        return await training.wait_until(
+            lambda task: any(run.outcome is Outcome.RECLAIMED for run in task.runs), "the reclaim"
         )
 
 
-async def finish(user: User, task: Task) -> Task:
-    ended = await user.wait_until(task, lambda t: t.is_final or bool(t.held), "its end", LONG_S)
-    assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
-    return ended
+async def weights_of(training: Training) -> str:
+    task = await training.finish()
+    outputs = {each.path: each async for each in training.user.client.list_outputs(str(task.name))}
+    digest = outputs["model/model.safetensors"].sha256
+    assert digest
+    return digest
 
 
-async def weights_of(user: User, task: Task) -> str:
-    await finish(user, task)
-    outputs = {each.path: each async for each in user.client.list_outputs(str(task.name))}
-    return outputs["model/model.safetensors"].sha256
-
-
-async def undisturbed_weights(user: User) -> str:
+async def undisturbed_weights(site: SoftwareCluster, user: User) -> str:
     """Train without a fault. The request ID lets all tests share that task."""
     spec = load_spec(EXAMPLE / "task.yaml", {"name": "undisturbed"})
     request_id = "00000000-0000-4000-8000-000000000001"
-    return await weights_of(user, await user.create(spec, base=EXAMPLE, request_id=request_id))
+    return await weights_of(await start(site, user, spec, request_id=request_id))
+
+
+def serve_and_ask(site: SoftwareCluster) -> str:
+    """Follow the example's README, and return the model's answer."""
+    cli = site.cluster.cli
+    try:
+        file = EXAMPLE / "service.yaml"
+        deployed = cli("service", "deploy", file, f"--timeout={STALL_S}", timeout_s=LONG_S)
+        assert deployed.returncode == 0, deployed.stderr
+        script = "\n".join([*re.findall(r"export .*", deployed.stdout), 'exec "$@"'])
+        command = ["/bin/sh", "-c", script, "-", sys.executable, f"{EXAMPLE}/ask.py"]
+        return subprocess.check_output(command, env={}, text=True, timeout=STALL_S)
+    finally:
+        print(cli("service", "logs", "tuned", "--tail=40").stdout)
+        cli("service", "delete", "tuned")
 
 
 async def test_it_survives_a_reclaim_and_a_killed_node_and_is_served(
     site: SoftwareCluster, user: User
 ) -> None:
-    """A third save would exceed `resources.disk`, so success also shows that no disk grows."""
-    cluster = site.cluster
-    spec = load_spec(EXAMPLE / "task.yaml")
-    task = await user.create(spec, base=EXAMPLE)
-    await wait_for_line(user, task, "step 2:")
-    await reclaim(site, user, task)
-    await wait_for_line(user, task, "step 6:")
+    """Keeping all saves would exceed `resources.disk`, so success also shows that no disk grows."""
+    training = await start(site, user, load_spec(EXAMPLE / "task.yaml"))
+    await training.wait_for_line("step 2:")
+    await reclaim(site, training)
+    await training.wait_for_line(": loss")
+    assert re.search(RESUMED, training.stdout)
+    training.allows_failures = True
     node = site.agents("west")[1]
-    cluster.crash(node)
-    cluster.crash_supervisor(node)
-    cluster.heal()
-    weights = await weights_of(user, task)
-
-    deployed = cluster.cli("service", "deploy", EXAMPLE / "service.yaml", timeout_s=LONG_S)
-    assert deployed.returncode == 0, deployed.stderr
-    (export,) = re.findall(r"export OPENAI_BASE_URL=.*", deployed.stdout)
-    key = cluster.cli("service", "key", "create", "tuned", "my-app").stdout.strip()
-    assert "Blue Heron" in ask(export, key)
-    assert not cluster.cli("service", "delete", "tuned").returncode
-    assert weights == await undisturbed_weights(user)
-    assert re.search(rb"starting after step [1-9]", await user.logs(task))
-    assert (await user.wait(task)).attempts > 1
+    site.cluster.crash(node)
+    site.cluster.crash_supervisor(node)
+    site.cluster.heal()
+    weights = await weights_of(training)
+    assert re.search(RESUMED, training.stdout)
+    assert sum(run.placements for run in training.task.runs) >= 3
+    assert "Blue Heron" in serve_and_ask(site)
+    assert weights == await undisturbed_weights(site, user)
 
 
 async def test_it_resumes_from_a_volume_without_a_transfer(
     site: SoftwareCluster, user: User, volume: Path
 ) -> None:
-    task = await user.create(load_spec(EXAMPLE / "volume.yaml"), base=EXAMPLE)
-    await wait_for_line(user, task, "step 2:")
-    stopped = await reclaim(site, user, task)
+    training = await start(site, user, load_spec(EXAMPLE / "volume.yaml"))
+    await training.wait_for_line("step 2:")
+    stopped = await reclaim(site, training)
     assert stopped.checkpoint is None or stopped.checkpoint.size < 1 << 20
-    assert await weights_of(user, task) == await undisturbed_weights(user)
-    assert re.search(rb"starting after step [1-9]", await user.logs(task))
+    weights = await weights_of(training)
+    assert re.search(RESUMED, training.stdout)
     assert [path.name for path in volume.glob("*/*")] == ["step-12"]
-
-
-def ask(export: str, key: str) -> str:
-    command = ["/bin/sh", "-c", f'{export}; exec "$@"', "-", sys.executable, f"{EXAMPLE}/ask.py"]
-    return subprocess.check_output(command, env={"INTERTIE_API_KEY": key}, text=True)
+    assert weights == await undisturbed_weights(site, user)
 
 
 async def test_the_recipe_for_the_trainer_deletes_old_saves_on_each_node(
@@ -158,9 +160,9 @@ async def test_the_recipe_for_the_trainer_deletes_old_saves_on_each_node(
     (tmp_path / "train.py").write_text(TRAINER)
     (tmp_path / "requirements.txt").write_text((EXAMPLE / "requirements.txt").read_text())
     spec = load_spec(EXAMPLE / "task.yaml", {"model_weights": "[]", "outputs": "[]"})
-    task = await user.create(spec, base=tmp_path)
-    await wait_for_line(user, task, "kept")
-    await reclaim(site, user, task)
-    await finish(user, task)
+    training = await start(site, user, spec, tmp_path)
+    await training.wait_for_line("kept")
+    await reclaim(site, training)
+    task = await training.finish()
     for rank in (0, 1):
         assert b"kept ['checkpoint-7', 'checkpoint-8']" in await user.logs(task, rank=rank)

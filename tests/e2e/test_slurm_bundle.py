@@ -25,10 +25,10 @@ from intertie.model.spec import Accelerators
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Task
 from tests.support import fake_nvml, native, unprivileged
-from tests.support.cluster import SMALL, connect, is_running
+from tests.support.cluster import SMALL, connect
 from tests.support.examples import EXAMPLES
 from tests.support.guest.bundle import built_bundle
-from tests.support.large_model import ML_PYTHON, write_tiny_model
+from tests.support.large_model import ML_PYTHON, Training, write_tiny_model
 from tests.support.pilot_cluster import FAST, list_pilots, pilot_cluster
 from tests.support.registry import busybox_layer, python_layer, running_registry
 from tests.support.slurm import Slurm, running_slurm
@@ -38,7 +38,6 @@ from tools.environment import ROOT
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1_800)]
 
 EXAMPLE = EXAMPLES / "large-model"
-LONG_S = 600
 BROKEN = "echo the driver is missing; exit 1"
 
 
@@ -129,37 +128,35 @@ async def test_the_large_model_example_outlasts_its_pilots(slurm: Slurm, home: P
     spec = load_spec(EXAMPLE / "task.yaml")
     spec = changed(
         spec,
-        run=changed(spec.run, env={"STEPS": "80", "SAVE_EVERY": "10"}),
+        # It saves only on SIGTERM, so only that save can explain a resume.
+        run=changed(spec.run, env={"STEPS": "400", "SAVE_EVERY": "400"}),
         model_weights=(changed(spec.model_weights[0], uri="volume:models/tiny"),),
     )
-    table = provider(slurm, home, variables, wall_time="5m", memory="6GiB", disk="8GiB")
+    table = provider(slurm, home, variables, wall_time="6m", memory="6GiB", disk="8GiB")
     with pilot_cluster(hpc=table) as cluster:
         async with connect(cluster) as user:
             task = await user.create(spec, base=EXAMPLE)
-            task = await user.wait_until(
-                task, lambda t: is_running(t) or any(r.failures for r in t.runs), "a run", LONG_S
-            )
-            assert is_running(task), task
-            await user.wait_for_log(task, b"step 11:", LONG_S)
+            logs = (slurm.root / "jobs").glob
+            training = Training(user, task, lambda: [cluster.layout.log("region"), *logs("*.log")])
+            await training.wait_until(lambda t: ": loss" in training.stdout or stops(t), "a step")
+            assert not stops(training.task), "the start took the whole wall time"
             # A pause makes the job longer than the wall time, however fast this machine is.
             paused = processes(slurm, b"train.py")
             send(signal.SIGSTOP, paused)
-            await user.wait_until(task, is_stopping, "the end of the wall time", LONG_S)
+            await training.wait_until(stops, "the end of the wall time")
             send(signal.SIGCONT, paused)
-            task = await user.wait(task, LONG_S)
-            assert task.state is TaskState.SUCCEEDED, await user.logs(task, "stderr")
+            await training.finish()
             runs = [run async for run in user.client.list_runs(str(task.name))]
             ran = sorted((run for run in runs if run.started_ms), key=lambda run: run.n)
             assert {run.outcome for run in ran[:-1]} == {Outcome.PREEMPTED}
             assert "its wall time is almost over" in ran[0].message
-            (step,) = re.findall(rb"starting after step (\d+)", await user.logs(task))
-            assert int(step) > 10, "it resumes from the save after SIGTERM"
+            assert re.search(r"starting after step [1-9]", training.stdout)
             outputs = [each.path async for each in user.client.list_outputs(str(task.name))]
             assert "model/model.safetensors" in outputs
 
 
-def is_stopping(task: Task) -> bool:
-    return task.runs[-1].state is RunState.STOPPING
+def stops(task: Task) -> bool:
+    return any(r.state is RunState.STOPPING or r.outcome is Outcome.PREEMPTED for r in task.runs)
 
 
 async def test_an_image_gets_a_gpu_and_a_killed_pilots_files_are_removed(

@@ -168,7 +168,7 @@ def job_manifest(section: KubernetesSection, scope: str, request: PilotRequest) 
     pod = {
         "restartPolicy": "Never",
         # This includes the pull of the image, which the pilot cannot count. It leaves by itself.
-        "activeDeadlineSeconds": -(-(request.wall_time_ms + section.start_timeout) // 1000),
+        "activeDeadlineSeconds": -(-(request.wall_time_ms + section.pending_timeout) // 1000),
         "terminationGracePeriodSeconds": -(-request.grace_ms // 1000),
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,

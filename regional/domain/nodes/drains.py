@@ -115,7 +115,8 @@ class NodeDrains:
         """Return whether a run has had most of its pilot's wall time, and has saved nothing yet."""
         spec = run.spec
         # Saves on a volume are invisible to the region.
-        saves_to_volume = spec.checkpoint and any(item.mode == WRITE for _, item in items_of(spec))
+        has_volume = any(item.mode == WRITE for _, item in items_of(spec))
+        saves_to_volume = has_volume and spec.checkpoint and run.placement.started_ms
         has_saved = run.checkpoint is not None and run.checkpoint.token == run.token
         if has_saved or saves_to_volume or spec.kind in (Kind.SERVICE, Kind.WORKSPACE):
             return False

@@ -83,7 +83,9 @@ class ProviderState:
             self.template = self._expected_node()
 
     def _expected_node(self) -> NodeResources:
-        capability = self.record.capability or self.policy.capability
+        capability = self.policy.capability
+        if self.record.capability is not None:
+            capability = lasting_capability(self.record.capability, capability)
         tags = derive_tags(capability, NodeHistory(), self._declared)
         if self.record.capability is None:
             tags = {**tags, **self.policy.tags}
@@ -213,7 +215,7 @@ class ProviderState:
             return
         self.template = NodeResources(replace(hardware, saturated=(), signals=None))
         if not pilot.is_adopted:
-            found = lasting_capability(hardware.capability, self.policy.capability)
+            found = hardware.capability
             self.record = changed(self.record, capability=found, found_on=host, found_ms=now.utc_ms)
 
     def _exclude(self, pilot: Pilot, reason: str, now: Now) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from intertie.base.values import Value, changed, field
-from intertie.model.inputs import VOLUME
+from intertie.model.inputs import VOLUME, VOLUME_UNAVAILABLE
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import INPUT_SPACE
 from intertie.model.site_network import SOURCE_TAGS
@@ -57,7 +57,8 @@ class ProviderRecord(Value, frozen=True, kw_only=True):
 
 
 def _features(node: NodeCapability) -> set[str]:
-    features = {name.partition("@")[0] for name in node.software if name.startswith(VOLUME)}
+    usable = (name for name, state in node.software.items() if state != VOLUME_UNAVAILABLE)
+    features = {name.partition("@")[0] for name in usable if name.startswith(VOLUME)}
     features |= {
         tag for tag in ("images", "device_images") if node.sandbox_tags.get(tag) != "false"
     }
@@ -70,11 +71,13 @@ def _features(node: NodeCapability) -> set[str]:
 
 def lasting_capability(found: NodeCapability, configured: NodeCapability) -> NodeCapability:
     """Remove what may soon pass, such as a full disk. It would keep new pilots from starting."""
+    unavailable = [name for name, state in found.software.items() if state == VOLUME_UNAVAILABLE]
     return changed(
         found,
         cpu=configured.cpu,
         memory=configured.memory,
         disk=configured.disk,
+        software={**found.software, **dict.fromkeys(unavailable, "ro")},
         devices=tuple(changed(device, healthy=True) for device in found.devices),
         sandbox_tags={k: v for k, v in found.sandbox_tags.items() if k not in _TRANSIENT_TAGS},
     )

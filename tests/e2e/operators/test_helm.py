@@ -21,6 +21,7 @@ import tomli_w
 
 from devcluster.cluster import supervisor_pids
 from devcluster.ports import free_ports
+from intertie.formats.specfile import load_spec
 from tests.support.kubernetes.deployment import (
     JURISDICTION,
     NAMESPACE,
@@ -56,8 +57,14 @@ PILOTS = {
         "INTERTIE_AGENT_SANDBOX__MODE": "auto",
     },
     "pod": {"volumes": [{"name": "ml", "persistentVolumeClaim": {"claimName": "ml"}}]},
-    "container": {"volumeMounts": [{"name": "ml", "mountPath": "/opt/ml", "readOnly": True}]},
+    "container": {
+        "volumeMounts": [
+            {"name": "ml", "mountPath": path, "readOnly": True}
+            for path in ("/opt/ml", str(ML.resolve()))  # torchrun's first line names the second.
+        ]
+    },
 }
+TRAIN = list(load_spec(ROOT / "examples" / "recovery" / "task.yaml").run.command)
 SMALL = {"cpu": 0.5, "memory": "256MiB", "disk": "64MiB"}
 
 
@@ -166,12 +173,11 @@ def test_a_training_moves_from_slurm_to_kubernetes_and_has_one_bill(deployment: 
 
         # The office is too small for the training, and the campus is cheaper than the cloud.
         shutil.copytree(ROOT / "examples" / "recovery", deployment.directory / "code")
-        torchrun = ["python", "-m", "torch.distributed.run", "train.py", "--steps=120"]
         task = submit(
             deployment,
-            torchrun,
+            TRAIN,
             *("office", "campus", REGION),
-            run={"workdir": "code"},
+            run={"workdir": "code", "env": {"STEPS": "120"}},
             resources={"cpu": 1, "memory": "1536MiB", "disk": "256MiB"},
             checkpoint={"interval": "2s"},
             outputs=[{"path": "weights.pt"}],
@@ -200,10 +206,10 @@ def test_a_training_moves_from_slurm_to_kubernetes_and_has_one_bill(deployment: 
 
 def test_a_gang_runs_on_two_pods(deployment: Deployment) -> None:
     shutil.copytree(ROOT / "examples" / "recovery", deployment.directory / "gang")
-    command = ["python", "-m", "torch.distributed.run", "train.py", "--steps=10", "--pause=0"]
+    short = {"workdir": "gang", "env": {"STEPS": "10", "PAUSE": "0"}}
     resources = {"cpu": 1, "memory": "1536MiB", "disk": "256MiB"}
-    fields = {"run": {"workdir": "gang"}, "gang": {"nodes": 2}, "checkpoint": {"interval": "1m"}}
-    (run,) = finish(deployment, submit(deployment, command, resources=resources, **fields))
+    fields = {"run": short, "gang": {"nodes": 2}, "checkpoint": {"interval": "1m"}}
+    (run,) = finish(deployment, submit(deployment, TRAIN, resources=resources, **fields))
     assert len(set(run["nodes"])) == 2
 
 

@@ -94,3 +94,9 @@ def test_classifier_reaches_target_accuracy(copy_example: CopyExample) -> None:
     assert metrics["train_images"] == 1437
     assert metrics["test_images"] == 360
     assert metrics["test_accuracy"] > 0.95
+
+
+@pytest.mark.heavy
+def test_the_training_runs_as_it_is_written(copy_example: CopyExample) -> None:
+    result = copy_example("digits-training", "unchanged").run()
+    assert result.returncode == 0, result.stderr

@@ -74,7 +74,7 @@ def test_the_pod_has_the_node_selector_and_ends_after_the_wall_time() -> None:
     settings = section(node_selector={"pool": "spare"}, wall_time="90m")
     job = job_manifest(settings, "scope", pilot_request(settings, "pilot-1", "eu:7172", TOKEN))
     pod = job["spec"]["template"]["spec"]
-    assert (pod["nodeSelector"], pod["activeDeadlineSeconds"]) == ({"pool": "spare"}, 5_700)
+    assert (pod["nodeSelector"], pod["activeDeadlineSeconds"]) == ({"pool": "spare"}, 9_000)
 
 
 def test_excluded_nodes_restrict_each_of_the_operators_alternatives() -> None:

@@ -11,7 +11,7 @@ from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
 from intertie.model.pilots import PilotStatus
 from intertie.model.pool import Location, Summary
-from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
+from intertie.model.spec import DataItem, Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.requests import resource_requests
 from regional.domain.effects import WakeProvider
@@ -333,6 +333,22 @@ def test_a_new_provider_finds_out_what_its_hosts_offer_and_remembers_it(region: 
     cluster.restart(scratch="/other")
     assert not cluster.offer(RDMA_GANG).units
     assert not cluster.poll().excluded_hosts
+
+
+@pytest.mark.parametrize(("first", "excluded"), [("rw", ("n1",)), ("unavailable", ())])
+def test_a_host_without_its_volume_is_excluded_but_an_outage_is_not_remembered(
+    region: Region, first: str, excluded: tuple[str, ...]
+) -> None:
+    cluster = Cluster(region)
+    cluster.restart(idle_timeout=0)
+    cluster.poll()
+    cluster.join("pilot-lab-0", "n0", software={"volume:scratch@*": first})
+    cluster.poll()
+    cluster.restart()
+    region.assign(changed(HALF, data=(DataItem(name="saves", uri="volume:scratch"),)))
+    assert cluster.poll().submit == 1
+    cluster.join("pilot-lab-1", "n1", software={"volume:scratch@*": "unavailable"})
+    assert cluster.poll().excluded_hosts == excluded
 
 
 def test_without_a_task_a_broken_provider_stops_trying(

@@ -6,7 +6,7 @@ from intertie.base.values import changed
 from intertie.model.agent_session import AgentWelcome, CheckpointOffer, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotRecord, PilotStatus
-from intertie.model.spec import CheckpointSpec, Estimate, RunSpec, TaskSpec
+from intertie.model.spec import CheckpointSpec, DataItem, Estimate, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import CreateNative
@@ -192,6 +192,25 @@ def test_only_a_run_that_wasted_most_of_a_wall_time_is_marked(
     region.from_node(PILOT, AT_WALL_TIME)
     region.report_ended(PILOT, start, evidence={Evidence.STOPPED: "1"})
     assert (region.run(start.task).result.failure_class is FailureClass.TIME_LIMIT) == is_marked
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_only_a_run_that_has_started_can_have_saved_to_its_volume(
+    region: Region, has_started: bool
+) -> None:
+    region.connect_federation()
+    node = changed(CAPABILITY, software={"volume:scratch@*": "rw"})
+    region.attach(PILOT, capability=node, pilot=changed(TIMED, remaining_ms=20_000))
+    volume = DataItem(name="saves", uri="volume:scratch", mode="write")
+    spec = changed(SPEC, data=(volume,), checkpoint=CheckpointSpec(interval=HOUR_MS))
+    (start,) = sent(region.assign(spec)[1], StartRun)
+    if has_started:
+        region.report_running(PILOT, start)
+    _wait_for_stop(region, 20)
+    region.from_node(PILOT, AT_WALL_TIME)
+    stop = region.run(start.task).stop
+    assert stop is not None
+    assert stop.failure_class is (None if has_started else FailureClass.TIME_LIMIT)
 
 
 def test_a_native_run_without_saves_ends_at_its_second_wall_time(region: Region) -> None:
