@@ -20,8 +20,13 @@ CREDENTIAL_PATHS = (
     *(".git-credentials", ".pgpass", ".s3cfg", ".ssh", "id_rsa", "id_ecdsa", "id_ed25519"),
     *(".gnupg", ".aws", ".azure", ".kube", ".kaggle", "kaggle.json", ".docker/config.json"),
     *(".config/gcloud", ".config/intertie", ".cache/huggingface/token"),
+    *(".env.dev", ".env.prod", ".env.staging", ".env.development.local", ".env.production.local"),
+    *(".cache/huggingface/stored_tokens", ".huggingface/token", ".modelscope/credentials"),
+    *(".config/gh", "rclone.conf", ".ossutilconfig", ".streamlit/secrets.toml"),
 )
 """Files and directories that uploads, a task's snapshots and copies from a home leave out."""
+INPUT_CREDENTIAL_PATHS = (*CREDENTIAL_PATHS, ".git/config")
+"""Colleagues can read an input, so it has these only if its URI names one of them."""
 
 _CREDENTIAL = re.compile(
     r"(^|_)(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|CREDENTIALS?"

@@ -67,8 +67,9 @@ class IgnoreRules:
         rule = _last_match(self._rules_in(parent), path, is_directory)
         is_local = name == ".git" or bool(local_kind(path, is_directory=is_directory))
         if rule is not None and not rule.from_git:
-            # `!*/` is a common idiom and must not bring in the repository or credentials.
-            return not rule.negated or (is_local and rule.pattern.match_file(f"x{_END}"))
+            # `!*/` and `!src/**` match any name, so they must not include `.git` or credentials.
+            sibling = f"{parent}/x{_END}".removeprefix(rule.base)
+            return not rule.negated or (is_local and rule.pattern.match_file(sibling))
         if is_local or (is_directory and name == "__pycache__"):
             return True
         ignored = parent in self._only_tracked or (rule is not None and not rule.negated)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.manifest import MAX_FILES, tree_size
+from intertie.model.secrets import INPUT_CREDENTIAL_PATHS
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.validate.limits import MAX_FILES_BYTES
@@ -23,6 +24,7 @@ from intertie.tree.paths import local_name
 from intertie.tree.reader import RefusedError, TreeReader, broken_links
 
 _WORKDIR = "run.workdir"
+_INPUT_CREDENTIALS = tuple(f"/{path}" for path in INPUT_CREDENTIAL_PATHS)
 
 _log = logging.getLogger("intertie.files")
 
@@ -33,6 +35,7 @@ def list_directory(
     """Return a reader for a directory and its entries, sorted by path.
 
     Ignore rules apply only to `run.workdir`, because data is usually ignored by git on purpose.
+    An input leaves out only credential files.
 
     Raises:
         CallerError: the directory cannot be read, or has too many files or bytes.
@@ -66,6 +69,10 @@ def _scan(tree: TreeReader, field: str, cache: DigestCache) -> tuple[FileRef, ..
     ignored: dict[str, list[str]] = {}
 
     def select(path: str, is_directory: bool) -> bool:
+        if rules is None and f"/{path}".endswith(_INPUT_CREDENTIALS):
+            why = "ignored credentials (use run.secrets, or name each as its own input)"
+            ignored.setdefault(why, []).append(repr(path))
+            return False
         local = f"{tree.root}/{local_name(path)}"
         excluded = rules is not None and rules.excludes(local, is_directory=is_directory)
         if excluded and not local.endswith("/__pycache__"):

@@ -111,8 +111,17 @@ def test_credentials_and_environments_stay_local_unless_named(
     assert packed(tmp_path) == [".env.example", "a/b", "envs/maze.py"]
     assert "credentials (use run.secrets): '.env', 'a/.ssh/'" in caplog.text
     assert "(use run.python): 'env/'" in caplog.text
-    (tmp_path / ".intertieignore").write_text(".intertieignore\n!*/\n!.env\n")
+    (tmp_path / ".intertieignore").write_text(".intertieignore\n!*/\n!a/**\n!.env\n")
     assert packed(tmp_path) == [".env", ".env.example", "a/b", "envs/maze.py"]
+
+
+def test_an_input_leaves_out_only_credentials(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    make(tmp_path, ".env", ".git/HEAD", ".git/config", "maze.env")
+    _, entries = list_directory(tmp_path, "data[0].uri", DigestCache(tmp_path, "data"))
+    assert [entry.path for entry in entries] == [".git/HEAD", "maze.env"]
+    assert "'.env', '.git/config'" in caplog.text
 
 
 def test_ignored_directory_can_be_workdir(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from intertie.formats.run_status import format_condition
 from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import BLOB, TREE_FILE, items_of
 from intertie.model.manifest import MAX_FILES, tree_size
-from intertie.model.secrets import CREDENTIAL_PATHS
+from intertie.model.secrets import INPUT_CREDENTIAL_PATHS
 from intertie.model.spec import DataItem, FileRef, TaskSpec
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -27,8 +27,6 @@ from intertie.sdk.connection import Connection
 from intertie.tree.packer import repack
 from intertie.tree.reader import broken_links
 
-_CREDENTIALS = (*CREDENTIAL_PATHS, ".git/config")
-"""Colleagues can read the copy, so it has these only if the input names one of them."""
 _HOME = "/intertie/checkpoint"
 """The path of the home inside a workspace, which absolute links use."""
 _MAX_LINKS = 40
@@ -120,7 +118,7 @@ def select_shared(home: Sequence[FileRef], path: str, field: str) -> tuple[str, 
     inodes: dict[str, str] = {}  # The old name in a hard link can be a private path.
     for entry in (entry for entry in found if entry.path != root):
         below = entry.path.removeprefix(f"{root}/")
-        if any(f"/{name}/" in f"/{below}/" for name in _CREDENTIALS):
+        if any(f"/{name}/" in f"/{below}/" for name in INPUT_CREDENTIAL_PATHS):
             credentials.append(repr(entry.path))
         else:
             first = inodes.setdefault(entry.hardlink or entry.path, below)
