@@ -208,7 +208,7 @@ class FederationCore:
     def _init_spending(self, timing: Timing) -> None:
         """Create the components that limit what projects use and spend."""
         effects, projects = self.effects, self.projects
-        self.quotas = QuotaTracker(effects, projects.quotas)
+        self.quotas = QuotaTracker(effects, projects.quotas, self.queue.wake_blocked)
         self.router.device_quota = self.quotas.device_quota
         self.router.classes.limited_user = self.quotas.limited_user
         self.activity = ActivityTracker()

@@ -302,6 +302,17 @@ class TaskQueue:
         for class_queue in self._active.values():
             class_queue.due_ns = min(class_queue.due_ns, max(now_ns, class_queue.min_due_ns))
 
+    def wake_blocked(self, project: str, now_ns: int) -> None:
+        """Make the classes that compete for a project's quota due together.
+
+        They then ask in queue order. Otherwise, the first whose backoff ends would get the quota.
+        """
+        active = (self._active[key] for key in self._turns[project].active)
+        blocked = [class_queue for class_queue in active if class_queue.blocked is not None]
+        if len(blocked) > 1:
+            for class_queue in blocked:
+                class_queue.due_ns = min(class_queue.due_ns, now_ns)
+
     @property
     def deadline(self) -> int | None:
         """When the next round starts or times out, or a delayed task is due (boot_ns)."""

@@ -23,10 +23,19 @@ _QUEUED = frozenset({TaskState.PENDING, TaskState.ASSIGNED, TaskState.HELD})
 
 
 class QuotaTracker:
-    """Counts by project. `limits` returns the quotas that apply to a project."""
+    """Counts by project. `limits` returns the quotas that apply to a project.
 
-    def __init__(self, effects: EffectBuffer, limits: Callable[[str], Quotas]) -> None:
+    `on_release` gets a project and the time (boot_ns) when a part of its device quota becomes free.
+    """
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        limits: Callable[[str], Quotas],
+        on_release: Callable[[str, int], None],
+    ) -> None:
         self.limits = limits
+        self._on_release = on_release
         self._effects = effects
         self._device_millis: Counter[str] = Counter()
         self._user_millis: Counter[tuple[str, str]] = Counter()
@@ -55,6 +64,8 @@ class QuotaTracker:
         """Count thousandths of devices that a run may hold. Negative ones release them."""
         self._device_millis[project] += millis
         self._user_millis[project, user] += millis
+        if millis < 0 and self.limits(project).device_millis is not None:
+            self._on_release(project, self._effects.now.boot_ns)
 
     def queue_space(self, project: str) -> int:
         """Return how many more tasks a project may queue. It can be negative."""

@@ -8,7 +8,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.project import ProjectSettings, Quotas
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
-from intertie.model.states import TaskState, WaitReason
+from intertie.model.states import RunState, TaskState, WaitReason
 from serverlib.runtime.effects import Fail
 from tests.support.federation import PROJECT, CoreHarness, all_of, make_gpu_class, make_spec
 
@@ -63,6 +63,18 @@ def test_runs_wait_in_order_for_the_device_quota() -> None:
     harness.end(tasks[0])
     harness.advance(1)
     assert [assignment.task.id for assignment in harness.place()] == [tasks[2].id]
+
+
+def test_colleagues_take_turns_for_the_device_quota() -> None:
+    harness = limited(device_millis=1_000)
+    harness.connect(classes=(make_gpu_class(),))
+    sweep = [harness.submit(with_devices(1), principal="ann", actor="ann") for _ in range(3)]
+    harness.place()
+    harness.update(sweep[0], RunState.RUNNING)
+    single = harness.submit(with_devices(1), principal="bob", actor="bob")
+    assert not harness.place()
+    harness.end(sweep[0])
+    assert [assignment.task.id for assignment in harness.place()] == [single.id]
 
 
 def test_a_user_at_their_device_limit_does_not_block_a_colleague() -> None:
