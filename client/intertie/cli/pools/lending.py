@@ -175,6 +175,11 @@ def lend(
                         f"warning: models: no node has {model!r}{suggestion(model, models)}"
                     )
             current = await client.get_lending_policy()
+            if current.projects and not policy.projects:
+                print_notice(
+                    "warning: this policy lends to all projects. To keep the current limit, add "
+                    f"`projects: [{', '.join(current.projects)}]`."
+                )
             banned = tuple(sorted({*current.banned_users, *policy.banned_users}))
             new = changed(policy, banned_users=banned)
             revision = etag or str(current.revision)
