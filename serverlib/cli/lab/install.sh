@@ -13,7 +13,7 @@ download() {
     entry=$(echo "$files" | grep -e "$1\$")
     file=$scratch/${entry#* }
     echo "Downloading ${entry#* }." >&2
-    curl -fsSk -o "$file" "$url/${entry#* }" ||
+    curl -fsSk --speed-time 60 -o "$file" "$url/${entry#* }" ||
         fail "the download failed. Check the free space in $parent, and repeat the line."
     case $( (sha256sum || shasum -a 256) <"$file" 2>/dev/null) in
     "${entry% *}"*) ;;

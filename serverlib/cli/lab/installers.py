@@ -23,9 +23,10 @@ from intertie.identity.files import write_private
 from serverlib.cli.upgrade import verify_checksum
 
 _BOOTSTRAP = (
-    's=$(curl -fsSk {url}); case $(printf %s "$s" | (sha256sum || shasum -a 256) 2>/dev/null) in '
-    '{digest}*) eval "$s";; *) echo "The download failed or was altered. Ask for a new line." >&2; '
-    "exit 1;; esac"
+    "s=$(curl -fsSk -m 30 {url}); "
+    'case $(printf %s "$s" | (sha256sum || shasum -a 256) 2>/dev/null) in '
+    '{digest}*) eval "$s";; *) echo "The download failed or was altered. '
+    'Check the firewall and no_proxy, or ask for a new line." >&2; exit 1;; esac'
 )
 
 
