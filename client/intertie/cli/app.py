@@ -104,6 +104,10 @@ class Root(LazyGroup):
 
     entries = COMMANDS
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - as in typer
+        """Parse the arguments. `--version` stands for the command `version`."""
+        return super().parse_args(ctx, ["version"] if args == ["--version"] else args)
+
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401 - as in typer
         """Run the command."""
         try:

@@ -69,6 +69,10 @@ def test_an_unknown_option_gets_its_replacement() -> None:
     assert "before the command" in answer("task list --context lab")
 
 
+def test_version_is_also_an_option() -> None:
+    assert CliRunner().invoke(app, ["--version"]).stdout.startswith("intertie ")
+
+
 def test_a_correct_submission_gets_no_warning() -> None:
     assert (
         "missing.toml"
