@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tools.checklist import BUDGET_MINUTES, GUARANTEES, SUITES, Check
+from tools.checklist import GUARANTEES, SUITES, Check
 from tools.environment import ROOT
 from tools.results import RecordedTest, read_results
 
@@ -214,9 +214,9 @@ def main(arguments: Sequence[str]) -> int:
         print(f"interrupted; continue with: make {options.suite} RESUME=1")
         return 128 + signal.SIGINT
     print_slowest(results)
-    is_whole = not (options.names or options.resume)
-    budget = BUDGET_MINUTES.get(options.suite) if is_whole else None
-    print_time(budget, time.perf_counter() - started, machine_cpu_s() - cpu_before_s)
+    minutes = (time.perf_counter() - started) / 60
+    cpu_minutes = (machine_cpu_s() - cpu_before_s) / 60
+    print(f"{minutes:.1f} minutes, and {cpu_minutes:.1f} CPU-minutes on this machine")
     return summarise(results, options.suite)
 
 
@@ -255,15 +255,6 @@ def print_slowest(results: Sequence[Result]) -> None:
         print("slowest tests, with their fixtures:")
     for test in sorted(tests, key=lambda test: -test.seconds)[:SHOWN_SLOWEST]:
         print(f"{test.seconds:8.1f} s  {test.name[:SHOWN_COLUMNS]}")
-
-
-def print_time(budget: int | None, seconds: float, cpu_s: float) -> None:
-    """Compare the time with `budget` (minutes). Machines differ, so an overrun is no failure."""
-    line = f"{seconds / 60:.1f} minutes, and {cpu_s / 60:.1f} CPU-minutes on this machine"
-    if budget:
-        verdict = "OVER" if seconds > 60 * budget or cpu_s > 2 * 60 * budget else "within"
-        line += f": {verdict} the budget of {budget} minutes on two cores"
-    print(line)
 
 
 def summarise(results: Sequence[Result], suite: str = "test") -> int:

@@ -13,8 +13,6 @@ from dataclasses import dataclass, field, replace
 from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, TOOLS, VENV
 
 COVERAGE = TOOLS / "coverage"
-BUDGET_MINUTES: Mapping[str, int] = {"test": 12, "test-all": 120, "test-hosts": 120}
-"""How long each suite may take on two cores, without the installation."""
 GUARANTEES = (
     "tests/contract/etcd/",
     "tests/contract/metering/",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.check import CheckRunner, print_slowest, print_time, summarise
+from tools.check import CheckRunner, print_slowest, summarise
 from tools.checklist import GUARANTEES, SUITES, Check
 from tools.environment import ROOT
 
@@ -100,12 +100,6 @@ def test_a_resumed_run_skips_only_what_has_passed(project: Project, capsys: Capt
     assert "passed earlier, at commit c1" in output
     assert output.splitlines()[-1] == "3 passed, 0 failed"
     assert project.run(once) == 1, "a new run starts from the beginning"
-
-
-def test_an_overrun_of_the_budget_is_reported(capsys: Capture) -> None:
-    print_time(12, seconds=60, cpu_s=100)
-    print_time(12, seconds=60, cpu_s=10_000)
-    assert ["OVER" in line for line in capsys.readouterr().out.splitlines()] == [False, True]
 
 
 def test_every_check_has_a_unique_name() -> None:
