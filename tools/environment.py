@@ -308,7 +308,7 @@ def missing_packages(purpose: str) -> list[str]:
         programs |= BROWSER_PROGRAMS | {"mmdebstrap": ("mmdebstrap",), "squid": ("squid",)}
         programs["tmux"] = ("tmux",)
     if purpose == "hosts":
-        programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | GUEST_PROGRAMS
+        programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | GUEST_PROGRAMS | BROWSER_PROGRAMS
     search = f"{os.environ.get('PATH', '')}:/usr/sbin"  # Only root has it in PATH on Debian.
     missing = [
         package
