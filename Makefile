@@ -28,7 +28,7 @@ bundle: environment  ## build one archive with Python and all programs into dist
 test-fast: environment-test  ## lint, types, unit tests, some seeds and one end-to-end task
 	@$(RUN_SUITE)
 
-test: environment-test  ## run everything that CI checks
+test: environment-test  ## run what CI checks for every change
 	@$(RUN_SUITE)
 
 test-all: environment-test  ## also heavy tests, chaos, 1,000 seeds, the wheels and the site (needs micromamba and several GB); RESUME=1 continues

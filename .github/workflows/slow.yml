@@ -1,0 +1,76 @@
+name: slow
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      jobs: ${{ steps.list.outputs.jobs }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # Each slow part gets a job. The parts of `make test`, here with more examples, share one.
+      - id: list
+        run: |
+          python3 - >> "$GITHUB_OUTPUT" <<'END'
+          import json
+          from tools.checklist import SUITES
+
+          quick = [check.name for check in SUITES["test"]] + ["site"]
+          jobs = [{"name": "thorough", "suite": "test-all", "parts": " ".join(quick)}]
+          for suite in ("test-all", "test-hosts"):
+              for check in SUITES[suite]:
+                  if check.name not in quick:
+                      jobs.append({"name": check.name, "suite": suite, "parts": check.name})
+          print(f"jobs={json.dumps(jobs)}")
+          END
+
+  test:
+    name: ${{ matrix.name }}
+    needs: list
+    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      max-parallel: 8  # Leaves runners for pull requests.
+      matrix:
+        include: ${{ fromJSON(needs.list.outputs.jobs) }}
+    # The tests use Ubuntu's Python, because the wheels for tasks are downloaded for that version.
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          fetch-depth: 0  # The upgrade tests install earlier releases.
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Free disk space for PyTorch and the guests
+        run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet /usr/share/swift /opt/hostedtoolcache/CodeQL
+      - name: Allow the user namespaces of rootless agents
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Let the users of tasks reach the checkout
+        run: chmod o+x "$HOME"
+      # tools/check.py stops a part after 3 hours. GitHub stops a job after 6, without our logs.
+      - name: make ${{ matrix.suite }}
+        timeout-minutes: 300
+        env:
+          SUITE: ${{ matrix.suite }}
+          PARTS: ${{ matrix.parts }}
+        run: |
+          sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
+          sudo env "PATH=$PATH" PIP_NO_CACHE_DIR=1 make "$SUITE" PART="$PARTS"
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-${{ matrix.name }}
+          path: .tools/logs/
+          include-hidden-files: true
