@@ -14,7 +14,7 @@ run:
   env: {OMP_NUM_THREADS: "1"}
   timeout: 30m
 resources: {cpu: 1, memory: 512MiB, disk: 200MiB}
-checkpoint: {interval: 1s}         # written below INTERTIE_CHECKPOINT_DIR, restored after a move
+checkpoint: {interval: 1s}         # the task's disk is restored after a move
 outputs: [{path: model.npz}, {path: metrics.json}]
 residency: {within: [CN/CN-JS]}    # always enforced
 tolerance: {on_disconnect: move, move_after: 30s, max_attempts: 3}
