@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
 from edge_agent.domain.settings import Volume
-from edge_agent.sandbox.host import mount_of
+from edge_agent.sandbox.host import mount_of, read_text
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
@@ -23,6 +23,7 @@ from intertie.model.pool import NodeCapability
 
 INTERVAL_S = 10.0
 TIMEOUT_S = scaled(10.0)
+_FSTAB = "/etc/fstab"
 _PROBE = """
 import json, os, sys
 try:
@@ -158,7 +159,17 @@ class PathMonitor:
             raise OSError("it is not a directory")
         if len(point) < len(earlier):
             raise OSError("its file system is no longer mounted")
+        for expected in _configured_mount_points():
+            if len(expected) > len(point) and f"{real}/".startswith(f"{expected}/"):
+                raise OSError(f"{expected} is not mounted; mount it, or remove it from {_FSTAB}")
         # A volume that was available stays so if a task deletes its last file.
         if kind == "empty" and point not in (real, earlier):
             raise OSError("it is empty and nothing is mounted on it; mount it, or put a file in it")
         self._mount_points[real] = point
+
+
+def _configured_mount_points() -> list[str]:
+    """Return the mount points in fstab(5), without accessing them."""
+    rows = [line.split() for line in read_text(_FSTAB).splitlines()]
+    points = [row[1] for row in rows if len(row) > 1 and not row[0].startswith("#")]
+    return [os.path.normpath(point.replace(r"\040", " ")) for point in points]

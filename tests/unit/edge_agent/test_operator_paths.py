@@ -111,6 +111,30 @@ async def test_a_volume_must_be_more_than_a_mount_point(
     assert "no longer mounted" in await problem()
 
 
+async def test_files_below_an_absent_mount_are_not_the_volume(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = str(create(tmp_path / "file server" / "volume" / "a").parent)
+    fstab = tmp_path / "fstab"
+    monkeypatch.setattr(volumes, "_FSTAB", str(fstab))
+    volume = Volume(path=path, projects=("*",), writable=True)
+    monitor = volumes.PathMonitor({"v": volume}, (), Mock())
+    entry = f"nas:/data {tmp_path}/file\\040server/ nfs nofail 0 0\n"
+
+    fstab.write_text(entry)
+    await monitor.check(path)
+    assert "file server is not mounted" in monitor.problems[path]
+
+    fstab.write_text(f"#{entry}\n/dev/sda / ext4\nnas:/other {tmp_path}/file nfs\n")
+    await monitor.check(path)
+    assert not monitor.problems
+
+    fstab.write_text(entry)
+    monkeypatch.setattr(volumes, "mount_of", lambda _: (1, f"{tmp_path}/file server"))
+    await monitor.check(path)
+    assert not monitor.problems
+
+
 async def test_a_volume_that_refuses_root_names_the_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     squash = "import json, os; os.getuid() or os.setuid(65534)"
     monkeypatch.setattr(volumes, "_PROBE", squash + volumes._PROBE)
