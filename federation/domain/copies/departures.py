@@ -188,6 +188,8 @@ class Departures:
             parts = [f"the logs and outputs of run {r.n}" for r in runs if r.stored_at == region]
             if (holding := self.only_holding(task, region)) is not None:
                 parts.insert(0, f"snapshot {holding.checkpoint.step}")
+            disks = [run.n for run in task.runs if run.last_disk and run.region == region]
+            parts += [f"the last disk of run {n}" for n in disks]
             payload = payload_at(task, region)
             if payload and all(map(self._holders.is_gone, payload.regions)):
                 parts.append("the task's command and files")

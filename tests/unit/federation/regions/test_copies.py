@@ -307,6 +307,20 @@ def test_forced_departure_tells_the_user(way: str) -> None:
     ]
 
 
+def test_an_orderly_departure_names_the_last_disk_that_it_leaves() -> None:
+    scene = Scene("us")
+    token = Token(scene.current.epoch, 1)
+    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,), last_disk=disk)
+    scene.leave()
+    scene.hand_over()
+    scene.harness.advance(1)
+    assert scene.has_left()
+    assert scene.events("DATA_LEFT_BEHIND") == [
+        "eu is gone and did not hand over the last disk of run 1"
+    ]
+
+
 def test_copy_that_is_ahead_of_a_rolled_back_task_serves_only_the_older_snapshot() -> None:
     scene = Scene("us")
     for step in (1, 2):
