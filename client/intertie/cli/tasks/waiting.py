@@ -77,7 +77,7 @@ class StatePrinter:
         self, *, quiet: bool = False, print_final: bool = True, brief: bool = False
     ) -> None:
         self._brief = brief
-        self._news: dict[str, set[tuple[object, ...]]] = {}
+        self._printed_facts: dict[str, set[tuple[object, ...]]] = {}
         self._quiet = quiet
         self._print_final = print_final
         self._last_state: dict[str, tuple[object, ...]] = {}
@@ -113,11 +113,11 @@ class StatePrinter:
             run and [changed(condition, detail="") for condition in run.conditions],
         )
         if self._brief:
-            news = {(run and run.n, *each) for each in _news_of(task)}
-            if not news <= self._news.get(task.id, set()):
+            facts = {(run and run.n, *each) for each in _notable_facts(task)}
+            if not facts <= self._printed_facts.get(task.id, set()):
                 print_notice(state_line(task))
-            if news:
-                self._news[task.id] = news
+            if facts:
+                self._printed_facts[task.id] = facts
         elif self._last_state.get(task.id) != state_key:
             self._last_state[task.id] = state_key
             print_notice(state_line(task))
@@ -132,7 +132,7 @@ class StatePrinter:
         return not task.is_final and (task.members is not None or is_fetching or is_followed)
 
 
-def _news_of(task: Task) -> Iterator[tuple[object, ...]]:
+def _notable_facts(task: Task) -> Iterator[tuple[object, ...]]:
     """Yield a key for each fact about a task that is worth a line between its logs."""
     run = task.live_run
     if task.is_final or task.state in (TaskState.HELD, TaskState.CANCELLING):
