@@ -145,7 +145,8 @@ class _Job:
         """Empty the caches of the other region, and return the current run."""
         run = await self.running()
         # Until a run has stored a save, a reclaim signals it at once, and nothing is prepared.
-        await self.events(run, "saved", 2)
+        if self.regions.spec.model_weights:
+            await self.events(run, "saved", 2)
         await asyncio.to_thread(self.regions.empty_caches, other(run.region))
         there = changed(self.regions.spec, placement=Placement(only=(other(run.region),)))
 
@@ -310,10 +311,10 @@ async def _measure(
     spec = regions.spec
     if parts in (["moves"], ["large"]):
         spec = changed(spec, checkpoint=CheckpointSpec(copies=1))
+        if not spec.model_weights:
+            period_s = TIMEOUT_S  # With nothing to prepare, it needs to save only at SIGTERM.
     if parts == ["large"]:
         mib *= LARGE_FACTOR
-        period_s = TIMEOUT_S  # It saves only at SIGTERM, so no preparation hides other staging.
-        spec = changed(spec, model_weights=(), run=changed(spec.run, python=None))
         spec = changed(
             spec, resources=changed(spec.resources, disk=spec.resources.disk + mib * MIB)
         )
@@ -344,6 +345,11 @@ def main() -> None:
         "--only", choices=names, default=names, nargs="+", help="measure only these parts"
     )
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies sizes and periods")
+    parser.add_argument(
+        "--bare",
+        action="store_true",
+        help="leave out PyTorch and the weights, which a slow machine cannot prepare in time",
+    )
     options = parser.parse_args()
     out = Report("moves", options.output == "json")
     mib = round(CHECKPOINT_MIB * options.scale)
@@ -351,7 +357,8 @@ def main() -> None:
         copy = _baseline(out, mib)
         for shared in FEDERATIONS:
             if parts := [name for name in shared if name in options.only]:
-                with two_regions(options.scale) as regions:
+                is_bare = options.bare or parts == ["large"]
+                with two_regions(options.scale, is_bare=is_bare) as regions:
                     asyncio.run(_measure(regions, out, parts, options.scale, copy))
     if "rclone" in options.only:
         measure_rclone(out, mib)

@@ -51,19 +51,26 @@ def other(region: str) -> str:
 
 
 @contextmanager
-def two_regions(scale: float) -> Iterator[TwoRegions]:
-    """Start the federation. A `scale` below 1 shrinks the weights, and uses SymPy for PyTorch."""
+def two_regions(scale: float, *, is_bare: bool) -> Iterator[TwoRegions]:
+    """Start the federation.
+
+    A `scale` below 1 shrinks the weights, and uses SymPy for PyTorch. A bare task has neither.
+    """
     with distant_bucket() as bucket, package_index(bucket.directory) as index_url:
-        publish_packages(bucket.directory)
-        for number in range(SHARDS):
-            bucket.put_all({f"weights/{number}": os.urandom(int(WEIGHT_BYTES * scale / SHARDS))})
-        python = ["torch" if scale >= 1 else "sympy"]
-        fields = {
-            "run": {"command": ["date", "+%s.%N"], "python": python, "env": bucket.s3.env},
+        run: dict[str, object] = {"command": ["date", "+%s.%N"]}
+        fields: dict[str, object] = {
+            "run": run,
             "resources": {"accelerators": "H100:1", "cpu": 2, "memory": "4GiB", "disk": "6GiB"},
-            "model_weights": [{"name": "base", "uri": bucket.s3.uri("weights/")}],
             "tolerance": {"interruptible": True},
         }
+        if not is_bare:
+            publish_packages(bucket.directory)
+            for number in range(SHARDS):
+                bucket.put_all(
+                    {f"weights/{number}": os.urandom(int(WEIGHT_BYTES * scale / SHARDS))}
+                )
+            run |= {"python": ["torch" if scale >= 1 else "sympy"], "env": bucket.s3.env}
+            fields["model_weights"] = [{"name": "base", "uri": bucket.s3.uri("weights/")}]
         cluster = make_cluster()
         try:
             _start(cluster, index_url)

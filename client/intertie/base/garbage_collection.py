@@ -19,20 +19,25 @@ FULL_EVERY = 360
 """Periodic collections between two full ones, which is an hour."""
 MAX_FULL_OBJECTS = 2_000_000
 """A full collection of more objects would pause the service for over a second."""
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
-"""A parameter of mallopt(3)."""
+"""Parameters of mallopt(3)."""
 
 _libc = ctypes.CDLL(None)
 _IS_GLIBC = hasattr(_libc, "malloc_trim")
 
 
-def limit_arenas() -> None:
-    """Let all threads share two heaps. Call this before threads are started.
+def tune_allocator() -> None:
+    """Let all threads share two heaps, and reuse large buffers. Call this before threads start.
 
-    By default each thread gets a heap of its own, which keeps the size of its largest job.
+    By default each thread gets a heap of its own, which keeps the size of its largest job. The
+    buffer of each chunk would also go back to the kernel, and be faulted in again.
     """
     if _IS_GLIBC:
         _libc.mallopt(_M_ARENA_MAX, 2)
+        _libc.mallopt(_M_MMAP_THRESHOLD, 16 << 20)
+        _libc.mallopt(_M_TRIM_THRESHOLD, 64 << 20)
 
 
 def tune_for_service() -> None:

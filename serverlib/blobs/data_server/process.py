@@ -28,8 +28,6 @@ URL_LIFETIME_S = 30.0
 START_TIMEOUT_S = 20.0
 _STALLED_S = 60
 _COMMAND = (sys.executable, "-P", "-m", "serverlib.blobs.data_server.worker")
-_MALLOC = {"MALLOC_MMAP_THRESHOLD_": str(16 << 20), "MALLOC_TRIM_THRESHOLD_": str(32 << 20)}
-"""By default, glibc returns each buffer to the kernel, which doubles the CPU time of an upload."""
 _ANY_IPV6 = "[::]"
 _ANY_IPV4 = "0.0.0.0"  # noqa: S104 - only if the scheduler listens there
 
@@ -163,7 +161,6 @@ class DataServer:
             process = subprocess.Popen(  # noqa: ASYNC220 - see above
                 _COMMAND,
                 stdin=theirs.fileno(),
-                env=os.environ | _MALLOC,
                 pass_fds=(*settings.listeners, settings.control),
                 start_new_session=True,
             )

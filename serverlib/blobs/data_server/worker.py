@@ -28,6 +28,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from intertie.base.garbage_collection import tune_allocator
 from intertie.errors import IntertieError
 from serverlib.blobs.data_server.messages import BlobTicket, FetchJob, WorkerSettings
 from serverlib.blobs.http_client import (
@@ -230,6 +231,7 @@ def main() -> None:
     """Fork a worker for each core, and exit when one ends. The scheduler then replaces them all."""
     settings: WorkerSettings = msgspec.json.decode(sys.stdin.buffer.readline(), type=WorkerSettings)
     scheduler_pid = os.getppid()
+    tune_allocator()
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
     for _ in range(min(len(os.sched_getaffinity(0)), MAX_WORKERS)):

@@ -59,7 +59,7 @@ def run(service: ServiceLifecycle, name: str, log_level: str) -> int:
         name: The service name, added to every log line.
         log_level: The minimum level to log.
     """
-    garbage_collection.limit_arenas()
+    garbage_collection.tune_allocator()
     sys.setswitchinterval(GIL_SWITCH_S)
     logs.set_up(SystemClock(), service=name, level=log_level)
     try:

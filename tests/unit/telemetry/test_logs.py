@@ -109,7 +109,7 @@ def test_a_service_logs_only_at_its_configured_level(
         return 0
 
     monkeypatch.setattr("serverlib.runtime.process.serving._serve", serve)
-    for name in ("serving.garbage_collection.limit_arenas", "descriptors.raise_limit"):
+    for name in ("serving.garbage_collection.tune_allocator", "descriptors.raise_limit"):
         monkeypatch.setattr(f"serverlib.runtime.process.{name}", Mock())
     for name in ("os.umask", "sys.setswitchinterval"):  # These would outlast the test too.
         monkeypatch.setattr(name, Mock())
