@@ -25,6 +25,7 @@ from intertie.model.jurisdiction import path_error
 from intertie.model.lending import Lending
 from intertie.model.position import parse_position
 from intertie.model.requires import requirement_error
+from intertie.model.site_network import default_data_port
 from intertie.model.tags import TAGS
 from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import (
@@ -670,8 +671,7 @@ class Config(ServiceSettings):
         hosts = {each.rpartition(":")[0] for each in (self.listen, self.gateway.listen) if each}
         if self.data_port is not None:
             return hosts, self.data_port
-        # Another port suggests several regions on one host.
-        return hosts, 7177 if self.listen.endswith(":7171") else 0
+        return hosts, default_data_port(self.listen)
 
     def max_project_bytes(self) -> int:
         """Return `retention.max_project_bytes`, or its default for this blob root."""

@@ -40,6 +40,7 @@ def main(started_ns: int) -> int:
     options = command.parser("edge_agent.pilot").parse_args()
     linux.set_not_dumpable()
     os.umask(UMASK)
+    garbage_collection.tune_allocator()
     logs.set_up(SystemClock(), service="pilot", level="INFO")
     try:
         pilot = load(PilotConfig)

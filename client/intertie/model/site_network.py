@@ -20,6 +20,7 @@ HUBS = {HUGGING_FACE: MODEL_HUB, MODELSCOPE: MODELSCOPE_HUB}
 """The source of each scheme of a model hub."""
 NO_INDEX = "none"
 """The mirror of packages at a site that has only directories of wheels."""
+DATA_PORT = 7177
 CA_VARIABLES = (
     *("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "PIP_CERT"),
     *("GIT_SSL_CAINFO", "NODE_EXTRA_CA_CERTS", "AWS_CA_BUNDLE"),
@@ -146,3 +147,9 @@ def sources_of(run: RunSpec, inputs: Iterable[DataItem]) -> list[str]:
     if run.network == "internet" or any(uri.startswith((HTTPS, S3)) for uri in uris):
         sources.add(PROXY)
     return sorted(sources)
+
+
+def default_data_port(listen: str) -> int:
+    """Return the port of a region's data server, or 0 for any. `listen` is its API's host:port."""
+    # Another port suggests several regions on one host.
+    return DATA_PORT if listen.endswith(":7171") else 0

@@ -21,6 +21,7 @@ from intertie.identity.files import write_private
 from intertie.identity.join_string import Purpose
 from intertie.identity.load import CERT
 from intertie.model.project import ProjectTrust
+from intertie.model.site_network import DATA_PORT
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.admin import AdminClient
@@ -70,6 +71,11 @@ class LabSettings:
         return f"{self.name}-admin"
 
     @property
+    def data_port(self) -> int:
+        """The port of the region's data server."""
+        return DATA_PORT + self.port_offset
+
+    @property
     def installers(self) -> Path:
         """The directory that the region's console serves."""
         return self.directory / "region" / "state" / INSTALLERS_DIRECTORY
@@ -95,7 +101,8 @@ class LabSettings:
     def ports(self) -> list[InboundPort]:
         """Return the ports that the lab's servers open."""
         federation = federation_ports(self.listeners("federation")) if self.is_first else []
-        return [*federation, *region_ports(self.listeners("region"))]
+        region = {**self.listeners("region"), "data_port": self.data_port}
+        return [*federation, *region_ports(region)]
 
 
 def project_of_lab(name: str) -> str:
@@ -165,7 +172,7 @@ def join_federation(lab: LabSettings, tokens: Sequence[str]) -> None:
     console = {f"console.{key}": value for key, value in lab.console("region").items()}
     rules = subnet_rules()
     egress = {f"network.project_egress.{lab.project}": rules}
-    edit_config(lab.config("region"), {**console, **egress})
+    edit_config(lab.config("region"), {**console, **egress, "data_port": lab.data_port})
     print_lines([f"tasks of {lab.project} may reach {', '.join(rules)} (network.project_egress)"])
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from intertie.model.egress import GANG_PORTS, RENDEZVOUS_PORTS
+from intertie.model.site_network import default_data_port
 from intertie.sdk.membership.features import port_of
 
 
@@ -44,7 +45,11 @@ def federation_ports(settings: Mapping[str, Any]) -> list[InboundPort]:
 
 def region_ports(settings: Mapping[str, Any]) -> list[InboundPort]:
     """Return the inbound ports of a region with these settings, which have dotted names."""
-    return _listening(settings, _REGION)
+    ports = _listening(settings, _REGION)
+    if port := settings.get("data_port", default_data_port(settings.get("listen", ""))):
+        peers = "your nodes and other regions" if settings.get("gateway.listen") else "your nodes"
+        ports.append(InboundPort(ports=str(port), protocol="tcp", peers=peers, purpose="data"))
+    return ports
 
 
 def node_ports(settings: Mapping[str, Any]) -> list[InboundPort]:
