@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
+from itertools import takewhile
 from typing import Any
 
 import typer
@@ -31,7 +32,10 @@ class _WithCommand(Command):
             at = args.index("--")
             ctx.meta[_COMMAND], args = args[at + 1 :], args[:at]
         ctx.allow_extra_args = True
-        if super().parse_args(ctx, args):
+        # The parser would first complain about the program's own options.
+        words = list(takewhile(lambda word: not word.startswith("-"), args))
+        max_words = sum(param.param_type_name == "argument" for param in self.params)
+        if len(words) > max_words or super().parse_args(ctx, args):
             ctx.fail("Too many arguments. To run a command, write -- before it.")
         return []
 

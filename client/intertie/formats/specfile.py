@@ -456,6 +456,8 @@ class _Converter:
         if not isinstance(node.value, list):
             if path.endswith("run.command"):
                 return self._reject(path, "must be a list: [python, train.py]; or set shell: true")
+            if path in ("data", "model_weights"):
+                return self._reject(path, 'must be a list, such as [{name: x, uri: "file:PATH"}]')
             return self._reject(path, f"must be a list: [{_describe(node)}]")
         nodes = node.value
         if path.endswith((".command", ".entrypoint")):  # `null` and `~` are arguments too.

@@ -77,7 +77,10 @@ def parse_documents(data: bytes, source: str) -> list[YamlNode]:
         mark = exc.problem_mark or exc.context_mark
         last = text.count("\n") + 1
         line = min(mark.line + 1, last) if mark else 1
-        raise _syntax_error(source, line, exc.problem or "invalid YAML") from None
+        problem = exc.problem or "invalid YAML"
+        if text.split("\n")[line - 1].lstrip(" ").startswith("\t"):
+            problem = "found a tab; indent with spaces"
+        raise _syntax_error(source, line, problem) from None
     except yaml.YAMLError as exc:
         raise _syntax_error(source, 1, str(exc).replace("\n", " ")) from None
     finally:

@@ -35,6 +35,7 @@ def answer(line: str, task_file: str = "") -> str:
         ("task list", "export INTERTIE_CONFIG="),
         ("submit x.py", "intertie submit -- python x.py"),
         ("submit -- python x.py", "--requirements requirements.txt"),
+        ("submit --workdir= --gpus 4090 -- true", "'RTX 4090:1'"),
         ("submit .", "--workdir ."),
         ("submit -- A=1 true", "--env"),
         ("submit -- train --follow", "before --"),
@@ -54,6 +55,8 @@ def test_command_line(line: str, fix: str) -> None:
         ("{apiVersion: batch/v1, kind: Job}", "from-kubernetes.md"),
         ("run: {command: [a], env: [A=1, KEY]}", "{NAME: value}"),
         ("run: {command: [python, x.py]}", "`workdir: .`"),
+        ("run:\n\tcommand: [a]", "indent with spaces"),
+        ("{run: {command: [a]}, data: x.csv}", "file:PATH"),
         ("run: {command: [echo a]}", "shell: true"),
         ("run: {command: [a, '&&', b]}", "shell: true"),
     ],
@@ -66,6 +69,7 @@ def test_task_file(text: str, fix: str) -> None:
 
 def test_an_unknown_option_gets_its_replacement() -> None:
     assert "--set run.timeout" in answer("submit --time 1h -- true")
+    assert "write -- before it" in answer("submit python x.py --lr 1")
     assert "before the command" in answer("task list --context lab")
 
 

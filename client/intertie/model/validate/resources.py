@@ -121,7 +121,9 @@ def _check_requires(
 def _check_accelerators(field: str, requested: Accelerators, violations: Violations) -> None:
     if not 0 <= requested.count <= limits.MAX_DEVICES:
         violations.add(
-            f"{field}.count", f"{requested.count} is not between 0 and {limits.MAX_DEVICES}"
+            f"{field}.count",
+            f"{requested.count} is not between 0 and {limits.MAX_DEVICES}",
+            remedy="For a model, write its whole name and a count, such as 'RTX 4090:1'.",
         )
     if requested.memory and not limits.MIN_BYTES <= requested.memory <= limits.MAX_BYTES:
         violations.add(
