@@ -15,7 +15,7 @@ from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.dependencies import with_input_locations
-from intertie.model.inputs import FEDERATION, items_of, volume_requirements
+from intertie.model.inputs import FEDERATION, items_of, volume_requirements, written_volumes
 from intertie.model.money import Money
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.project import TRUST_ALL, ProjectTrust
@@ -253,8 +253,8 @@ class SchedulingClasses:
             spec = changed(spec, placement=changed(spec.placement, prefer=prefer))
         if spec.placement.spread and (region := self.spread_region(task)):
             spec = changed(spec, placement=changed(spec.placement, prefer=(region,)))
-        if task.pinned_region:
-            spec = changed(spec, placement=Placement(only=(task.pinned_region,)))
+        if region := task.pinned_region or _volume_region(task, spec):
+            spec = changed(spec, placement=Placement(only=(region,)))
         level = self.order.level(attained_ms(task)) if ran_ms else 0
         excluded = task.excluded
         if task.checkpoint is not None:
@@ -393,6 +393,16 @@ class SchedulingClasses:
         if spec is not self._last_inputs[0]:  # The members of an array share a spec and its files.
             self._last_inputs = (spec, _inputs(spec))
         return self._last_inputs[1]
+
+
+def _volume_region(task: Task, spec: TaskSpec) -> str:
+    """Return the region whose volume a task has written to, unless the user has chosen regions.
+
+    Another site may use the same name for its own volume, where the task would not find its saves.
+    """
+    if not task.runs or spec.placement.only or not written_volumes(*spec.data, *spec.model_weights):
+        return ""
+    return next((run.region for run in reversed(task.runs) if run.started_ms), "")
 
 
 def _new_class(

@@ -10,8 +10,9 @@ from federation.domain.events import PlanTask
 from federation.domain.routing.history import ANYWHERE, HistoryRecord
 from federation.domain.routing.scheduling_class import ASSUMED_WORK_MS
 from federation.domain.timing import Timing
+from intertie.base.values import changed
 from intertie.model.federation_session import OfferRequest
-from intertie.model.spec import Estimate, Kind, Placement
+from intertie.model.spec import DataItem, Estimate, Kind, Placement
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Plan
 from tests.support import reference_router
@@ -147,3 +148,19 @@ def test_long_earlier_run_raises_expected_duration(harness: CoreHarness) -> None
     scheduling_class = harness.core.router.classes.of_task(after)
     assert scheduling_class.work.ms == pytest.approx(50 * HOUR_MS, rel=0.05)
     assert scheduling_class.work.is_guess, "this is only a lower bound"
+
+
+@pytest.mark.parametrize(
+    ("mode", "chosen", "allowed"),
+    [("write", (), ("eu",)), ("", (), ()), ("write", ("eu", "us"), ("eu", "us"))],
+)
+def test_a_task_stays_at_the_volume_that_it_has_written_to(
+    harness: CoreHarness, mode: str, chosen: tuple[str, ...], allowed: tuple[str, ...]
+) -> None:
+    task = harness.run_task(make_spec())
+    now_ms = harness.clock.now().utc_ms
+    harness.end(task, Outcome.RECLAIMED, started_ms=now_ms, ended_ms=now_ms)
+    saves = DataItem(name="saves", uri="volume:scratch", mode=mode)
+    spec = make_spec(data=(saves,), placement=Placement(only=chosen))
+    reclaimed = changed(harness.task(task), spec=spec)
+    assert harness.core.router.classes.of_task(reclaimed).only == allowed
