@@ -334,6 +334,7 @@ async def _measure(
             late = sum(seconds * 1000 > DEADLINE_MS for seconds in job.reclaims_s)
             text = f"of {len(job.reclaims_s)}; the slowest took {max(job.reclaims_s):.0f} s"
             out.add(Figure("late_reclaims", late, "reclaims", text))
+        user.names.clear()  # It ends with the federation. A cancel would upload another save.
 
 
 def main() -> None:
