@@ -12,6 +12,8 @@ from intertie.model.pool import Location
 from intertie.model.site_network import SiteNetwork
 
 CDI_DIRECTORIES = ("/etc/cdi", "/var/run/cdi")
+VOLUME_UIDS = range(2_010_000_000, 2_140_000_000)
+"""Above the IDs of SSSD, and below those that systemd reserves and those of `id_ranges`."""
 
 
 class SandboxSettings(Value, frozen=True, kw_only=True):

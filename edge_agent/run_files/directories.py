@@ -33,6 +33,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.domain.events import RunKey
+from edge_agent.domain.settings import VOLUME_UIDS
 from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun
@@ -45,8 +46,6 @@ TRAVERSABLE = 0o711
 PRIVATE = 0o700
 UMASK = 0o022
 """The agent's umask. Tasks must read what it stages, and its private files have explicit modes."""
-VOLUME_UIDS = range(2_010_000_000, 2_140_000_000)
-"""Above the IDs of SSSD, and below those that systemd reserves and those of `id_ranges`."""
 TASK_DIRECTORIES = ("work", "out", "checkpoint", "scratch", "control")
 LOGS = "logs"
 OWNER = "agent"

@@ -10,7 +10,7 @@ from collections.abc import Container
 from contextlib import suppress
 from pathlib import Path
 
-from edge_agent.run_files.directories import VOLUME_UIDS
+from edge_agent.domain.settings import VOLUME_UIDS
 from edge_agent.supervisor.machine import procfs
 from edge_agent.supervisor.machine.cgroup import PREFIX
 from intertie.model.devices import DeviceSample

@@ -19,7 +19,7 @@ async def test_a_task_cannot_make_the_region_show_its_files_or_block(tmp_path: P
     (tmp_path / "s.pilot-link.log").symlink_to(tmp_path / "config.log")
     os.mkfifo(tmp_path / "s.pilot-fifo.log")
     (tmp_path / "s.dir").mkdir()
-    rows = [f"1|s.{name}|FAILED|None" for name in ("pilot-link", "pilot-fifo", "dir/../config")]
+    rows = [f"1|s.{name}|FAILED|n0|None" for name in ("pilot-link", "pilot-fifo", "dir/../config")]
     output = "\n".join([*rows, "2|s.pilot-cut"])
     squeue = ["sh", "-c", 'echo "$0"', output]
     jobs = await SlurmProvider(section(log_dir=tmp_path, wrapper=squeue), "s").list()

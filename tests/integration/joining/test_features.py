@@ -27,7 +27,7 @@ def test_region_changes_features_and_keeps_edits(harness: JoinHarness, tmp_path:
 
     listed_ports(harness, eu, "--gateway-advertise", "nat.example.net:443")
     listed = listed_ports(harness, eu, "--services", "--beacon")
-    assert listed[2:] == ["7173/udp", "7174/tcp", "7175/tcp"]
+    assert listed[2:] == ["7173/udp", "7174/tcp", "7175/tcp", "7177/tcp"]
     config = load(RegionalConfig, file=file, environment={})
     assert config.gateway.advertise == "nat.example.net:443"
     assert config.beacon.advertise == "nat.example.net:7173"
