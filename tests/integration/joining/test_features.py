@@ -45,7 +45,7 @@ def test_region_changes_features_and_keeps_edits(harness: JoinHarness, tmp_path:
         assert message in harness.cli("join", "--dir", str(eu), *options, expect=2).stderr
     assert file.read_text() == before
 
-    assert listed_ports(harness, eu, "--no-gateway", "--no-beacon") == listed[:2]
+    assert listed_ports(harness, eu, "--no-gateway", "--no-beacon") == [*listed[:2], "7177/tcp"]
     assert not load(RegionalConfig, file=file, environment={}).gateway.services_listen
 
 
