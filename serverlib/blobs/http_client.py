@@ -29,7 +29,7 @@ CONNECT_TIMEOUT_S = 4.0
 """Short, because a firewall that drops the packets delays a save by this much."""
 IDLE_TIMEOUT_S = 30.0
 KEEP_ALIVE_S = 3.0
-"""Less than servers allow, so that a request rarely meets a connection that is closing."""
+"""How long an idle connection is kept for reuse. Servers wait longer before they close it."""
 MAX_ATTEMPTS = 3
 """Each attempt has a new URL, so an expired one costs only one of them."""
 _MFD_CLOEXEC = 1

@@ -43,7 +43,7 @@ from serverlib.blobs.uploads import usable_space
 from serverlib.wire.tokens import Tokens
 
 MAX_WORKERS = 16
-"""A worker also hashes and writes in threads, so it can use several cores."""
+"""The maximum number of worker processes. Each can use several cores through its threads."""
 MAX_CONNECTIONS = 48
 """Of one node or other region at one worker. It bounds the memory that slow readers take."""
 _READ_BYTES = 512 << 10
