@@ -1,29 +1,38 @@
 """One trial of everything together: `python -m bench.consortium [--seed N] [-o json]`. Needs root.
 
-Three sites of the test bed, one behind a proxy and one behind NAT, lend 16 simulated GPUs with the
-names and sizes of real ones. Apart from the bed's own, these need the only settings. Four users of
-two projects run trainings, a gang, batch inference, a sweep from a workspace and a service. For
-20 minutes, owners take devices back, a disk fills, the federation is killed and one site is lost
-for good. The exit code is 1 unless the first four figures are 0.
+It installs the software that it needs, and builds the bundle unless INTERTIE_TEST_BUNDLES names a
+directory with one. Three labs of the test bed, one behind a proxy and one behind NAT, install from
+it and lend 16 simulated GPUs. Four users of two projects run trainings, a gang, the stock Trainer,
+DuckDB, batch inference, a sweep from a workspace and a service. For 10 minutes, owners take devices
+back, uploads are slow, a disk fills, a volume hangs, the federation is killed and one site is lost
+for good. A fourth lab refuses all runs, and later leaves with the only copy of restricted data.
+
+Disks, links, snapshot intervals and the regions' lease are scaled down. The exit code is 1 unless
+the first five figures are 0.
 
 wrong_results: results that differ from an uninterrupted local run, have failed, or are not on their
-user's laptop 30 minutes after the faults; ranks that run twice at once; wrong answers of the
-service; and a service or workspace that does not work at the end. Users download nothing before the
-site is lost, so its results must come from their copies.
+user's laptop 20 minutes after the faults; ranks that run twice at once; wrong answers of the
+service; a service or workspace that does not work at the end; and restricted data that is lost or
+at a forbidden site. Users download nothing before the site is lost, so its results must come from
+their copies.
 
-admin_interventions: what is left for an administrator or operator, as none acts in the trial. These
+admin_interventions: what is left for an administrator or operator, who only cause the faults. These
 are servers that have exited, checks of `intertie status` that newly fail and do not name the lost
 site, and surviving sites that cannot run a new task on all their devices.
 
 invoice_mismatches: differences in `bill reconcile`; projects without exactly one invoice that
 passes `bill verify`; device lines that do not match the tariff; and tasks whose device time in a
 region, without staging, differs from the life of their processes by over 3 s for each. The lost
-site may bill up to 65 s less, because it sends usage once a minute.
+site may bill 65 s less, and for runs that it still had, nothing since the last 20-minute record.
 
-failed_steps: submissions, faults and checks that the trial could not carry out.
+failed_steps: submissions, faults and checks that the trial could not carry out. It also counts a
+trial that was too easy: written_disks or stored_disks below 5, or saves_during_upload below 2.
 
-user_actions: `task fence` and `task retry`, which users run when the CLI suggests them. In a
-shortened trial, they also fence a task instead of waiting for its lease of 10 minutes.
+leaked_bytes: what is left two minutes after the users have deleted all tasks. These are the files
+in the blob roots, except for cached inputs, and the saves on the nodes.
+
+user_actions: `task fence` and `task retry`, which users run when the CLI suggests them, or to
+delete a task at the lost site.
 
 goodput: the device time that the correct results need without faults, over the time for which the
 jobs' processes held devices. It leaves out waiting, which training_slowdown includes.
@@ -37,51 +46,67 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import Any
 
+from bench import consortium_departure as departure
+from bench import consortium_faults as faults
+from bench import consortium_setup as setup
 from bench import consortium_users as users
-from bench.consortium_sites import DEVICES, PROJECTS, Consortium, inject_faults, log
+from bench.consortium_sites import (
+    DEVICES,
+    DISK_BYTES,
+    FIRST_LAB,
+    PROJECTS,
+    TINY,
+    Consortium,
+    log,
+    operator,
+)
+from bench.consortium_storage import MIN_DISKS, MIN_SAVES_DURING_UPLOAD, StorageWatch, find_leaks
 from bench.harness import Figure, Report
+from intertie.base.clock import SystemClock
 from intertie.model.meters import DEVICE_METER
+from tests.support.guest.bundle import built_bundle
 from tests.support.sites.host import Host
-from tests.support.sites.network import open_bed, why_unavailable
-from tests.support.waiting import eventually_sync
+from tests.support.sites.network import open_bed
+from tests.support.waiting import WaitTimeoutError, eventually_sync
 
 MUST_BE_ZERO = ("wrong_results", "admin_interventions", "invoice_mismatches", "failed_steps")
 DEVICE_HOUR_EUR = 1.80
 TOLERANCE_S = 3
 """The bill includes the start of a sandbox, which takes seconds on the bed's shared CPUs."""
 UNSENT_S = 65
+RECORD_S = 1200
+"""A region records the usage of a running task at multiples of this Unix time."""
+DELETE_S = 120
 SETTLE_S = 60
 """`bill reconcile` skips the runs that have ended within this time."""
 
 
 def failing_checks(sites: Consortium) -> dict[str, str]:
     """Return the failing checks of the federation and the surviving regions."""
+    reports = {"federation": json.loads(sites.admin("status -o json"))}
+    for region, head in sites.heads.items():
+        if sites.survives(head):
+            reports[region] = head.json(f"{operator(region)} status --pool")
     failing = {}
-    for host in filter(sites.survives, (sites.federation, *sites.heads.values())):
-        option = "" if host is sites.federation else "--pool"
-        for check in host.json(f"intertie status {option}")["conditions"]:
-            log.info("%s: %s", host.name, check)
+    for name, report in reports.items():
+        for check in report["conditions"]:
+            log.info("%s: %s", name, check)
             if not check.get("passed") and not sites.names_lost_site(check):
-                failing[f"{host.name}: {check['name']} {check.get('subject', '')}"] = str(check)
+                failing[f"{name}: {check['name']} {check.get('subject', '')}"] = str(check)
     return failing
 
 
 def check_operations(sites: Consortium, failed_before: set[str]) -> None:
     """Count what has not recovered by itself."""
-    for host in filter(sites.survives, (sites.federation, *sites.heads.values(), *sites.nodes)):
-        if not host.service.is_running():
-            sites.count("admin_interventions", f"the server on {host.name} has exited")
-            host.service.start()
     for region in sorted(DEVICES.keys() - {sites.lost}):
         with sites.step(f"a task on all devices of {region}", "admin_interventions"):
             sites.users["ann"].run(
-                f"intertie submit --name probe --nodes 2 --gpus {DEVICES[region]} --cpu 0.2 "
-                "--memory 64MiB --disk 64MiB --workdir '' --wait --timeout 2m -- true"
+                f"intertie submit --name probe --nodes 2 --gpus {DEVICES[region]} {TINY} -- true"
             )
     sites.ended.wait(SETTLE_S)
     for name, check in failing_checks(sites).items():
@@ -113,10 +138,24 @@ def billed_seconds(sites: Consortium, user: Host) -> dict[tuple[str, str], float
     return billed
 
 
+def unsent_seconds(sites: Consortium, task: str) -> float:
+    """Return the most device time of a task that the lost site may have left unreported."""
+    sent_until_s = sites.lost_at_s - UNSENT_S
+    utc_offset_s = SystemClock().now().utc_ms / 1000 - time.perf_counter()
+    recorded_until_s = sent_until_s - (sent_until_s + utc_offset_s) % RECORD_S
+    unsent_s = 0.0
+    for pid, lived_s in sites.processes.get((task, sites.lost), {}).items():
+        unsent_s += UNSENT_S
+        if (seen_s := sites.last_seen_s[task, pid]) > sent_until_s:
+            unsent_s += max(0, sent_until_s - max(recorded_until_s, seen_s - lived_s))
+    return unsent_s
+
+
 def check_invoices(sites: Consortium, probes: set[str]) -> None:
     """Close the month, and compare the invoices with what really ran."""
-    sites.federation.run("intertie bill close --early")
-    differences = sites.federation.attempt("intertie bill reconcile -o json").stdout
+    sites.admin("bill close --early")
+    reconcile = f"intertie --context {FIRST_LAB}-admin bill reconcile -o json"
+    differences = sites.federation.attempt(reconcile).stdout
     for row in json.loads(differences)["rows"]:
         sites.count("invoice_mismatches", str(row))
     billed: dict[tuple[str, str], float] = {}
@@ -128,21 +167,23 @@ def check_invoices(sites: Consortium, probes: set[str]) -> None:
         excess_s = billed.get((task, region), 0) - sum(lived.values())
         description = f"{task} ran {sum(lived.values()):.1f} s in {region}; bill {excess_s:+.1f} s"
         log.info(description)
-        min_s = -(UNSENT_S if region == sites.lost else TOLERANCE_S)
-        if task not in probes and not min_s <= excess_s / max(1, len(lived)) <= TOLERANCE_S:
+        max_s = TOLERANCE_S * max(1, len(lived))
+        min_s = -unsent_seconds(sites, task) if region == sites.lost else -max_s
+        if task not in probes and not min_s <= excess_s <= max_s:
             sites.count("invoice_mismatches", description)
 
 
 def check_results(sites: Consortium, jobs: list[users.TrialJob]) -> float:
     """Count the wrong results, and return the device seconds that the others need."""
-    (model,) = sites.internet.path("www/team/model").rglob("weights")
     useful_s = 0
     for job in jobs:
         for index in range(job.size):
             result = job.results.get(index, "unfinished")
-            if result == job.expected(model, index):
+            expected = job.expected(sites.model(), index)
+            if result == expected:
                 useful_s += job.steps * users.STEP_S * job.fields.get("gang", {}).get("nodes", 1)
             else:
+                log.info("%s[%d] has %r instead of %r", job, index, result, expected)
                 sites.count("wrong_results", f"{job}[{index}]: {result or 'failed':.80}")
     return useful_s
 
@@ -152,9 +193,7 @@ def save_tasks(sites: Consortium, logs: Path) -> dict[str, set[str]]:
     ids = defaultdict[str, set[str]](set)
     for user in (sites.users["ann"], sites.users["chen"]):
         for task in user.json("intertie task list --all")["tasks"]:
-            members = [task]
-            if "members" in task:
-                members = user.json(f"intertie task list {task['name']}").get("tasks", [])
+            members = users.members_of(user, task)
             name = task["spec"]["name"]
             ids[name] |= {member["name"].rpartition("/")[2] for member in members}
             path = logs / f"{name}-{task['name'].rpartition('/')[2]}.json"
@@ -162,32 +201,103 @@ def save_tasks(sites: Consortium, logs: Path) -> dict[str, set[str]]:
     return ids
 
 
-def run_trial(sites: Consortium, pool: ThreadPoolExecutor, options: Any) -> list[Figure]:
-    """Run the work through the faults, and check everything. Return the figures of efficiency."""
+def check_proportions(sites: Consortium, storage: StorageWatch) -> list[Figure]:
+    """Return the figures that show how hard the trial was, and count those that are too low."""
+    figures = []
+    for metric, value, unit, minimum in (
+        ("written_disks", storage.written_bytes / DISK_BYTES, "x", MIN_DISKS),
+        ("stored_disks", storage.stored_bytes / DISK_BYTES, "x", MIN_DISKS),
+        ("saves_during_upload", storage.saves_during_upload, "count", MIN_SAVES_DURING_UPLOAD),
+    ):
+        figures.append(Figure(metric, value, unit, f"at least {minimum}"))
+        if value < minimum:
+            sites.count("failed_steps", f"{metric} is {value:.1f}, which is below {minimum}")
+    return figures
 
-    def attempt(action: Callable[..., object], *arguments: object) -> None:
-        with sites.step(action.__name__):
-            action(*arguments)
 
+def check_leaks(sites: Consortium) -> Figure:
+    """Delete all tasks, and measure what stays."""
+    sites.attempt(users.delete_everything, sites)
+    with suppress(WaitTimeoutError):
+        eventually_sync(lambda: not find_leaks(sites), DELETE_S, 5)
+    leaks = find_leaks(sites)
+    for where, size in leaks.items():
+        sites.count("leaked_bytes", f"{size} in {where}")
+    return Figure("leaked_bytes", sum(leaks.values()), "B")
+
+
+def show_progress(sites: Consortium, storage: StorageWatch, jobs: list[users.TrialJob]) -> None:
+    """Print the state of the unfinished jobs once a minute."""
+    while not sites.ended.wait(60):
+        log.warning(
+            "%.1f disks written, %.1f stored, %d saves during one upload%s",
+            storage.written_bytes / DISK_BYTES,
+            storage.stored_bytes / DISK_BYTES,
+            storage.saves_during_upload,
+            "".join(f"\n    {job}: {job.status}" for job in jobs if not job.ended_s),
+        )
+
+
+def has_failed(sites: Consortium) -> bool:
+    """Return whether a figure that must be 0 is not."""
+    return any(sites.findings[metric] for metric in (*MUST_BE_ZERO, "leaked_bytes"))
+
+
+def stop_if_failed(sites: Consortium, options: Any) -> None:
+    """Exit before the next long phase if the trial can no longer pass."""
+    if has_failed(sites) and not options.keep_going:
+        sys.exit(f"the trial has failed early; see {options.logs}, or use --keep-going")
+
+
+def run_faults(
+    sites: Consortium,
+    pool: ThreadPoolExecutor,
+    jobs: list[users.TrialJob],
+    caller: users.ServiceCaller,
+    options: Any,
+) -> list[Figure]:
+    """Submit the jobs, run the faults and wait for the results. Return `check_proportions`."""
+    storage = StorageWatch(sites)
+    pool.submit(sites.attempt, storage.watch_storage)
+    wait([pool.submit(sites.attempt, users.submit, job) for job in jobs])
+    stop_if_failed(sites, options)
+    attending = [pool.submit(sites.attempt, users.attend, sites, job) for job in jobs]
+    pool.submit(sites.attempt, show_progress, sites, storage, jobs)
+    pool.submit(sites.attempt, caller.call_during_faults)
+    pool.submit(sites.attempt, faults.slow_uploads, sites, storage)
+    log.warning("the faults start")
+    faults.inject_faults(sites, options.seed)
+    log.warning("the faults have ended")
+    leaving = pool.submit(sites.attempt, departure.leave_federation, sites)
+    wait(attending, options.finish_minutes * 60)
+    leaving.result()
+    return check_proportions(sites, storage)
+
+
+def run_trial(
+    sites: Consortium, pool: ThreadPoolExecutor, jobs: list[users.TrialJob], options: Any
+) -> list[Figure]:
+    """Run the work through the faults, and check everything. Return the measured figures."""
+    attempt = sites.attempt
     failed_before = set(failing_checks(sites))
+    log.warning("checks that fail before the faults: %s", sorted(failed_before))
     pool.submit(attempt, sites.watch_processes)
-    jobs = users.plan_jobs(sites)
+    wait(
+        [
+            pool.submit(attempt, each, sites)
+            for each in (faults.hang_volume, faults.refuse_everything)
+        ]
+    )
     caller = users.ServiceCaller(sites)
-    for user in sites.users.values():
-        user.run("intertie task list")  # The bed cannot start a host's CLI from two threads.
     attempt(caller.deploy)
     started_s = time.perf_counter()
-    wait([pool.submit(attempt, users.submit, job) for job in jobs])
-    attending = [pool.submit(attempt, users.attend, sites, job) for job in jobs]
-    pool.submit(attempt, caller.call_during_faults)
-    log.warning("the faults start")
-    inject_faults(sites, options.seed)
-    log.warning("the faults have ended")
-    wait(attending, options.finish_minutes * 60)
+    figures = run_faults(sites, pool, jobs, caller, options)
 
-    ends_s = [job.ended_s or time.perf_counter() for job in jobs if job.size == 1]
+    ends_s = [job.ended_s or time.perf_counter() for job in jobs if job.is_large]
     slowdown = (statistics.mean(ends_s) - started_s) / (jobs[0].steps * users.STEP_S)
     useful_s = check_results(sites, jobs)
+    with sites.step("the restricted work", "wrong_results"):
+        departure.check_restricted_work(sites)
     with sites.step("the service", "wrong_results"):
         eventually_sync(caller.call, every_s=5, what="an answer")
     with sites.step("the workspace", "wrong_results"):
@@ -203,10 +313,17 @@ def run_trial(sites: Consortium, pool: ThreadPoolExecutor, options: Any) -> list
     with sites.step("the list of tasks"):
         ids |= save_tasks(sites, options.logs)
     attempt(check_invoices, sites, ids["probe"])
+    with sites.step("the search for leaks"):
+        figures.insert(0, check_leaks(sites))
+    for host, unit in list(sites.servers):
+        if sites.survives(host):
+            sites.release_server(host, unit)
     own = {task for job in jobs for task in ids[job.name]}
     held_s = sum(sum(lived.values()) for (task, _), lived in sites.processes.items() if task in own)
     requests = f"{len(caller.answered)} requests during the faults"
     return [
+        *figures,
+        Figure("user_actions", len(sites.findings["user_actions"]), "count"),
         Figure("goodput", useful_s / held_s if held_s else 0, "ratio", f"of {held_s:.0f} device s"),
         Figure(
             "training_slowdown", slowdown, "ratio", "time to the result, over the time of steps"
@@ -215,21 +332,25 @@ def run_trial(sites: Consortium, pool: ThreadPoolExecutor, options: Any) -> list
     ]
 
 
+def save_logs(sites: Consortium, logs: Path) -> None:
+    """Save the output of each host's units and background commands."""
+    for host in sites.bed.hosts:
+        if files := sorted(host.directory.glob("*.log")):
+            (logs / f"{host.name}.log").write_bytes(b"".join(map(Path.read_bytes, files)))
+
+
 def main() -> None:
     """Run one trial. Progress and findings go to stderr."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--seed", type=int, default=0, help="varies the faults' times and places")
-    parser.add_argument(
-        "--minutes", type=float, default=users.FULL_MINUTES, help="duration of faults and jobs"
-    )
-    parser.add_argument("--finish-minutes", type=float, default=30, help="time to finish after it")
+    parser.add_argument("--minutes", type=float, default=10, help="duration of faults and jobs")
+    parser.add_argument("--finish-minutes", type=float, default=20, help="time to finish after it")
+    parser.add_argument("--keep-going", action="store_true", help="also after an early failure")
     parser.add_argument("--logs", type=Path, help="default: a new temporary directory")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
-    if reason := why_unavailable():
-        sys.exit(reason)
     options.logs = options.logs or Path(tempfile.mkdtemp(prefix="consortium-"))
     options.logs.mkdir(parents=True, exist_ok=True)
     progress = logging.StreamHandler()
@@ -237,23 +358,29 @@ def main() -> None:
     handlers = (progress, logging.FileHandler(options.logs / "trial.log", "w"))
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s", handlers=handlers)
     log.warning("logs are kept in %s", options.logs)
-    with open_bed() as bed, ThreadPoolExecutor(16) as pool:
-        sites = Consortium(bed, options.minutes * 60)
+    with redirect_stdout(sys.stderr):
+        setup.install_software()
+        log.warning("running the stock programs at home, and getting the bundle")
+        at_home = users.run_at_home()
+        archive = built_bundle("x86_64")
+    with open_bed() as bed, ThreadPoolExecutor(24) as pool:
+        sites = Consortium(bed, options.minutes * 60, options.seed)
         try:
-            sites.deploy()
-            figures = run_trial(sites, pool, options)
+            setup.start_first_lab(sites, archive)
+            sites.attempt(departure.run_restricted_work, sites)
+            stop_if_failed(sites, options)
+            setup.add_labs(sites, archive)
+            figures = run_trial(sites, pool, users.plan_jobs(sites, at_home), options)
         finally:
             sites.ended.set()
-            for host in bed.hosts:
-                if host.processes:
-                    (options.logs / f"{host.name}.log").write_text(host.service.output())
+            save_logs(sites, options.logs)
     out = Report("consortium", options.output == "json")
     conditions = f"seed {options.seed}, {options.minutes:g} min, {sites.lost} lost"
-    for metric in (*MUST_BE_ZERO, "user_actions"):
+    for metric in MUST_BE_ZERO:
         out.add(Figure(metric, len(sites.findings[metric]), "count", conditions))
     for figure in figures:
         out.add(figure)
-    sys.exit(any(sites.findings[metric] for metric in MUST_BE_ZERO))
+    sys.exit(has_failed(sites))
 
 
 if __name__ == "__main__":

@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 SAVE_EVERY = 10
-WEIGHTS_BYTES = 1 << 20
+WEIGHTS_BYTES = int(os.environ.get("WEIGHTS_BYTES") or 1 << 20)
+"""The size of a save. It does not change the result."""
 
 
 def digest(data: bytes) -> bytes:

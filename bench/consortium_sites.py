@@ -1,31 +1,63 @@
-"""The hosts of `bench.consortium`, its faults, and a view of its processes from outside."""
+"""The hosts of `bench.consortium`, and a view of its processes from outside."""
 
 import logging
 import os
-import random
 import re
-import signal
 import threading
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.sites.deployment import PRICES, join_node, serve, wait_for_nodes
-from tests.support.sites.host import Host
+from intertie.model.shutdown import SERVING_STATUS
+from intertie.sdk.membership.federation_setup import REPLICA
+from intertie.sdk.membership.region_setup import operator_context
+from tests.support.sites.host import HOME, Host
 from tests.support.sites.internet import close_site, start_internet
 from tests.support.sites.network import Bed
-from tests.support.squid import LOGIN
+from tests.support.waiting import eventually_sync
 
 DEVICES = {"campus": "A100:2", "lab": "L40S:4", "metro": "H100:2"}
 """On each of a site's two nodes. `campus` is behind a proxy, and `lab` behind NAT."""
 PROJECTS = {"ann": "vision", "bob": "vision", "chen": "speech", "dana": "speech"}
-MIN_DEADLINE_S = 30
-"""Also in a shortened trial, a reclaim must leave time for the notice and the kill."""
+FIRST_LAB = "core"
+"""A fourth region with one node, on the federation's host. It refuses all jobs, and then leaves."""
+AREA = "DE/DE-HE"
+STATE = "/var/lib/intertie"
+REGION = f"{STATE}/region"
+NODE = f"{STATE}/node"
+DISK = f"{HOME}/disk"
+"""Has a region's database and blobs."""
+DISK_BYTES = 320 << 20
+VOLUME = f"{HOME}/models"
+FEDERATION_UNIT = f"intertie-federation-{REPLICA}"
+TINY = "--cpu 0.2 --memory 64MiB --disk 64MiB --workdir '' --wait --timeout 2m"
+START_TIMEOUT_S = 300
 
 log = logging.getLogger("consortium")
+
+
+def operator(region: str) -> str:
+    """Return the start of a command of a region's operator."""
+    return f"intertie --context {operator_context(region)}"
+
+
+def _unit_property(host: Host, unit: str, name: str) -> str:
+    return host.run(f"systemctl show --property={name} --value {unit}").strip()
+
+
+@dataclass(frozen=True)
+class SeenProgram:
+    """A running job. `checkpoints` is its checkpoint directory, as the trial sees it."""
+
+    pid: str
+    parent: str
+    task: str
+    rank: str
+    node: Host
+    checkpoints: Path
 
 
 class Consortium:
@@ -33,28 +65,41 @@ class Consortium:
 
     Attributes:
         findings: A description of each counted event, by metric.
+        to_lose: The site that will be lost. Three seeds in a row lose each site once.
+        heir: A surviving site with a gateway. It has the volume, and gets the restricted data.
         lost: The name of the lost site, once it is lost.
         processes: The seconds that each PID of the program has lived, by task ID and region.
+        last_seen_s: When each of them last ran, by task ID and PID.
+        servers: The PID that each server should still have, by host and systemd unit.
     """
 
-    def __init__(self, bed: Bed, duration_s: float) -> None:
+    def __init__(self, bed: Bed, duration_s: float, seed: int) -> None:
         self.bed = bed
         self.duration_s = duration_s
         self.findings = defaultdict[str, list[str]](list)
+        self.to_lose = list(DEVICES)[seed % len(DEVICES)]
+        self.heir = "metro" if self.to_lose == "lab" else "lab"
         self.lost = ""
         self.lost_at_s = 0.0
         self.processes = defaultdict[tuple[str, str], dict[str, float]](dict)
+        self.last_seen_s: dict[tuple[str, str], float] = {}
+        self.servers: dict[tuple[Host, str], str] = {}
+        self.running: list[SeenProgram] = []
         self.busy: set[Host] = set()
         self.ended = threading.Event()
         self.internet = start_internet(bed)
-        self.federation = bed.add_site("core").add_host("fed")
+        self.federation = bed.add_site(FIRST_LAB).add_host("fed", bare=True)
+        self.first_node = self.federation.site.add_host(f"{FIRST_LAB}-n1", bare=True)
         home = bed.add_site("home", nat=True)
         self.users = {name: home.add_host(name, client_only=True) for name in PROJECTS}
         sites = [bed.add_site(name, nat=name == "lab") for name in DEVICES]
-        self.heads = {site.name: site.add_host(site.name) for site in sites}
-        self.nodes = [site.add_host(f"{site.name}-n{n}") for site in sites for n in (1, 2)]
+        self.heads = {site.name: site.add_host(site.name, bare=True) for site in sites}
+        self.heads[FIRST_LAB] = self.federation
+        self.nodes = [
+            site.add_host(f"{site.name}-n{n}", bare=True) for site in sites for n in (1, 2)
+        ]
         close_site(bed.sites["campus"])
-        for port in (7174, 7175):
+        for port in (7174, 7175, 7177):
             bed.sites["lab"].forward(port, self.heads["lab"])
 
     def count(self, metric: str, description: str) -> None:
@@ -69,7 +114,14 @@ class Consortium:
         try:
             yield
         except Exception as error:  # noqa: BLE001 - it fails the trial at the end
+            log.info("%s failed", what, exc_info=True)
             self.count(metric, f"{what}: {type(error).__name__}: {error}")
+
+    def attempt(self, action: Callable[..., object], *arguments: object) -> None:
+        """Announce a function, and call it as a `step`."""
+        log.warning("step: %s", action.__name__)
+        with self.step(action.__name__):
+            action(*arguments)
 
     def survives(self, host: Host) -> bool:
         """Return whether a host's site has not been lost."""
@@ -79,69 +131,85 @@ class Consortium:
         """Return whether some output of the CLI mentions the lost site."""
         return self.lost in re.findall(r"\w+", str(report))
 
-    def deploy(self) -> None:
-        """Follow docs/operate/joining.md and closed-sites.md."""
-        host = self.federation
-        second = f"{host.address.rpartition('.')[0]}.60"
-        self.bed.set_name("join.example.net", second)
-        host.run(f"""
-            ip address add {second} dev eth0
-            echo 127.0.0.1 localhost > /etc/hosts
-            intertie server federation init --dir fed --jurisdiction DE/DE-HE --currency EUR \
-                --host fed.example.net --listen {host.address}:443 \
-                --join-host join.example.net --join-listen {second}:443""")
-        serve(host, "federation", "fed", {"allow_simulated_devices": True})
-        host.service.wait_for_ports(443)
-        self.internet.service.wait_for_ports(443)
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(self._join_site, self.heads.values()))
-        for name, laptop in self.users.items():
-            laptop.run(self._join_command(f"client --project {PROJECTS[name]} --name {name}"))
-        self.bed.set_wan(rtt_ms=50)
+    def nodes_of(self, region: str) -> list[Host]:
+        """Return the nodes of a region."""
+        return [node for node in (self.first_node, *self.nodes) if node.site.name == region]
 
-    def _join_command(self, role: str) -> str:
-        token = self.federation.run(f"intertie admin token create --role {role} -o name").strip()
-        return f"intertie join {token} --endpoint join.example.net:443"
+    def model(self) -> Path:
+        """Return the hub's file that the jobs read."""
+        (path,) = self.internet.path("www/team/model").rglob("weights")
+        return path
 
-    def _join_site(self, head: Host) -> None:
-        is_closed = head.name == "campus"
-        proxy = f"https_proxy=http://{LOGIN}@proxy.example.net:3128" if is_closed else ""
-        services = "" if is_closed else "--services"
-        nodes = [node for node in self.nodes if node.site is head.site]
-        for node in nodes:
-            node.run("mkdir node; mount -t tmpfs -o size=2g,mode=755 none node")
-        self.internet.copy_to(head, "ca.pem")
-        head.write("prices.yaml", PRICES.replace("eu-", f"{head.name}-"))
-        head.run(f"""
-            export {proxy} SSL_CERT_FILE=$PWD/ca.pem HF_ENDPOINT=https://hub.example.net
-            export PIP_INDEX_URL=https://index.example.net/simple
-            {self._join_command(f"region --region {head.name} --pre-approved")} --dir region \
-                --jurisdiction DE/DE-HE/{head.name} --host {head.dns_name} {services} \
-                --lend 100% --tariff prices.yaml""")
-        serve(head, "region", "region").service.wait_for_ports(7171, 7172)
-        for node in nodes:
-            devices = {"fake_gpus": DEVICES[head.name]}
-            join_node(head, node, f"--gangs {services}", settings=devices, wait=False)
-        wait_for_nodes(head, *nodes)
+    def admin(self, command: str) -> str:
+        """Run a command of `intertie` as the federation's administrator."""
+        return self.federation.run(f"intertie --context {FIRST_LAB}-admin {command}")
+
+    def run_as_owner(self, host: Host, script: str) -> None:
+        """Run a script that must succeed, unless the host's site gets lost."""
+        try:
+            host.run(script)
+        except (AssertionError, OSError, ValueError):
+            if self.survives(host):
+                raise
+
+    def start_server(self, host: Host, unit: str) -> None:
+        """Start a unit unless it runs, and wait until it serves. From then on, it must not exit."""
+        host.run(f"systemctl start {unit}")
+        eventually_sync(
+            lambda: _unit_property(host, unit, "StatusText") == SERVING_STATUS,
+            START_TIMEOUT_S,
+            every_s=1,
+            what=f"the start of {unit}",
+        )
+        self.servers[host, unit] = _unit_property(host, unit, "MainPID")
+
+    def release_server(self, host: Host, unit: str) -> str:
+        """Stop watching a server, and return its PID. Count an exit, which systemd would hide."""
+        pid = _unit_property(host, unit, "MainPID")
+        if pid != self.servers.pop((host, unit), pid):
+            self.count("admin_interventions", f"{unit} on {host.name} has exited")
+        return pid
+
+    def stop_server(self, host: Host, unit: str) -> None:
+        """Stop a unit on purpose."""
+        self.release_server(host, unit)
+        host.run(f"systemctl stop {unit}")
+
+    def restart_region(self, region: str) -> None:
+        """Apply a change of a region's configuration."""
+        self.stop_server(self.heads[region], f"intertie-regional-{region}")
+        self.start_server(self.heads[region], f"intertie-regional-{region}")
+
+    def wait_for_nodes(self, region: str) -> None:
+        """Wait until all nodes of a region are reachable."""
+
+        def are_reachable() -> bool:
+            table = self.heads[region].run(f"{operator(region)} pool node list")
+            assert table.split().count("REACHABLE") == len(self.nodes_of(region)), table
+            return True
+
+        eventually_sync(are_reachable, START_TIMEOUT_S, 3, what=f"the nodes of {region}")
 
     def watch_processes(self) -> None:
         """Time the programs in /proc, so that no figure depends on Intertie's own reports."""
         before_s = time.perf_counter()
         while not self.ended.wait(0.5):
             now_s = time.perf_counter()
-            running = list(self._running())
-            self.busy = {node for _, _, _, node in running}
-            for pid, task, _, node in running:
-                lived = self.processes[task, node.site.name]
-                lived[pid] = lived.get(pid, 0) + now_s - before_s
-            ranks = Counter((task, rank) for _, task, rank, _ in running)
+            found = {program.pid: program for program in self._programs()}
+            # A library's child process has the same command line until it calls exec.
+            self.running = [each for each in found.values() if each.parent not in found]
+            self.busy = {program.node for program in self.running}
+            for program in self.running:
+                lived = self.processes[program.task, program.node.site.name]
+                lived[program.pid] = lived.get(program.pid, 0) + now_s - before_s
+                self.last_seen_s[program.task, program.pid] = time.perf_counter()
+            ranks = Counter((program.task, program.rank) for program in self.running)
             for (task, rank), copies in ranks.items():
                 if copies > 1:
                     self.count("wrong_results", f"rank {rank} of {task} runs twice at once")
             before_s = now_s
 
-    def _running(self) -> Iterator[tuple[str, str, str, Host]]:
-        """Yield the PID, task ID, rank and node of each program."""
+    def _programs(self) -> Iterator[SeenProgram]:
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):
                 if (process / "cmdline").read_bytes().split(b"\0")[1:2] != [b"job.py"]:
@@ -150,80 +218,9 @@ class Consortium:
                 env = dict(entry.partition("=")[::2] for entry in entries)
                 task = env.get("INTERTIE_TASK", "").rpartition("/")[2]
                 cgroups = (process / "cgroup").read_text()
+                _, parent, *_ = (process / "stat").read_text().rpartition(")")[2].split()
+                checkpoints = Path(f"{process}/root{env.get('INTERTIE_CHECKPOINT_DIR', '')}")
                 for node in self.nodes:
                     if task and f"{self.bed.directory.name}-{node.name}" in cgroups:
-                        yield process.name, task, env["INTERTIE_NODE_RANK"], node
-
-
-def _run_as_owner(sites: Consortium, host: Host, script: str) -> None:
-    try:
-        host.run(script)
-    except (AssertionError, OSError, ValueError):
-        if sites.survives(host):
-            raise
-
-
-def _occupy(sites: Consortium, host: Host, start: str, end: str) -> None:
-    _run_as_owner(sites, host, start)
-    sites.ended.wait(sites.duration_s / 10)
-    _run_as_owner(sites, host, end)
-
-
-def reclaim_site(sites: Consortium, node: Host) -> None:
-    """Take back all devices of a site for a while."""
-    devices = 2 * int(DEVICES[node.site.name].partition(":")[2])
-    deadline_s = max(MIN_DEADLINE_S, round(sites.duration_s / 20))
-    times = f"--deadline {deadline_s}s --for {deadline_s + sites.duration_s / 10:.0f}s"
-    reclaim = f"intertie pool reclaim --devices {devices} {times} --reason 'our own work'"
-    _run_as_owner(sites, sites.heads[node.site.name], reclaim)
-
-
-def pause_node(sites: Consortium, node: Host) -> None:
-    """Take back one machine, without the region."""
-    command = "intertie server agent {} --config node/config.toml"
-    _occupy(sites, node, command.format("pause"), command.format("resume"))
-
-
-def fill_disk(sites: Consortium, node: Host) -> None:
-    """Fill a node's disk with a file of its owner, who later deletes it."""
-    _occupy(sites, node, "(cat /dev/zero 2>&1 > node/big || true) | grep 'No space'", "rm node/big")
-
-
-def restart_federation(sites: Consortium, _: Host) -> None:
-    """Kill the federation, and start it after the time of a reboot."""
-    assert sites.federation.service.is_running(), "it had already exited"
-    sites.federation.service.stop(signal.SIGKILL)
-    sites.ended.wait(sites.duration_s / 20)
-    sites.federation.service.start()
-
-
-def lose_site(sites: Consortium, node: Host) -> None:
-    """Switch a site off for good. The link goes first, so that no peer sees a connection close."""
-    sites.lost_at_s = time.perf_counter()
-    sites.lost = node.site.name
-    node.site.link.cut()
-    for host in node.site.hosts:
-        host.power_off()
-
-
-def inject_faults(sites: Consortium, seed: int) -> None:
-    """Run the faults, which may overlap. Each hits the first busy node of a random order."""
-
-    def inject(fault: Callable[[Consortium, Host], None], at: float, nodes: list[Host]) -> None:
-        if sites.ended.wait(at * sites.duration_s):
-            return
-        with sites.step(fault.__name__):
-            node = max(filter(sites.survives, nodes), key=lambda each: each in sites.busy)
-            log.warning("fault: %s (%s)", fault.__name__, node.name)
-            fault(sites, node)
-
-    rng = random.Random(seed)
-    faults = [*[reclaim_site, pause_node] * 3, fill_disk, restart_federation]
-    rng.shuffle(faults)
-    plan = [(fault, 0.9 * (i + rng.random()) / len(faults)) for i, fault in enumerate(faults)]
-    lost = list(DEVICES)[seed % len(DEVICES)]  # Three seeds in a row lose each site once.
-    with ThreadPoolExecutor(len(plan) + 1) as pool:
-        pool.submit(inject, lose_site, rng.uniform(0.4, 0.75), [sites.heads[lost]])
-        for fault, at in plan:
-            pool.submit(inject, fault, at, rng.sample(sites.nodes, len(sites.nodes)))
-        sites.ended.wait(sites.duration_s)
+                        rank = env["INTERTIE_NODE_RANK"]
+                        yield SeenProgram(process.name, parent, task, rank, node, checkpoints)

@@ -1,21 +1,35 @@
 """What the four users of `bench.consortium` submit, and how they look after it."""
 
+import json
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from bench import consortium_job
-from bench.consortium_sites import Consortium, log
+from bench.consortium_setup import ML_PYTHON
+from bench.consortium_sites import FIRST_LAB, Consortium, log, operator
+from tests.differential.same_result import scenarios
+from tests.differential.same_result.local import run_locally
+from tests.differential.same_result.results import parse_steps, read_files
+from tests.support.native import compile_library
 from tests.support.sites.host import Host
+from tests.support.waiting import eventually_sync
 
-FULL_MINUTES = 20
+LARGE_SAVE_BYTES = 10 << 20
+STOCK_STEPS = 16
+STOCK_PROGRAMS = {"trainer": scenarios.TRAINER, "duckdb": scenarios.DUCKDB}
+PAUSE_SOURCE = Path(scenarios.__file__).with_name("pause.c")
+PAUSE_LIBRARY = Path("pace/pause.so")
+"""In the work directory. It makes each step of a stock program take time."""
 STEP_S = 1
 POLL_S = 10
 PROGRAM = Path(consortium_job.__file__)
@@ -46,6 +60,8 @@ class TrialJob:
     fields: dict[str, Any]
     results: dict[int, str | None] = field(default_factory=dict)
     ended_s: float = 0
+    is_large: bool = False
+    status: str = ""
 
     def __str__(self) -> str:
         return f"{self.user.name}-{self.name}"
@@ -58,6 +74,8 @@ class TrialJob:
     def spec(self) -> dict[str, Any]:
         """Return the task file. The job needs a model and a package from the internet."""
         arguments = f"{self.mode} data/model/weights {self} {self.steps} {STEP_S}".split()
+        # A run's snapshots may total only six times its disk in a short time.
+        disk = "256MiB" if self.is_large else SMALL["disk"]
         return {
             "name": self.name,
             "kind": "training" if self.mode == "train" else "batch_inference",
@@ -65,13 +83,14 @@ class TrialJob:
                 "command": ["python", "job.py", *arguments],
                 "workdir": ".",
                 "python": ["alpha"],
+                "env": {"WEIGHTS_BYTES": str(LARGE_SAVE_BYTES)} if self.is_large else {},
             },
             "data": [{"name": "model", "uri": "hf://team/model"}],
-            "resources": {**SMALL, "accelerators": 1},
+            "resources": {**SMALL, "accelerators": 1, "disk": disk},
             **self.fields,
         }
 
-    def expected(self, model: Path, index: int) -> str:
+    def expected(self, model: Path, index: int, /) -> str:
         """Return the result of an uninterrupted run on this machine."""
         with tempfile.TemporaryDirectory() as directory:
             env = dict.fromkeys(("INTERTIE_OUTPUT_DIR", "INTERTIE_CHECKPOINT_DIR"), directory)
@@ -80,20 +99,99 @@ class TrialJob:
             subprocess.run(list(map(str, command)), env=env, check=True, capture_output=True)
             return Path(directory, "result").read_text()
 
+    def write_files(self) -> str:
+        """Write the job's directory on the laptop, and return the path of its task file."""
+        return _write_project(self.user, self.spec())
 
-def plan_jobs(sites: Consortium) -> list[TrialJob]:
+    def read_result(self, outputs: Path) -> str:
+        """Return the result in a directory of downloaded outputs."""
+        return (outputs / "result").read_text()
+
+
+@dataclass
+class StockJob(TrialJob):
+    """An unchanged program of `tests.differential.same_result`. It lasts as long as `steps`."""
+
+    at_home: str = ""
+    was_evicted: bool = False
+
+    def spec(self) -> dict[str, Any]:
+        """Return the task file. The nodes have the libraries."""
+        variables = map("=".join, scenarios.PauseControl(PAUSE_LIBRARY).environment().items())
+        return {
+            "name": self.name,
+            "run": {"command": ["env", *variables, str(ML_PYTHON), "job.py"], "workdir": "."},
+            "resources": {**SMALL, "accelerators": 1, "memory": "1GiB"},
+            **self.fields,
+        }
+
+    def expected(self, _model: Path, _index: int, /) -> str:
+        """Return the outputs of `run_at_home`."""
+        return self.at_home
+
+    def write_files(self) -> str:
+        """Write the program, and the library that slows it down."""
+        path = super().write_files()
+        shutil.copy(STOCK_PROGRAMS[self.name].script, self.user.path(f"{self.name}/job.py"))
+        step_ms = 1000 * self.steps * STEP_S // STOCK_STEPS
+        self.user.write(f"{self.name}/{PAUSE_LIBRARY.with_suffix('.txt')}", str(step_ms))
+        compile_library(PAUSE_SOURCE, self.user.path(self.name) / PAUSE_LIBRARY)
+        return path
+
+    def read_result(self, outputs: Path) -> str:
+        """Return all outputs. A run from the beginning would have the same, and prove nothing."""
+        if 0 in self._steps_of_last_run():
+            return "its last run did not resume"
+        return json.dumps(read_files(outputs))
+
+    def evict_once(self, sites: Consortium, task: dict[str, Any]) -> None:
+        """Have the operator evict the job after a save, because the faults may miss it."""
+        if self.was_evicted or task["state"] != "TASK_STATE_RUNNING":
+            return
+        if max(self._steps_of_last_run(), default=0) >= 3:
+            log.warning("fault: evict %s (%s)", self, task["region"])
+            evict = f"{operator(task['region'])} pool run evict {task['name']} --reason 'a trial'"
+            sites.run_as_owner(sites.heads[task["region"]], evict)
+            self.was_evicted = True
+
+    def _steps_of_last_run(self) -> list[int]:
+        return parse_steps(self.user.run(f"intertie task logs {self.name}").encode())
+
+
+def run_at_home() -> dict[str, str]:
+    """Run the stock programs on this machine without a stop. Return their outputs by name."""
+    outputs = {}
+    with tempfile.TemporaryDirectory() as directory:
+        library = compile_library(PAUSE_SOURCE, Path(directory, "pause.so"))
+        for name, program in STOCK_PROGRAMS.items():
+            scenario = scenarios.StopScenario(replace(program, python=str(ML_PYTHON)), ())
+            result = run_locally(scenario, library, Path(directory, name))
+            assert result.outputs, f"{name} fails on this machine"
+            outputs[name] = json.dumps(result.outputs)
+    return outputs
+
+
+def plan_jobs(sites: Consortium, at_home: dict[str, str]) -> list[TrialJob]:
     """Return jobs that last about as long as the faults, with a training at each site."""
     ann, bob, chen, dana = sites.users.values()
     steps = round(0.9 * sites.duration_s / STEP_S)
-    # In a trial of 20 minutes, this is the default interval.
-    saved = {"checkpoint": {"interval": f"{sites.duration_s / 2:.0f}s"}}
+
+    def training(user: Host, name: str, **fields: object) -> TrialJob:
+        each_save = {"checkpoint": {"interval": "5s"}}
+        return TrialJob(user, name, "train", steps, {**each_save, **fields}, is_large=True)
+
+    refused = {"checkpoint": {"interval": "30s"}, "placement": {"prefer": [FIRST_LAB]}}
+    from_volume = {"data": [{"name": "model", "uri": "volume:models"}]}
     return [
-        TrialJob(ann, "train", "train", steps, {**saved, "placement": {"prefer": ["campus"]}}),
-        TrialJob(chen, "train", "train", steps, {**saved, "placement": {"prefer": ["lab"]}}),
-        TrialJob(dana, "train", "train", steps, {**saved, "placement": {"prefer": ["metro"]}}),
-        TrialJob(ann, "gang", "train", steps, {**saved, "gang": {"nodes": 2}}),
-        TrialJob(chen, "batch", "infer", steps // 3, {**saved, "array": 6, "max_parallel": 2}),
+        training(ann, "train", placement={"prefer": ["campus"]}),
+        training(chen, "train", placement={"prefer": ["lab"]}),
+        training(dana, "train", placement={"prefer": ["metro"]}),
+        training(ann, "gang", gang={"nodes": 2}),
+        TrialJob(chen, "batch", "infer", steps // 3, {**refused, "array": 6, "max_parallel": 2}),
         TrialJob(bob, "sweep", "train", steps // 4, {"array": 8, "max_parallel": 2}),
+        TrialJob(dana, "reader", "infer", 10, from_volume),
+        StockJob(bob, "trainer", "stock", 2 * steps // 3, refused, at_home=at_home["trainer"]),
+        StockJob(dana, "duckdb", "stock", 2 * steps // 3, refused, at_home=at_home["duckdb"]),
     ]
 
 
@@ -107,7 +205,7 @@ def _write_project(user: Host, *specs: dict[str, Any]) -> str:
 def submit(job: TrialJob) -> None:
     """Submit a job from a laptop, or the sweep from a workspace behind the proxy."""
     if job.name != "sweep":
-        job.user.run(f"intertie submit {_write_project(job.user, job.spec())}")
+        job.user.run(f"intertie submit {job.write_files()}")
         return
     path = _write_project(job.user, job.spec(), EVALUATE)
     job.user.run(f"""
@@ -135,9 +233,7 @@ def follow_advice(sites: Consortium, user: Host, task: dict[str, Any]) -> None:
         command = f"intertie task retry {name}"
     elif state in ("UNKNOWN", "PENDING") and lost_for > 0.1 and "wait" in task:
         advice = task["wait"].get("next", "")
-        is_shortened = sites.duration_s < FULL_MINUTES * 60
-        is_due = "task fence" in advice or (is_shortened and lost_for > 0.6)
-        if task.get("region") == sites.lost and is_due:
+        if task.get("region") == sites.lost and "task fence" in advice:
             command = f"intertie task fence {name} --yes"
         elif "--from-start" in advice and sites.names_lost_site(task["wait"]):
             command = f"intertie task retry {name} --from-start"
@@ -147,12 +243,19 @@ def follow_advice(sites: Consortium, user: Host, task: dict[str, Any]) -> None:
         sites.count("user_actions", f"{user.name}: {command} after {cause}")
 
 
-def _download(user: Host, task: dict[str, Any]) -> str | None:
+def _download(job: TrialJob, task: dict[str, Any]) -> str | None:
     if task["state"] != "TASK_STATE_SUCCEEDED":
-        log.warning("%s: %s", task["name"], task.get("message"))
+        stderr = job.user.attempt(f"intertie task logs {task['name']} --tail 20").stderr
+        log.warning("%s: %s\n%s", job, task.get("message"), stderr)
         return None
-    user.run(f"intertie task outputs {task['name']} --download {task['name']} --force")
-    return user.path(f"{task['name']}/result").read_text()
+    job.user.run(f"intertie task outputs {task['name']} --download {task['name']} --force")
+    return job.read_result(job.user.path(task["name"]))
+
+
+def _describe(task: dict[str, Any]) -> str:
+    state = task["state"].removeprefix("TASK_STATE_")
+    detail = task.get("wait", {}).get("detail") or task.get("message", "")
+    return f"{state} {task.get('region', '')} {detail:.200}".strip()
 
 
 def _poll(sites: Consortium, job: TrialJob) -> None:
@@ -161,8 +264,11 @@ def _poll(sites: Consortium, job: TrialJob) -> None:
         tasks = [user.json(f"intertie task show {job.name}")]
     else:
         tasks = user.json(f"intertie task list {job.name}")["tasks"]
+    job.status = "; ".join(dict.fromkeys(map(_describe, tasks)))
     for task in tasks:
         follow_advice(sites, user, task)
+    if isinstance(job, StockJob):
+        job.evict_once(sites, tasks[0])
     if not sites.lost:
         return
     if job.name == "sweep":
@@ -170,13 +276,13 @@ def _poll(sites: Consortium, job: TrialJob) -> None:
         last = user.json("intertie task show evaluate")
         follow_advice(sites, user, last)
         if "end_time" in last:
-            rows = (_download(user, last) or "").splitlines(keepends=True)
+            rows = (_download(job, last) or "").splitlines(keepends=True)
             job.results = dict.fromkeys(range(job.size)) | dict(enumerate(rows))
         return
     # Newest first, so that a lost output does not hold up the later ones.
     for task in sorted(tasks, key=lambda each: each.get("end_time", ""), reverse=True):
         if "end_time" in task and task.get("index", 0) not in job.results:
-            job.results[task.get("index", 0)] = _download(user, task)
+            job.results[task.get("index", 0)] = _download(job, task)
 
 
 def attend(sites: Consortium, job: TrialJob) -> None:
@@ -185,9 +291,41 @@ def attend(sites: Consortium, job: TrialJob) -> None:
         try:
             _poll(sites, job)
         except AssertionError as error:
+            job.status = f"{error!s:.400}"
             log.info("%s will try again: %s", job, error)
     job.ended_s = time.perf_counter()
     log.warning("%s has %d of %d results", job, len(job.results), job.size)
+
+
+def members_of(user: Host, task: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the members of an array or a service, or else the task itself."""
+    if "members" not in task:
+        return [task]
+    return list(user.json(f"intertie task list {task['name']}").get("tasks", []))
+
+
+def delete_everything(sites: Consortium) -> None:
+    """Have all users delete their work."""
+
+    def delete_tasks(user: Host) -> bool:
+        listed = user.json("intertie task list --all").get("tasks", [])
+        own = [task for task in listed if task["user"] == user.name]
+        for task in own:
+            for member in members_of(user, task):
+                # A replica at the lost site cannot confirm that it has stopped.
+                if "end_time" not in member and member.get("region") == sites.lost:
+                    command = f"intertie task fence {member['name']} --yes"
+                    user.run(command)
+                    sites.count("user_actions", f"{user.name}: {command} to delete it")
+        if own:
+            user.run(f"intertie task delete {' '.join(task['name'] for task in own)}")
+        return not own
+
+    with sites.step("the deletion of the workspace"):
+        sites.users["bob"].run("intertie workspace delete desk --yes")
+    for user in sites.users.values():
+        with sites.step(f"the deletion of the tasks of {user.name}"):
+            eventually_sync(partial(delete_tasks, user), every_s=2)
 
 
 class ServiceCaller:

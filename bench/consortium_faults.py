@@ -1,0 +1,172 @@
+"""The faults of `bench.consortium`."""
+
+import random
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+from bench.consortium_sites import (
+    DEVICES,
+    FEDERATION_UNIT,
+    FIRST_LAB,
+    NODE,
+    REGION,
+    TINY,
+    VOLUME,
+    Consortium,
+    log,
+    operator,
+)
+from bench.consortium_storage import MIN_SAVES_DURING_UPLOAD, StorageWatch
+from tests.support.sites.host import Host
+from tests.support.sites.runbook import wait_until_prints
+from tests.support.waiting import eventually_sync
+
+MIN_DEADLINE_S = 30
+"""Also in a shortened trial, a reclaim must leave time for the notice and the kill."""
+SLOW_LINK = "tbf rate 3mbit burst 32kb latency 300ms"
+"""A large save then needs about three times as long as the steps between two saves."""
+WRONG_KEY = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
+"""The first public key of RFC 8032, section 7.1."""
+HANG_VOLUME = f"""
+import signal
+from edge_agent.supervisor.container import fuse
+fuse.mount("{VOLUME}")
+signal.pause()
+"""
+"""As `tests.support.silent_mount`, for a host that has only the bundle."""
+
+
+def hang_volume(sites: Consortium) -> None:
+    """Hang a site's file server. Check that `status` names it, and that other tasks run there."""
+    nodes = sites.nodes_of(sites.heir)
+    for node in nodes:
+        node.service = node.start(f"exec /opt/intertie/bin/python3 -c '{HANG_VOLUME}'")
+    count = f"{operator(sites.heir)} status --pool -o name | grep -c ' volume$'"
+    wait_until_prints(sites.heads[sites.heir], count, str(len(nodes)))
+    sites.users["ann"].run(
+        f"intertie submit --name beside --set placement.only=[{sites.heir}] {TINY} -- true"
+    )
+
+
+def end_hung_volume(sites: Consortium) -> None:
+    """Bring the file server back."""
+    for node in sites.nodes_of(sites.heir):
+        node.service.stop()
+        node.run(f"umount --lazy --no-canonicalize {VOLUME}")
+
+
+def refuse_everything(sites: Consortium) -> None:
+    """Give the first lab a wrong key, so that it offers its devices and then refuses each run."""
+    sites.federation.run(f"cp {REGION}/config.toml correct.toml")
+    sites.federation.configure(f"{REGION}/config.toml", {"federation.grant_keys": [WRONG_KEY]})
+    sites.restart_region(FIRST_LAB)
+    sites.wait_for_nodes(FIRST_LAB)
+
+    for _ in range(10):
+        sites.users["ann"].run(
+            f"intertie submit --name refused --set placement.prefer=[{FIRST_LAB}] {TINY} -- true"
+        )
+        if f"regions/{FIRST_LAB} runs" in sites.admin("status -o name"):
+            return
+    raise AssertionError(f"status does not name {FIRST_LAB}:\n{sites.admin('status')}")
+
+
+def end_refusals(sites: Consortium) -> None:
+    """Prepare the first lab's departure. Its gateway needs the right key to hand over data."""
+    cordon = f"{operator(FIRST_LAB)} region cordon {FIRST_LAB} --reason 'we will leave'"
+    wait_until_prints(sites.federation, cordon, "")  # The federation may be down.
+    sites.federation.run(f"cp correct.toml {REGION}/config.toml")
+    sites.restart_region(FIRST_LAB)
+
+
+def slow_uploads(sites: Consortium, storage: StorageWatch) -> None:
+    """Limit what all nodes send, until an upload has outlasted the time between saves."""
+    for node in sites.nodes:
+        node.run(f"tc qdisc add dev eth0 root {SLOW_LINK}")
+    try:
+        eventually_sync(
+            lambda: storage.saves_during_upload >= MIN_SAVES_DURING_UPLOAD or sites.ended.is_set(),
+            0.35 * sites.duration_s,
+            every_s=1,
+            what="a slow upload",
+        )
+    finally:
+        for node in sites.nodes:
+            sites.run_as_owner(node, "tc qdisc del dev eth0 root")
+
+
+def _occupy(sites: Consortium, host: Host, start: str, end: str) -> None:
+    sites.run_as_owner(host, start)
+    sites.ended.wait(sites.duration_s / 10)
+    sites.run_as_owner(host, end)
+
+
+def reclaim_site(sites: Consortium, node: Host) -> None:
+    """Take back all devices of a site for a while."""
+    devices = 2 * int(DEVICES[node.site.name].partition(":")[2])
+    deadline_s = max(MIN_DEADLINE_S, round(sites.duration_s / 20))
+    times = f"--deadline {deadline_s}s --for {deadline_s + sites.duration_s / 10:.0f}s"
+    reclaim = f"pool reclaim --devices {devices} {times} --reason 'our own work'"
+    sites.run_as_owner(sites.heads[node.site.name], f"{operator(node.site.name)} {reclaim}")
+
+
+def pause_node(sites: Consortium, node: Host) -> None:
+    """Take back one machine, without the region."""
+    command = f"intertie server agent {{}} --config {NODE}/config.toml"
+    _occupy(sites, node, command.format("pause"), command.format("resume"))
+
+
+def fill_disk(sites: Consortium, node: Host) -> None:
+    """Fill a node's disk with a file of its owner, who later deletes it."""
+    fill = f"(cat /dev/zero 2>&1 > {NODE}/big || true) | grep 'No space'"
+    _occupy(sites, node, fill, f"rm {NODE}/big")
+
+
+def restart_federation(sites: Consortium, _: Host) -> None:
+    """Kill the federation, and start it after the time of a reboot."""
+    pid = sites.release_server(sites.federation, FEDERATION_UNIT)
+    sites.federation.run(f"kill -KILL {pid}; systemctl stop {FEDERATION_UNIT}")
+    sites.ended.wait(sites.duration_s / 20)
+    sites.start_server(sites.federation, FEDERATION_UNIT)
+
+
+def lose_site(sites: Consortium, node: Host) -> None:
+    """Switch a site off for good. The link goes first, so that no peer sees a connection close."""
+    sites.lost_at_s = time.perf_counter()
+    sites.lost = node.site.name
+    node.site.link.cut()
+    for host in node.site.hosts:
+        host.power_off()
+
+
+def inject_faults(sites: Consortium, seed: int) -> None:
+    """Run the faults, which may overlap. Each hits the first busy node of a random order."""
+
+    def inject(fault: Callable[[Consortium, Host], None], at: float, nodes: list[Host]) -> None:
+        if sites.ended.wait(at * sites.duration_s):
+            return
+        with sites.step(fault.__name__):
+            node = max(filter(sites.survives, nodes), key=lambda each: each in sites.busy)
+            log.warning("fault: %s (%s)", fault.__name__, node.name)
+            fault(sites, node)
+
+    def end(action: Callable[[Consortium], None], at: float) -> None:
+        if not sites.ended.wait(at * sites.duration_s):
+            sites.attempt(action, sites)
+
+    rng = random.Random(seed)
+    faults = [*[reclaim_site, pause_node] * 3, fill_disk, restart_federation]
+    rng.shuffle(faults)
+    plan = [(fault, 0.9 * (i + rng.random()) / len(faults)) for i, fault in enumerate(faults)]
+    with ThreadPoolExecutor(len(plan) + 3) as pool:
+        pool.submit(end, end_refusals, 0.3)
+        pool.submit(end, end_hung_volume, 0.5)
+        pool.submit(inject, lose_site, rng.uniform(0.4, 0.75), [sites.heads[sites.to_lose]])
+        for fault, at in plan:
+            pool.submit(inject, fault, at, rng.sample(sites.nodes, len(sites.nodes)))
+        try:
+            sites.ended.wait(sites.duration_s)
+        except KeyboardInterrupt:
+            sites.ended.set()  # The pool would otherwise wait for the remaining faults.
+            raise
