@@ -158,7 +158,7 @@ def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Con
         subject=id_,
         name="runs",
         need="the state of every run is known",
-        have=f"restored from a backup; guests wait for {awaited}" if awaited else "known",
+        have=f"restored from a backup; runs wait for {awaited}" if awaited else "known",
         passed=not awaited,
         runbook="A restored region",
     )

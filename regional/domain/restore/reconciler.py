@@ -1,7 +1,7 @@
 """Reconcile a store that was restored from a backup (ADR 10).
 
-The backup has runs that have since ended, moved or become forbidden, and it lacks newer runs. No
-guest run starts until the region has caught up. Running processes and native runs are unaffected.
+The backup has runs that have since ended, moved or become forbidden, and it lacks newer runs. Only
+new native runs can start until the region has caught up. Running processes are unaffected.
 
 1. The region fetches its metering log from the federation's mirror and replays it (`replay`).
 2. The federation checks the region's run inventory and resends the missing runs.
@@ -48,7 +48,8 @@ class RestoreReconciler:
         assert event.size >= -1, "the size is a count or -1"
         marker = self.status.marker
         if marker is None or marker.is_replayed or marker.size < 0:
-            self._save_marker(RestoreMarker(size=event.size))
+            native_keys = frozenset(run.key for run in self.runs.values() if run.native)
+            self._save_marker(RestoreMarker(size=event.size, native_keys=native_keys))
         self.effects.emit(Reply(event.correlation_id, None))
 
     def on_log_replayed(self, event: LogReplayed) -> None:
@@ -74,8 +75,13 @@ class RestoreReconciler:
 
     def on_no_federation(self) -> None:
         """Finish at once in a standalone region that has no guest runs."""
-        if self.status.in_progress and all(run.native for run in self.runs.values()):
+        marker = self.status.marker
+        if marker is None:
+            return
+        if all(run.native for run in self.runs.values()):
             self._finish()
+        else:  # No log will arrive, so the native runs would wait forever.
+            self._save_marker(changed(marker, native_keys=frozenset()))
 
     def on_resync_done(self) -> None:
         """Finish the resync, and start waiting for the nodes."""

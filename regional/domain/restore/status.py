@@ -16,6 +16,8 @@ class RestoreMarker(Value, frozen=True, kw_only=True):
     """Whether the newer log records have been replayed."""
     unknown_runs: Mapping[str, LoggedRun] = field(default_factory=dict)
     """What the log shows about runs that are not in the backup, by run key."""
+    native_keys: frozenset[str] = frozenset()
+    """The native runs in the backup. Unlike new ones, they wait, because they may have ended."""
 
 
 class AwaitedNode(Value, frozen=True, kw_only=True):
@@ -50,6 +52,8 @@ class RestoreStatus:
 
     def is_held(self, run: RegionRun) -> bool:
         """Return whether a run must be neither started nor abandoned yet."""
-        return run.restore.in_doubt or (
-            self.marker is not None and not (run.native or run.restore.is_end_logged)
-        )
+        if run.restore.in_doubt:
+            return True
+        if self.marker is None or run.restore.is_end_logged:
+            return False
+        return not run.native or run.key in self.marker.native_keys

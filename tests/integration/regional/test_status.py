@@ -78,7 +78,7 @@ async def test_restored_region_fails_its_condition_until_it_has_resynced(
     await harness.start()
     waits = (await conditions(harness))["eu", "runs"]
     assert (waits.passed, waits.runbook) == (False, "A restored region")
-    assert "guests wait for the metering log" in waits.have
+    assert "runs wait for the metering log" in waits.have
     harness.witness.is_unavailable = False
 
     async def is_known() -> bool:

@@ -179,11 +179,36 @@ def test_samples_during_the_replay_are_kept(connected: Region, spec: TaskSpec) -
     assert connected.run(task).placement.intervals == 2
 
 
-def test_native_runs_start_during_the_restore(connected: Region, spec: TaskSpec) -> None:
-    Backup(connected).restore()
+def submit_native(region: Region, spec: TaskSpec) -> None:
     common: dict[str, Any] = {"principal": "op-1", "request_id": "n", "request_digest": "d"}
-    connected.handle(CreateNative(correlation_id=1, task=NATIVE, spec=spec, **common))
+    region.handle(CreateNative(correlation_id=1, task=NATIVE, spec=spec, **common))
+
+
+def test_new_native_runs_start_during_the_restore(connected: Region, spec: TaskSpec) -> None:
+    Backup(connected).restore()
+    connected.handle(RestoreDetected(correlation_id=1, size=-1))
+    submit_native(connected, spec)
     assert sent(connected.attach("n2"), StartRun)
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_native_run_in_the_backup_starts_only_if_it_has_not_run(
+    connected: Region, spec: TaskSpec, has_run: bool
+) -> None:
+    connected.detach("n1")
+    submit_native(connected, spec)
+    backup = Backup(connected)
+    if has_run:
+        (start,) = sent(connected.attach("n1"), StartRun)
+        connected.report_running("n1", start)
+        connected.sample("n1", start, 1, final=True)
+        connected.report_ended("n1", start)
+    records = backup.restore()
+    connected.handle(RestoreDetected(correlation_id=1, size=-1))
+    connected.restart()
+    assert not sent(connected.attach("n1"), StartRun)
+    out = backup.replay(records) + connected.connect_federation() + connected.attach("n1")
+    assert bool(sent(out, StartRun)) is not has_run
 
 
 def test_unmarked_restore_is_detected_from_the_log(waiting: tuple[Region, str, Backup]) -> None:
@@ -206,9 +231,12 @@ def test_standalone_region_finishes_the_restore_unless_it_has_guests(
     assert MARK not in connected.rows
     connected.connect_federation()
     connected.assign(spec)
+    submit_native(connected, spec)
     Backup(connected).restore()
+    connected.handle(RestoreDetected(correlation_id=1, size=-1))
     connected.handle(NoFederation())
     assert MARK in connected.rows, "the backup has guest runs"
+    assert [start.task for start in sent(connected.attach("n1"), StartRun)] == [NATIVE]
 
 
 def test_lost_samples_do_not_block_later_ones(connected: Region, spec: TaskSpec) -> None:
