@@ -19,6 +19,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.text import format_size, format_time
 from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
 from serverlib.store.backup.archive import CONFIG, BackupManifest, read_backup
+from serverlib.store.backup.losses import restore_warning
 
 app = typer.Typer(no_args_is_help=True, help="Back up and restore a federation or a region.")
 
@@ -126,6 +127,9 @@ def restore(
     _print_backup(restored, output)
     manifest, config = restored[1], directory / CONFIG
     service: units.Service = "regional" if manifest.owner.service == "regional" else "federation"
+    if not keep_store:
+        for line in restore_warning(service):
+            print_notice(line)
     for line in _add_context(directory, manifest):
         print_notice(line)
     if systemd:

@@ -45,20 +45,21 @@ class ServerFiles:
     def configure(self, changes: Mapping[str, Any]) -> None:
         self.file.write_text(edit_toml(self.file.read_text(), changes))
 
-    def cli(self, *arguments: object, fails: bool = False) -> str:
-        """Run `intertie server ...`. Return stdout, or the error on one line if it must fail."""
+    def cli(self, *arguments: object, fails: bool = False, stderr: bool = False) -> str:
+        """Run `intertie server ...`. Return stdout; with either flag, stderr on one line."""
         environment = {"INTERTIE_CONFIG": str(self.directory.parent / "contexts.toml")}
         words = ["server", *map(str, arguments)]
         result = CliRunner().invoke(app, words, env=environment, catch_exceptions=False)
         assert bool(result.exit_code) == fails, result.output
-        return " ".join(result.stderr.split()) if fails else result.stdout
+        return " ".join(result.stderr.split()) if fails or stderr else result.stdout
 
     def save(self, target: object, *options: object) -> Any:
         arguments = ("backup", "save", target, "--config", self.file, *options, "-o", "json")
         return json.loads(self.cli(*arguments))
 
     def restore(self, backup: object, *options: object, fails: bool = False) -> str:
-        return self.cli("backup", "restore", backup, "--dir", self.directory, *options, fails=fails)
+        arguments = ("backup", "restore", backup, "--dir", self.directory, *options)
+        return self.cli(*arguments, fails=fails, stderr=True)
 
     def put(self, rows: Mapping[str, bytes]) -> None:
         """Commit rows, with the tables of a federation that has run."""

@@ -11,6 +11,7 @@ from federation.config import Config
 from intertie.errors import IntertieError
 from intertie.identity.sudo import acting_as, service_user
 from serverlib.config import load
+from serverlib.store.backup.losses import restore_warning
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -26,6 +27,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except IntertieError as exc:
         sys.stderr.write(f"{exc}\n")
         return exc.entry.exit
+    sys.stderr.writelines(f"{line}\n" for line in restore_warning("federation"))
     sys.stdout.write(f"The store is at generation {generation.number} now. Start the federation.\n")
     return 0
 

@@ -72,7 +72,7 @@ def test_restore_needs_nothing_from_the_old_host(
         saved = old.save(tmp_path / "fed.tar")
     shutil.rmtree(old.directory.parent)
 
-    new.restore(tmp_path / "fed.tar")
+    assert "Newer tasks, disputes" in new.restore(tmp_path / "fed.tar")
 
     config = new.config
     assert new.rows() == ROWS
@@ -238,7 +238,7 @@ def test_postgres_is_backed_up_and_restored(
     old.put({"d": b"after the backup"})
 
     assert "already holds the state" in host("a").restore(backup, fails=True)
-    host("a").restore(backup, "--keep-store")
+    assert "are lost" not in host("a").restore(backup, "--keep-store")
     assert host("a").rows().keys() == {"c", "d"}
     host("b").restore(backup, "--store", "sqlite")
     assert host("b").rows() == {"c": b"in PostgreSQL"}
