@@ -108,7 +108,10 @@ def removal_lines(removal: MemberRemoval, project: str, name: str, *, end_work: 
     }
     lines = [f"{title}: {', '.join(names)}" for title, names in groups.items() if names]
     command = f"intertie project member remove {name} --project {project} --end-work --reason TEXT"
-    if not end_work and (removal.tasks or removal.workspaces or removal.services):
+    has_work = removal.tasks or removal.workspaces or removal.services
+    if has_work:
+        lines.append("An unreachable region can still start its queued runs, until it reconnects.")
+    if has_work and not end_work:
         lines.append(f"Started runs continue and are billed. To end them, run: {command}")
         lines.append("To allow new runs of a task, run: intertie task retry ID")
     if removal.was_last_manager:

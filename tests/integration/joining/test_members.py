@@ -60,6 +60,7 @@ def test_a_manager_hands_over_and_leaves(harness: JoinHarness) -> None:
 
     listed = run(harness, "ann", remove).stderr
     assert f"tasks that get no new run: {task.rpartition('/')[2]}" in listed
+    assert "An unreachable region can still start" in listed
     assert "need a new secret: ci" in listed
     assert "revoked" in run(harness, "ann", "auth credential list").stdout
     assert "revoked" in harness.join(spare, expect=6).output
