@@ -27,7 +27,8 @@ RECIPES["debian"] = re.sub(r"  python: .*\n", "", RECIPES["mpi"])
 RECIPES["node_torchrun"] = re.sub(r"  python: .*\n", "", RECIPES["torchrun"])
 DEBIAN_MPI4PY = Path("/usr/lib/python3/dist-packages/mpi4py")
 NEEDS_DEBIAN_MPI = pytest.mark.skipif(not DEBIAN_MPI4PY.exists(), reason="needs python3-mpi4py")
-MPI = ["mpi", "openmpi", pytest.param("debian", marks=NEEDS_DEBIAN_MPI)]
+OPEN_MPI = ["openmpi", pytest.param("debian", marks=NEEDS_DEBIAN_MPI)]
+MPI = ["mpi", *OPEN_MPI]
 
 pytestmark = [
     pytest.mark.heavy,
@@ -110,7 +111,18 @@ def test_both_kinds_of_launcher_work_on_other_networks(
             test_the_recipe_spans_both_nodes(submit, tmp_path / name, name)
 
 
-@pytest.mark.parametrize("name", [*MPI, "jax", "torchrun", "accelerate", "explicit", "deepspeed"])
+def test_the_example_runs_as_it_is_written(submit: Submit, tmp_path: Path) -> None:
+    shutil.copytree(EXAMPLES / "launchers", tmp_path, dirs_exist_ok=True)
+    done = submit(tmp_path / "task.yaml")
+    log = done.stdout + done.stderr
+    assert done.returncode == 0, log
+    assert sorted(re.findall(r"sum 3 on node (\d)", log)) == ["0", "1"], log
+
+
+# The example has covered MPICH on this network.
+@pytest.mark.parametrize(
+    "name", [*OPEN_MPI, "jax", "torchrun", "accelerate", "explicit", "deepspeed"]
+)
 def test_the_recipe_spans_both_nodes(submit: Submit, tmp_path: Path, name: str) -> None:
     log = follow(submit, tmp_path, RECIPES[name])
     assert sorted(re.findall(r"sum 3 on node (\d)", log)) == ["0", "1"], log

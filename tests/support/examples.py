@@ -57,11 +57,14 @@ class ExampleTask:
         }
 
     def start(
-        self, *arguments: str, index: int | None = None, extra: dict[str, str] | None = None
+        self, *script: str, index: int | None = None, extra: dict[str, str] | None = None
     ) -> subprocess.Popen[str]:
-        """Start the task's command. `arguments` are appended, so they override earlier options."""
+        """Start the task's command as it is written.
+
+        To test a script by itself, pass its name and all its options as `script`.
+        """
         process = subprocess.Popen(
-            [*self.spec["run"]["command"], *arguments],
+            ["python", *script] if script else self.spec["run"]["command"],
             cwd=self.work,
             env=self.environment(index) | (extra or {}),
             stdout=subprocess.PIPE,
@@ -72,10 +75,10 @@ class ExampleTask:
         return process
 
     def run(
-        self, *arguments: str, index: int | None = None, extra: dict[str, str] | None = None
+        self, *script: str, index: int | None = None, extra: dict[str, str] | None = None
     ) -> subprocess.CompletedProcess[str]:
-        """Run the task to completion."""
-        process = self.start(*arguments, index=index, extra=extra)
+        """Like `start`, and wait for the end."""
+        process = self.start(*script, index=index, extra=extra)
         out, err = process.communicate(timeout=90)
         return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 

@@ -48,7 +48,7 @@ def test_inference_shards_cover_every_image_once(copy_example: CopyExample) -> N
     images: list[int] = []
     for index in range(4):
         task = copy_example("digits-inference", f"shard{index}")
-        result = task.run("--limit", "202", index=index)
+        result = task.run("classify.py", "--limit", "202", index=index)
         assert result.returncode == 0, result.stderr
         with (task.outputs / "predictions.csv").open(newline="") as file:
             rows = list(csv.DictReader(file))
@@ -70,7 +70,7 @@ def test_inference_rejects_out_of_range_shard(copy_example: CopyExample) -> None
 def test_solver_converges_with_second_order(copy_example: CopyExample) -> None:
     pytest.importorskip("numpy", reason="the extra `examples` is not installed")
     task = copy_example("numerical", "coarse")
-    done = task.run("--grids", "16", "32", "48")
+    done = task.run("poisson.py", "--grids", "16", "32", "48")
     assert done.returncode == 0, done.stderr
     result = json.loads((task.outputs / "result.json").read_text())
     assert result["converged"]
@@ -81,7 +81,7 @@ def test_solver_converges_with_second_order(copy_example: CopyExample) -> None:
 def test_solver_fails_on_wrong_order(copy_example: CopyExample) -> None:
     pytest.importorskip("numpy", reason="the extra `examples` is not installed")
     task = copy_example("numerical", "too-coarse")
-    result = task.run("--grids", "2", "3")
+    result = task.run("poisson.py", "--grids", "2", "3")
     assert result.returncode == 1
     assert not json.loads((task.outputs / "result.json").read_text())["converged"]
 
@@ -113,7 +113,7 @@ def test_build_fails_when_its_tests_fail(copy_example: CopyExample) -> None:
 
 def test_user_error_exits_1_with_traceback(copy_example: CopyExample) -> None:
     task = copy_example("user-error", "misspelt")
-    result = task.run("--seconds", "0.1")
+    result = task.run("report.py", "--seconds", "0.1", "--column", "temprature")
     assert result.returncode == 1
     assert result.stderr.rstrip().endswith("KeyError: 'temprature'")
     assert not list(task.outputs.iterdir())
@@ -121,7 +121,7 @@ def test_user_error_exits_1_with_traceback(copy_example: CopyExample) -> None:
 
 def test_user_error_succeeds_with_correct_column(copy_example: CopyExample) -> None:
     task = copy_example("user-error", "corrected")
-    result = task.run("--seconds", "0.1", "--column", "temperature")
+    result = task.run("report.py", "--seconds", "0.1", "--column", "temperature")
     assert result.returncode == 0, result.stderr
     low, high = json.loads((task.outputs / "report.json").read_text())["mean_90_percent"]
     assert 10 < low < high < 12
@@ -146,7 +146,9 @@ def test_memory_hog_fails_at_limit(tmp_path: Path) -> None:
 
 
 def test_memory_hog_stops_at_ceiling_without_limit(copy_example: CopyExample) -> None:
-    result = copy_example("memory-hog", "unlimited").run("--ceiling", "24", "--pause", "0")
+    result = copy_example("memory-hog", "unlimited").run(
+        "hog.py", "--ceiling", "24", "--pause", "0"
+    )
     assert result.returncode == 3
     assert "no memory limit stopped this task" in result.stderr
 

@@ -14,7 +14,7 @@ from tests.support.examples import CopyExample
 np = pytest.importorskip("numpy", reason="the extra `examples` is not installed")
 pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
 
-SHORT = ("--epochs", "6", "--copies", "4", "--checkpoint-every", "0")
+SHORT = ("train.py", "--epochs", "6", "--copies", "4", "--checkpoint-every", "0")
 
 
 def weights(outputs: Path) -> dict[str, Any]:
@@ -89,14 +89,9 @@ def test_sigterm_checkpoints_and_training_resumes(
 @pytest.mark.heavy
 def test_classifier_reaches_target_accuracy(copy_example: CopyExample) -> None:
     task = copy_example("digits-training", "good")
-    assert task.run("--epochs", "12", "--copies", "12").returncode == 0
+    result = task.run()
+    assert result.returncode == 0, result.stderr
     metrics = json.loads((task.outputs / "metrics.json").read_text())
     assert metrics["train_images"] == 1437
     assert metrics["test_images"] == 360
     assert metrics["test_accuracy"] > 0.95
-
-
-@pytest.mark.heavy
-def test_the_training_runs_as_it_is_written(copy_example: CopyExample) -> None:
-    result = copy_example("digits-training", "unchanged").run()
-    assert result.returncode == 0, result.stderr
