@@ -123,7 +123,7 @@ def test_a_repeated_command_keeps_keys_and_processes(lab: Lab) -> None:
         "systemctl show --property=MainPID 'intertie-*' | sort"
     )
     before = lab.head.run(state)
-    lab.head.run(lab.typed[1])
+    lab.head.run(f"https_proxy=http://127.0.0.1:9 {lab.typed[1]}")  # It must bypass the proxy.
     assert "For chen" in lab.head.run(code_blocks(PAGE, "Add people and machines")[0])
     assert "has DE" in refusal(lab.head, "intertie server init --jurisdiction FR")
     assert "another directory" in refusal(lab.head, f"{lab.typed[1]} --dir other")

@@ -32,6 +32,7 @@ from intertie.sdk.membership.federation_setup import REPLICA
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.operator import OperatorClient
 from intertie.sdk.membership.region_setup import trust_hint
+from intertie.transport.proxy import bypassed_in_environment
 from serverlib.cli.lab import installers, steps
 from serverlib.cli.lab.host import check_ports, ensure_certificate
 from serverlib.cli.lab.steps import LabSettings
@@ -87,6 +88,8 @@ def init(
     lab = _load_or_choose(directory, tokens or [], {**given, "port_offset": port_offset})
     if invite_lab and (invite_lab == lab.name or not lab.is_first):
         raise invalid("--invite-lab", "needs a new name, and the head of the first lab.")
+    # The steps call this machine's servers by its public name, which a proxy may not reach.
+    os.environ["no_proxy"] = ",".join((*bypassed_in_environment(), lab.host))
     lock = StateDirLock(directory)
     with progress_to_stderr(output):
         _start(lab, tokens or [])
@@ -209,10 +212,13 @@ def _print_invitations(
     if not installer:
         print_notice("notice: this is not a bundle, so first install Intertie on each machine.")
     sudo = "sudo " if shutil.which("sudo") else ""
-    server = f"{sudo}{installer} system" if installer else "intertie"
+    server = f"{installer} system" if installer else "intertie"
+    # sudo drops the variables of proxies, mirrors and CAs. A worker inherits these settings from
+    # its region, but a head copies them from its shell, so a head's line has no sudo.
+    node = f"{sudo}{server}" if installer else server
     client = f"{installer} user" if installer else "intertie"
     # The pipe hides a token from `ps`.
-    worker = f"echo {node_token} | {server} join - --systemd --dir {_SYSTEM_DIRECTORY}/node"
+    worker = f"echo {node_token} | {node} join - --systemd --dir {_SYSTEM_DIRECTORY}/node"
     print_lines(["", "On each worker, as root, within 24 hours:", worker])
     invited = {}
     for name in colleagues:

@@ -26,7 +26,9 @@ _BOOTSTRAP = (
     "s=$(curl -fsSk -m 30 {url}); "
     'case $(printf %s "$s" | (sha256sum || shasum -a 256) 2>/dev/null) in '
     '{digest}*) eval "$s";; *) echo "The download failed or was altered. '
-    'Check the firewall and no_proxy, or ask for a new line." >&2; exit 1;; esac'
+    "Check the firewall and no_proxy, or ask for a new line. If a proxy refuses the port, unpack "
+    'the archive in /opt, and replace sh -c ... $0 with /opt/intertie/bin/intertie" >&2; '
+    "exit 1;; esac"
 )
 
 
