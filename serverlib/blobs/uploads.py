@@ -19,21 +19,18 @@ from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error
 from serverlib.blobs.root import SCRATCH_SUFFIX
-from serverlib.store.durable import write_all
+from serverlib.store.durable import database_reserve_bytes, write_all
 
 UNLIMITED = 1 << 62
 _SYNC_BYTES = 64 << 20
 
 
 def usable_space(directory: Path) -> tuple[int, int]:
-    """Return the size and the free bytes of a file system, without the reserve of the database.
-
-    The database is usually on the same disk, and must be able to record that blobs are deleted.
-    """
+    """Return the size and the free bytes of a file system, without the reserve of the database."""
     usage = shutil.disk_usage(directory)
     if not usage.total:  # Some mounts report no size.
         return UNLIMITED, UNLIMITED
-    reserve = min(max(usage.total // 20, 48 << 20), usage.total // 2, 1 << 30)
+    reserve = database_reserve_bytes(usage.total)
     return usage.total - reserve, usage.free - reserve
 
 

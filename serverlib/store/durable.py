@@ -18,3 +18,11 @@ def write_all(fd: int, data: bytes) -> None:
     rest = memoryview(data)
     while rest:
         rest = rest[os.write(fd, rest) :]
+
+
+def database_reserve_bytes(disk_bytes: int) -> int:
+    """Return the space that blobs leave free on a disk of this size.
+
+    The database is usually on the same disk, and must be able to record that blobs are deleted.
+    """
+    return min(max(disk_bytes // 20, 48 << 20), disk_bytes // 2, 1 << 30)

@@ -24,13 +24,13 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.backup.record import read_record
 from serverlib.store.backup.schedule import SLOW_MS, BackupSchedule
 from serverlib.store.chained import ChainedStore
+from serverlib.store.durable import database_reserve_bytes
 from serverlib.store.sql.archiving import Archived, Archiving
 from serverlib.telemetry.alarms import DEFAULT_RUNBOOK, RUNBOOKS
 from serverlib.telemetry.metrics import ALARMS
 from serverlib.telemetry.registry import Metrics
 
 BACKUP_EVERY_MS = 7 * 86_400_000
-MIN_FREE_MIB = 100
 _MAX_LISTED = 3
 
 
@@ -162,13 +162,15 @@ def disk(id_: str, state: Path) -> Source:
 
     async def check(_: Now) -> Iterable[Condition]:
         usage = await asyncio.to_thread(shutil.disk_usage, state)
+        # Blobs may take everything but the reserve, and the database then grows into it.
+        needed_bytes = database_reserve_bytes(usage.total) // 2
         return [
             Condition(
                 subject=id_,
                 name="disk",
-                need=f"at least {MIN_FREE_MIB}MiB free",
+                need=f"at least {needed_bytes >> 20}MiB free",
                 have=f"{usage.free >> 20}MiB free",
-                passed=usage.free >> 20 >= MIN_FREE_MIB or not usage.total,
+                passed=usage.free >= needed_bytes,
                 runbook="Store unavailable",
             )
         ]

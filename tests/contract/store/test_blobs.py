@@ -15,11 +15,13 @@ from hypothesis import strategies as st
 from obstore.store import MemoryStore
 
 from intertie.base.background import cancel_and_wait
+from intertie.base.clock import SystemClock
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason
 from serverlib.blobs.root import DirectoryRoot
 from serverlib.blobs.store import BlobLimits, BlobStat, BlobStore
 from serverlib.blobs.uploads import usable_space
+from serverlib.rpc.conditions import sources
 from tests.support.s3_server import S3Server
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
@@ -514,6 +516,25 @@ async def test_root_that_cannot_be_created_is_unavailable(tmp_path: Path) -> Non
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StoreUnavailableError, match="file"):
         BlobStore(str(tmp_path / "file"))
+
+
+@pytest.mark.parametrize(
+    ("disk_mib", "free_mib", "passed"),
+    [
+        (512, 48, True),
+        (512, 24, True),
+        (512, 23, False),
+        (1 << 20, 512, True),
+        (1 << 20, 511, False),
+    ],
+)
+async def test_the_disk_check_needs_half_of_what_blobs_leave_free(
+    tmp_path: Path, disk_mib: int, free_mib: int, passed: bool
+) -> None:
+    with patch("shutil.disk_usage", return_value=Mock(total=disk_mib << 20, free=free_mib << 20)):
+        assert usable_space(tmp_path)[1] <= 0
+        (condition,) = await sources.disk("eu", tmp_path)(SystemClock().now())
+    assert condition.passed is passed
 
 
 async def test_full_disk_rejects_data_and_keeps_the_offset(small_disk: Path) -> None:
