@@ -542,7 +542,12 @@ class CopyController:
         if not regions and is_required:
             self.departures.problems[task.id] = NO_HOLDER
             self._states[task.id].lacks_holder = True
-        for region in sorted(regions, key=lambda region: region not in (having or earlier)):
+
+        def rank(region: str) -> tuple[bool, bool]:
+            is_new = region not in (having or earlier)
+            return self.holders.refuses_runs(region, task.project), is_new
+
+        for region in sorted(regions, key=rank):
             if self._is_backing_off(task, region):
                 continue
             if region in releasing or not self._has_capacity(task, region, is_spare):

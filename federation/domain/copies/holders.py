@@ -63,6 +63,15 @@ class CopyHolders:
         since_ns = self._fleet.unreachable_since(region)
         return since_ns is None or self._effects.now.boot_ns < since_ns + GRACE_NS
 
+    def refuses_runs(self, region: str, project: str) -> bool:
+        """Return whether a region keeps refusing runs, which makes it the last choice for a copy.
+
+        With a wrong grant key, it can store a copy, but its gateway refuses every reader. It is
+        not ruled out, because that copy is better than none, and can be read after the repair.
+        """
+        series = self._router.refusals.repeated(region, self._effects.now.boot_ns)
+        return series is not None and series.applies_to(project)
+
     def readable_run(self, run: Run) -> Run:
         """Return a run whose `stored_at` is a connected region, if one has its results."""
         if run.copied_to and not self.is_connected(run.stored_at):
@@ -101,7 +110,8 @@ class CopyHolders:
         Those that offer too little for `size` bytes come last. Their refusal explains why.
         A region that could also run the task is best, because a resumed run needs no transfer.
         Among equals, a hash spreads the load. The offered space does not count, because a region
-        could claim any amount to attract everyone's data.
+        could claim any amount to attract everyone's data. Regions that refuse runs follow all
+        others.
         """
         now = self._effects.now
         eligible = self.eligible(project, spec, source)
@@ -116,7 +126,9 @@ class CopyHolders:
             spread = sha256(f"{project} {source} {region}".encode()).digest()
             return region not in having, not self._offers(region, size), not is_feasible, spread
 
-        return sorted(regions, key=rank)
+        return sorted(
+            regions, key=lambda region: (self.refuses_runs(region, project), rank(region))
+        )
 
     def _offers(self, region: str, size: int) -> bool:
         return 2 * size <= self._space(region)  # The old snapshot stays while the next arrives.

@@ -94,6 +94,29 @@ class Scene:
         return [e.message for e in self.harness.events(self.task) if e.reason == reason]
 
 
+@pytest.mark.parametrize(
+    ("refusals", "others", "holder"), [(2, ["asia"], "us"), (3, ["asia"], "asia"), (3, [], "us")]
+)
+def test_a_region_that_keeps_refusing_runs_is_the_last_choice(
+    refusals: int, others: list[str], holder: str
+) -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    for region in others:
+        scene.harness.connect(region)
+    for _ in range(refusals):
+        task = scene.harness.submit(make_spec(placement=Placement(only=("us",))))
+        scene.harness.send_summary("us")
+        scene.harness.advance(1)
+        assert scene.harness.place("us")
+        scene.harness.reject(task, "GRANT_INVALID", "us")
+        scene.harness.cancel(task)
+    scene.save(2)
+    scene.answer()
+    assert scene.held[holder] == 2
+
+
 def test_fast_snapshots_do_not_restart_a_copy_even_across_disconnects() -> None:
     scene = Scene("us")
     scene.save(1)
