@@ -469,6 +469,8 @@ class Collect(Value, frozen=True):
     """Whether the run was stopped to free its node, so that the task continues elsewhere."""
     is_moving: bool = False
     """Whether its stop was scheduled, so that this node will not restore its last snapshot."""
+    log_bytes: int = 0
+    """How much it has written to stdout and stderr together, or 0 if that is unknown."""
 
 
 class PurgeRun(Value, frozen=True):

@@ -181,6 +181,7 @@ class RunLifecycle:
             signal=process_end.signal,
             evidence=evidence,
             message=process_end.message,
+            log_bytes=process_end.log_bytes,
         )
         collects = Evidence.SUPERSEDED not in evidence and self._may_have_files(run, process_end)
         run = with_end(transition(run, Phase.COLLECTING if collects else Phase.ENDED), end)
@@ -220,7 +221,7 @@ class RunLifecycle:
         exit_ = RunEnding(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
         command, snapshot = self._store.commands[run.key], self._checkpoints.next_request(run)
         request = Collect(run.key, command, run.slot, snapshot, exit_, end.succeeded)
-        request = changed(request, is_moving=bool(run.term_at_ns))
+        request = changed(request, is_moving=bool(run.term_at_ns), log_bytes=end.log_bytes)
         is_evicted = run.stop is not None and run.stop.outcome in _EVICTIONS
         self._step.emit(
             changed(

@@ -101,6 +101,7 @@ class End(Value, frozen=True, kw_only=True):
     unmatched_outputs: tuple[int, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     diagnosis: Diagnosis | None = None
+    log_bytes: int = 0
 
     @property
     def succeeded(self) -> bool:

@@ -113,6 +113,7 @@ class Collector:
         with self._bulkhead.catch(key, "logs", internal_errors.append):
             result = changed(result, logs=await self._logs(directories, outputs.warnings))
             result = changed(result, tail=await asyncio.to_thread(_tail_digest, directories))
+            warnings += await asyncio.to_thread(lost_log_ends, directories, request.log_bytes)
         with self._bulkhead.catch(key, "caches", outputs.warnings.append):
             outputs.warnings += await self._keep_caches(request)
         if not request.succeeded:
@@ -269,6 +270,17 @@ def _lost_models(
         [repr(each) for each in temporary_models(directories, uid, request.started_ms)]
     )
     return [f"not kept: {names} (save models in the work directory)"] if names else []
+
+
+def lost_log_ends(directories: RunDirectories, written_bytes: int) -> list[str]:
+    """Return a warning if the logs end early. Readers see a gap only if data follows it. Blocks."""
+    lost = written_bytes
+    for stream in STREAMS:
+        segments = LogReader(directories.log(stream)).segments()
+        lost -= max((each.end for each in segments if each.size), default=0)
+    if lost <= 0:
+        return []
+    return [f"not kept: the last {lost} bytes of the logs (the node's disk was full or failed)"]
 
 
 def _tail_digest(directories: RunDirectories) -> str:
