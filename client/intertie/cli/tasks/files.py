@@ -25,6 +25,7 @@ from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.concurrency import run_concurrently
+from intertie.sdk.calls.log_follow import warn_if_restarted
 from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk
@@ -84,6 +85,7 @@ def logs(
             task = await resolve_newest(client, task_id)
             name = str(task.name)
             ranks = all_ranks(task) if follow and rank is None else [rank or 0]
+            shown_run = number or (task.run.n if task.run else 1)
             copy = partial(_copy, to_stdout=len(streams) == 1, with_rank=len(ranks) > 1)
             if task.members is not None:
                 reject_options(ctx, "--run", *["--tail", "--rank"] * follow, why="for an array")
@@ -94,9 +96,11 @@ def logs(
             elif follow:
                 sources = product(streams, run_ranks(task, number) if rank is None else ranks)
                 await run_concurrently(copy(read_stream(client, name, *each)) for each in sources)
+                warn_if_restarted(await client.get_task(name), shown_run, was_followed=True)
             else:
                 for stream in streams:
                     await copy(read_stream(client, name, stream, ranks[0]))
+                warn_if_restarted(task, shown_run, was_followed=False)
             if follow:
                 await print_cost(client, [await client.get_task(name)])
 

@@ -46,7 +46,19 @@ async def follow(
                         yield chunk
                 newest = await _get_task(connection, name) if task.runs else task
                 if is_settled(newest) and (newest.run is None or newest.run.n <= last_run):
+                    for run in newest.runs:
+                        warn_if_restarted(newest, run.n, was_followed=True)
                     return
+
+
+def warn_if_restarted(task: Task, number: int, *, was_followed: bool) -> None:
+    """Warn if a region has placed a run again, which starts a new log at offset 0."""
+    if not any(run.n == number and run.placements > 1 for run in task.runs):
+        return
+    message = f"run {number} was restarted in its region, and has only the logs of its last start"
+    if was_followed:
+        message += f"; to see any skipped lines: intertie task logs {task.id} --run {number}"
+    _log.warning(message)
 
 
 async def _ranks_in(
