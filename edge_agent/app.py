@@ -180,7 +180,12 @@ class Application:
         self._disk: DiskMonitor | None = None
         self._disk_checks: asyncio.Task[None] | None = None
         self._proxy = NodeProxy(settings, self._running)
-        self._paths = PathMonitor(settings.volumes, settings.sandbox.host_paths, self._use_paths)
+        self._paths = PathMonitor(
+            settings.volumes,
+            settings.sandbox.host_paths,
+            self._use_paths,
+            self.directories.volume_mounts,
+        )
         self._user_caches: UserCaches | None = None
         self._site: SiteMonitor | None = None
         self._links: LinkListeners | None = None

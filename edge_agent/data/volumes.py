@@ -11,6 +11,7 @@ import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from pathlib import Path
 
 from edge_agent.domain.settings import Volume
 from edge_agent.sandbox.host import mount_of, read_text
@@ -18,6 +19,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
+from intertie.identity.files import write_private
 from intertie.model import inputs
 from intertie.model.pool import NodeCapability
 
@@ -45,6 +47,8 @@ _log = logger(__name__)
 class PathMonitor:
     """Checks the paths periodically. Calls `on_change` when one fails, recovers or moves.
 
+    `mounts_file` keeps the mount points of the volumes, because a reboot can lose a mount.
+
     Attributes:
         volumes: The operator's volumes by name.
         resolved: The real path of each configured path that is available.
@@ -56,6 +60,7 @@ class PathMonitor:
         volumes: Mapping[str, Volume],
         host_paths: Iterable[str],
         on_change: Callable[[], None],
+        mounts_file: Path,
     ) -> None:
         self.volumes = volumes
         self.resolved: dict[str, str] = {}
@@ -67,10 +72,13 @@ class PathMonitor:
         self._watchers: list[asyncio.Task[None]] = []
         self._last_real: dict[str, str] = {}
         self._mount_points: dict[str, str] = {}
+        self._mounts_file = mounts_file
         self._killed: dict[tuple[str, int], Process] = {}
 
     async def start(self) -> None:
         """Check all paths, which takes at most `TIMEOUT_S`, and keep checking them."""
+        with suppress(ValueError):  # The first start has no file.
+            self._mount_points = json.loads(read_text(str(self._mounts_file)))
         paths = set(self._parts.values())
         await asyncio.gather(*map(self.check, paths))
         self._watchers = [asyncio.create_task(self._watch(path)) for path in paths]
@@ -158,14 +166,22 @@ class PathMonitor:
         if kind == "file":
             raise OSError("it is not a directory")
         if len(point) < len(earlier):
-            raise OSError("its file system is no longer mounted")
+            raise OSError(
+                f"{earlier} is no longer mounted; mount it, "
+                f"or delete {self._mounts_file} and restart the agent"
+            )
         for expected in _configured_mount_points():
             if len(expected) > len(point) and f"{real}/".startswith(f"{expected}/"):
                 raise OSError(f"{expected} is not mounted; mount it, or remove it from {_FSTAB}")
         # A volume that was available stays so if a task deletes its last file.
         if kind == "empty" and point not in (real, earlier):
             raise OSError("it is empty and nothing is mounted on it; mount it, or put a file in it")
-        self._mount_points[real] = point
+        if point != earlier:
+            self._mount_points[real] = point
+            try:
+                write_private(self._mounts_file, json.dumps(self._mount_points).encode())
+            except OSError as exc:  # A full state disk says nothing about the volume.
+                _log.warning("cannot record the mount of a volume", path=real, why=str(exc))
 
 
 def _configured_mount_points() -> list[str]:

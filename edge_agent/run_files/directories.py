@@ -6,6 +6,7 @@
       journal/        0700   the agent's runs and usage samples
       ballast/        0700   files that are deleted when the disk is full, for the journals
       crashes         0600   which runs the agent is working on, in case it crashes
+      volume-mounts   0600   the mount point on which each volume was last seen
       supervisor/     0700   the supervisor's journal and socket
       cache/          0700   chunk cache
       trees/          0711   directory cache: images, environments, remote inputs
@@ -201,6 +202,7 @@ class Directories:
         self.bin = state / "bin"
         self.journal = state / "journal"
         self.crashes = state / "crashes"
+        self.volume_mounts = state / "volume-mounts"
         self.supervisor = state / "supervisor"
         self.cache = state / "cache"
         self.trees = state / "trees"

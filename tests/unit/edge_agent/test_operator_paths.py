@@ -90,7 +90,7 @@ async def test_a_volume_must_be_more_than_a_mount_point(
     path = tmp_path / "volume"
     volume = Volume(path=str(path), projects=("*",), writable=True)
     on_change = Mock()
-    monitor = volumes.PathMonitor({"v": volume}, (), on_change)
+    monitor = volumes.PathMonitor({"v": volume}, (), on_change, tmp_path / "mounts")
 
     async def problem() -> str:
         await monitor.check(volume.path)
@@ -110,6 +110,16 @@ async def test_a_volume_must_be_more_than_a_mount_point(
     create(path / "left-below-the-mount")
     assert "no longer mounted" in await problem()
 
+    async def problems_after_restart() -> dict[str, str]:
+        restarted = volumes.PathMonitor({"v": volume}, (), Mock(), tmp_path / "mounts")
+        await restarted.start()
+        await restarted.stop()
+        return restarted.problems
+
+    assert "no longer mounted" in (await problems_after_restart())[volume.path]
+    (tmp_path / "mounts").unlink()
+    assert not await problems_after_restart()
+
 
 async def test_files_below_an_absent_mount_are_not_the_volume(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -118,7 +128,7 @@ async def test_files_below_an_absent_mount_are_not_the_volume(
     fstab = tmp_path / "fstab"
     monkeypatch.setattr(volumes, "_FSTAB", str(fstab))
     volume = Volume(path=path, projects=("*",), writable=True)
-    monitor = volumes.PathMonitor({"v": volume}, (), Mock())
+    monitor = volumes.PathMonitor({"v": volume}, (), Mock(), tmp_path / "mounts")
     entry = f"nas:/data {tmp_path}/file\\040server/ nfs nofail 0 0\n"
 
     fstab.write_text(entry)
@@ -140,7 +150,7 @@ async def test_a_volume_that_refuses_root_names_the_remedy(monkeypatch: pytest.M
     monkeypatch.setattr(volumes, "_PROBE", squash + volumes._PROBE)
     with tempfile.TemporaryDirectory(dir="/var/tmp") as path:
         volume = Volume(path=path, projects=("*",), writable=True)
-        monitor = volumes.PathMonitor({"v": volume}, (), Mock())
+        monitor = volumes.PathMonitor({"v": volume}, (), Mock(), Path(path, "mounts"))
         await asyncio.to_thread(os.chmod, path, 0)
         await monitor.check(path)
         assert "root_squash" in monitor.problems[path]
@@ -153,7 +163,7 @@ async def test_a_silent_host_path_blocks_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = str(create(tmp_path / "shared data" / "a").parent)
-    monitor = volumes.PathMonitor({}, [path], Mock())
+    monitor = volumes.PathMonitor({}, [path], Mock(), tmp_path / "mounts")
     await monitor.check(path)
     settings = SandboxSettings(host_paths={path: False}, resolved_paths=monitor.resolved)
     sandbox = Mock(settings=settings)
