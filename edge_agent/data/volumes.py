@@ -132,13 +132,28 @@ class PathMonitor:
     async def _watch(self, path: str) -> None:
         while True:
             await asyncio.sleep(INTERVAL_S)
-            await self.check(path)
+            if not self._is_local_host_path(path):
+                await self.check(path)
+
+    def _is_local_host_path(self, path: str) -> bool:
+        """Return whether an available host path is still on the root file system.
+
+        That file system cannot hang without the whole node, so it is not worth a process.
+        """
+        if self._is_volume(path) or self.resolved.get(path) != path or mount_of(path)[1] != "/":
+            return False
+        # From the top, because a new link could lead to a file system that hangs.
+        steps = [*reversed(Path(path).parents), Path(path)]
+        return all(os.path.lexists(step) and not step.is_symlink() for step in steps)
+
+    def _is_volume(self, path: str) -> bool:
+        return any(volume.path == path for volume in self.volumes.values())
 
     async def _check(self, path: str) -> None:
         try:
             real, kind = await self.probe(path)
             self._last_real[path] = real
-            if any(volume.path == path for volume in self.volumes.values()):
+            if self._is_volume(path):
                 self._check_mounted(real, kind)
         except OSError as exc:
             problem = exc.strerror or str(exc)

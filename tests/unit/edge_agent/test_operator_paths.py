@@ -176,3 +176,21 @@ async def test_a_silent_host_path_blocks_nothing(
         assert not Sandbox.host_mounts(sandbox, writable=False)
     await monitor.check(path)
     assert monitor.resolved == {path: path}
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_local_host_path_is_watched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_replaced: bool
+) -> None:
+    monkeypatch.setattr(volumes, "INTERVAL_S", 0.01)
+    path = str(create(tmp_path / "cuda" / "version"))
+    has_changed = asyncio.Event()
+    monitor = volumes.PathMonitor({}, [path], has_changed.set, tmp_path / "mounts")
+    await monitor.start()
+    has_changed.clear()
+    moved = (tmp_path / "cuda").rename(tmp_path / "cuda-12")
+    if is_replaced:
+        (tmp_path / "cuda").symlink_to(moved)
+    await asyncio.wait_for(has_changed.wait(), WAIT_TIMEOUT_S)
+    await monitor.stop()
+    assert monitor.resolved.get(path) == (str(moved / "version") if is_replaced else None)
