@@ -38,7 +38,7 @@ from tools.environment import ML_VENV
 
 pytestmark = [
     pytest.mark.hosts,
-    pytest.mark.timeout(1800),  # The first test may have to build the image.
+    pytest.mark.timeout(3600),  # The first test may have to build the image.
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can start Kubernetes and Slurm"),
 ]
 
