@@ -45,7 +45,7 @@ from intertie.base.values import Value
 from intertie.errors import IntertieError
 from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
-from intertie.model.inputs import FEDERATION, items_of
+from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.pool import NodeClass
 from intertie.model.spec import Objective, Placement, TaskSpec
 from intertie.model.states import RegionState, WaitReason
@@ -53,6 +53,7 @@ from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.model.units import HOUR_MS
 from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
+from intertie.rules.capability.software import installed_version
 from intertie.rules.residency import EMPTY_POLICY, Hop, Policy, check_egress, constraints_of, day_of
 from intertie.rules.residency.trust import ANYWHERE, destination_refusal
 from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS
@@ -173,6 +174,25 @@ class Router:
         """Return why a region may receive no data now, or "". See `destination_refusal`."""
         trust, path = self.classes.trust_of(project), self.places.get(region, "")
         return destination_refusal(self.policy, trust, region, path, placement)
+
+    def regions_with_volumes(self, project: str, spec: TaskSpec, now: Now) -> list[str]:
+        """Return the regions that offer all volumes of a spec, and where it is allowed to run.
+
+        An unreachable region and an unavailable volume count, because they can return.
+        """
+        volumes = volume_requirements(spec, project)
+        fails = self.candidate_set(self.classes.of(spec, (), project), now).fails
+
+        def has_volumes(node: NodeClass) -> bool:
+            return all(installed_version(volume, node.software) is not None for volume in volumes)
+
+        return sorted(
+            region
+            for region, member in self._fleet.members.items()
+            if member.state is not RegionState.REMOVED
+            and not fails[self._columns.index[region]] & (BIT["placement"] | BIT["residency"])
+            and any(map(has_volumes, member.classes))
+        )
 
     def checkpoint_for(self, task: Task, region: str, now: Now) -> CheckpointRef | None:
         """Return the task's checkpoint if the residency policy allows it in the region."""

@@ -13,12 +13,13 @@ from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.workspaces import WorkspaceTracker
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.inputs import items_of
+from intertie.model.inputs import items_of, volume_requirements
 from intertie.model.position import parse_position
 from intertie.model.spec import HERE, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
+from intertie.model.texts import abbreviated
 from intertie.rules.residency.trust import TRUST_REMEDY
 
 
@@ -93,6 +94,20 @@ class Admission:
         rejection = rejection or self._untrusted_error(project, spec)
         if rejection := rejection or self._quotas.submit_error(project, spec, 0):
             raise rejection
+
+    def check_volumes(self, project: str, spec: TaskSpec) -> None:
+        """Raise INVALID_FIELD if several regions offer a new task's volumes, and it names none."""
+        names_regions = spec.placement.only or (spec.service and spec.service.replicas.regions)
+        if names_regions or not volume_requirements(spec, project):
+            return
+        regions = self._router.regions_with_volumes(project, spec, self._effects.now)
+        if len(regions) > 1:
+            raise invalid(
+                "placement.only",
+                f"is required, because several regions ({abbreviated(regions)}) have a volume "
+                "of the same name, and their files can differ.",
+                remedy="Name the regions that have your files: --set 'placement.only=[REGION]'.",
+            )
 
     def _untrusted_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         refusals = [self._router.refusal(project, region) for region in spec.placement.only]

@@ -248,7 +248,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         spec = self._submissions.with_project_residency(project, with_defaults(spec))
         try:
             await self._ownership.check_spec(project, spec)
-            spec, refusal = await self._submissions.admit_secrets(project, spec), ""
+            spec, refusal = await self._submissions.admit(project, spec), ""
         except CallerError as exc:
             refusal = f"{exc.message} {exc.remedy}"
         what_if = what_if_from_pb(request.what_if)

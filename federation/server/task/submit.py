@@ -31,6 +31,7 @@ from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.dependencies import check_can_succeed, references, satisfies, upstreams_of
+from intertie.model.inputs import volume_requirements
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
 from intertie.model.secrets import secret_names
 from intertie.model.spec import TaskSpec
@@ -114,7 +115,7 @@ class Submissions:
         self._clock = clock
         self._ids = ids
         self._ingress = ingress
-        self.admit_secrets = admit_secrets
+        self._admit_secrets = admit_secrets
         self._check_writers = check_writers
         self._parse_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._in_progress: Counter[str] = Counter()
@@ -132,6 +133,12 @@ class Submissions:
             spec = child_spec(spec, spec_of(parent), self._ingress.policy())
         trust = self._tasks.core.projects.trust(project)
         return with_project_residency(spec, trust, self._ingress.policy())
+
+    async def admit(self, project: str, spec: TaskSpec) -> TaskSpec:
+        """Check a spec's volumes and secrets, and return it with the bounds of the secrets."""
+        # Secrets come last: they can fill in `placement.only`, which is then not the user's choice.
+        self._tasks.core.admission.check_volumes(project, spec)
+        return await self._admit_secrets(project, spec)
 
     async def create(
         self,
@@ -159,7 +166,7 @@ class Submissions:
             (spec,) = await self._check_payloads(project, [spec])
         if isinstance(spec, IntertieError):
             raise spec
-        spec = await self._with_secrets(project, request.request_id, spec)
+        spec = await self._admit_once(project, request.request_id, spec)
         source = await self._resume_source(project, request.request_id, spec)
         upstream = await self._upstream(project, request.request_id, spec, request.validate_only)
         if request.validate_only:
@@ -337,14 +344,14 @@ class Submissions:
                 await slices.pause()
         return specs
 
-    async def _with_secrets(self, project: str, request_id: str, spec: TaskSpec) -> TaskSpec:
-        """Admit the spec's secrets. A repeated request succeeds even if one was deleted since."""
-        if not secret_names(spec.run):
+    async def _admit_once(self, project: str, request_id: str, spec: TaskSpec) -> TaskSpec:
+        """Admit a spec. A repeated request succeeds even if secrets or volumes have changed."""
+        if not (secret_names(spec.run) or volume_requirements(spec, project)):
             return spec
         check_request_id(request_id)
         if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
             return spec
-        return await self.admit_secrets(project, spec)
+        return await self.admit(project, spec)
 
     async def _resume_source(self, project: str, request_id: str, spec: TaskSpec) -> Task | None:
         """Return the task to resume from, or None for a repeated request."""
@@ -432,7 +439,7 @@ class Submissions:
         try:
             relays = await self._ingress.check(project, spec)
             digest = _digest(item, spec)
-            spec = await self._with_secrets(project, item.request_id, spec)
+            spec = await self._admit_once(project, item.request_id, spec)
             source = await self._resume_source(project, item.request_id, spec)
             upstream = await self._upstream(project, item.request_id, spec)
             return self._core_request(
