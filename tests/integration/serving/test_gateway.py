@@ -113,7 +113,7 @@ async def test_a_redirect_stays_within_the_service(campus: Campus) -> None:
     assert (await client.get(f"{own}/", headers=by_header)).headers["location"] == "/a"
 
 
-async def test_a_client_that_has_the_choice_gets_http_1(campus: Campus) -> None:
+async def test_a_request_that_is_not_grpc_must_use_http_1(campus: Campus) -> None:
     await campus.edge.load()
     tls = ssl.create_default_context(cadata=campus.edge.peer.gateway.trust_pem)
     tls.set_alpn_protocols(["h2", "http/1.1"])
@@ -121,6 +121,14 @@ async def test_a_client_that_has_the_choice_gets_http_1(campus: Campus) -> None:
     name = f"scheduler.edge.{TRUST_DOMAIN}"
     _, writer = await asyncio.open_connection(host, int(port), ssl=tls, server_hostname=name)
     assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "http/1.1"
+    writer.transport.abort()
+
+    tls.set_alpn_protocols(["h2"])
+    reader, writer = await asyncio.open_connection(host, int(port), ssl=tls, server_hostname=name)
+    settings_frame = bytes.fromhex("000000 04 00 00000000")
+    get_frame = bytes.fromhex("000006 01 05 00000001 828784010161")  # GET https://a/
+    writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + settings_frame + get_frame)
+    assert b"Use HTTP/1.1" in await reader.readuntil(b"}}")
     writer.transport.abort()
 
 
