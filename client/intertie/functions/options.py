@@ -10,7 +10,7 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.formats.specfile import spec_from_dict
 from intertie.functions.shipping import PYTHON_VERSION
-from intertie.model.inputs import LOCAL, items_of
+from intertie.model.inputs import LOCAL, REMOTE, items_of
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.units import parse_millis
 from intertie.sdk.calls.packing import python_files
@@ -21,6 +21,7 @@ _SHORT_FORMS = {
     "requirements": ("run", "python"),
     "within": ("residency", "within"),
 }
+_PINNED_URI = re.compile(r"#sha256=|@[0-9a-f]{40}(/|$)")
 _TASKS_ONLY = {
     "array",
     "indexes",
@@ -81,6 +82,14 @@ class FunctionOptions:
     def task_directories(self) -> list[str]:
         """Return the local directories that a worker receives only when it starts."""
         return [str(path) for path in self._local_paths() if path.is_dir()]
+
+    def unpinned_inputs(self) -> list[str]:
+        """Return the names of the remote inputs that can change after a worker has fetched them."""
+        return [
+            item.name
+            for _, item in items_of(self.spec)
+            if item.uri.startswith(REMOTE) and not _PINNED_URI.search(item.uri)
+        ]
 
     def _local_paths(self) -> list[Path]:
         run = self.spec.run

@@ -70,7 +70,7 @@ class WorkerPool:
         self.options = options
         self.shipment = shipment or Shipment(options.base, options.include)
         self._task_files_version: object = None
-        self._has_checked_directories = False
+        self._has_warned = False
         self._output = Output()
         self._queue: deque[QueuedCall] = deque()
         self._jobs: dict[Worker, asyncio.Task[None]] = {}
@@ -88,10 +88,14 @@ class WorkerPool:
         """Replace workers before their next batch if a file of their task has changed."""
         is_repeated = self._task_files_version is not None
         self._task_files_version = self.options.task_files_version()
-        if is_repeated and not self._has_checked_directories:
-            self._has_checked_directories = True
+        if is_repeated and not self._has_warned:
+            self._has_warned = True
+            text = "Running workers of %s do not see changes in %s. %s"
+            for name in self.options.unpinned_inputs():
+                log.warning(
+                    text, self.options.name, f"input {name}", "If it changes, call close()."
+                )
             for directory in self.options.task_directories():
-                text = "Running workers of %s do not see changes in %s. %s"
                 log.warning(text, self.options.name, directory, "Use include=, or call close().")
 
     def submit(self, call: QueuedCall) -> None:

@@ -198,3 +198,22 @@ def test_repeated_calls_warn_once_about_a_directory(caplog: pytest.LogCaptureFix
     pool.check_task_files()
     (warning,) = caplog.messages
     assert f"do not see changes in {Path.cwd() / 'conf'}" in warning
+
+
+@pytest.mark.parametrize(
+    ("uri", "warnings"),
+    [
+        ("s3://bucket/corpus", 1),
+        ("hf://owner/model@main", 1),
+        (f"hf://owner/model@{'a' * 40}/config.json", 0),
+        (f"https://example.org/a#sha256={'a' * 64}", 0),
+        ("volume:corpus", 0),
+    ],
+)
+def test_repeated_calls_warn_once_about_a_remote_input_that_can_change(
+    caplog: pytest.LogCaptureFixture, uri: str, warnings: int
+) -> None:
+    pool = WorkerPool(FunctionOptions("f", {"data": [{"name": "corpus", "uri": uri}]}))
+    for _ in range(3):
+        pool.check_task_files()
+    assert caplog.text.count("do not see changes in input corpus") == warnings
