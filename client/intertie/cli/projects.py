@@ -9,7 +9,7 @@ from intertie.base.values import changed
 from intertie.cli import members
 from intertie.cli.clients import call_api, fetch_all, open_admin, open_client, open_projects
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, RelatedList, View
+from intertie.cli.printing import Column, RelatedList, View, print_notice
 from intertie.cli.storage import Storage, print_storage
 from intertie.errors import invalid
 from intertie.formats.project_limits import parse_limits
@@ -173,6 +173,11 @@ def trust(
         if add and new.regions:  # An empty list already trusts all regions.
             new = changed(new, regions=(*new.regions, add))
         new = await client.set_trust(project, new, stop_runs=stop_runs, reason=reason)
+        if new.has_residency and new.residency != current.trust.residency:
+            print_notice(
+                "warning: existing secrets and task files stay where they are stored, also outside "
+                "this residency. To move a secret, its owner must run `intertie secret set` again."
+            )
         return changed(current, trust=new)
 
     PROJECTS.print_one(call_api(open_projects(ctx), call), output)

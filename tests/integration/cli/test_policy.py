@@ -121,3 +121,11 @@ def test_policy_test_exits_1_on_failed_case(harness: CliHarness, files: dict[str
     result = harness.cli("admin", "policy", "test", str(cases), "--policy", files["fr"])
     assert result.exit_code == 1
     assert "0 of 1 cases passed" in result.stderr
+
+
+def test_a_new_residency_of_a_project_warns_about_its_secrets(harness: CliHarness) -> None:
+    harness.ok("project", "create", "lab", identity=ADMIN)
+    for area, is_warned in (("DE", True), ("DE", False), ("any", False)):
+        result = harness.cli("project", "trust", "lab", "--within", area, identity=ADMIN)
+        assert result.exit_code == 0, result.output
+        assert ("existing secrets" in result.stderr) == is_warned
