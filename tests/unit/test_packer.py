@@ -13,7 +13,7 @@ from intertie.model.manifest import Manifest, decode_manifest, encode_manifest
 from intertie.model.spec import FileRef
 from intertie.tree.contents import TreeContents
 from intertie.tree.packer import SMALL_BYTES, Listed, Packer, PackMemo, plan_tree
-from intertie.tree.reader import RefusedError, TreeReader
+from intertie.tree.reader import RefusedError, TreeReader, directory_entry
 from intertie.tree.sources import Bytes
 from intertie.tree.writer import TreeWriter, restore_order
 
@@ -43,7 +43,12 @@ class Store:
 
 
 def listing(root: Path) -> tuple[FileRef, ...]:
-    return TreeReader(root).scan(all_directories=True).entries
+    """List a tree as a snapshot does: each directory has its mode and time."""
+    entries = {entry.path: entry for entry in TreeReader(root).scan().entries}
+    for directory in filter(Path.is_dir, root.rglob("*")):
+        path = directory.relative_to(root).as_posix()
+        entries[path] = directory_entry(path, directory.stat())
+    return tuple(entries[path] for path in sorted(entries))
 
 
 async def test_a_tree_comes_back_exactly(tmp_path: Path) -> None:
@@ -87,14 +92,12 @@ async def test_a_new_file_costs_one_bundle(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [1, SMALL_BYTES + 1])
-async def test_only_a_log_may_change_after_it_was_listed(tmp_path: Path, size: int) -> None:
+async def test_no_file_may_change_after_it_was_listed(tmp_path: Path, size: int) -> None:
     (tmp_path / "f").write_bytes(b"x" * size)
     plan = plan_tree(map(Listed, listing(tmp_path)))
     (tmp_path / "f").write_bytes(b"x" * (size + 1))
     with pytest.raises(RefusedError, match="'f' changed"):
         await Packer(TreeReader(tmp_path)).pack(plan)
-    tree = await Packer(TreeReader(tmp_path), may_change={"f"}).pack(plan)
-    assert tree.entries()[0].size == size
 
 
 def test_the_order_of_changes_is_kept(tmp_path: Path) -> None:

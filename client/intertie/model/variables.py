@@ -78,11 +78,6 @@ def _script_index(words: Sequence[str]) -> int:
     return len(words)
 
 
-def escape_variables(text: str) -> str:
-    """Return the argument that expands to `text`."""
-    return _REFERENCE.sub(r"$\g<0>", text)
-
-
 def expand_uri(field: str, uri: str, env: Mapping[str, str]) -> str:
     """Replace each `${NAME}` with a variable of the run. Raises INVALID_FIELD if one is unset."""
     values = expand_variables(env, {}) if VARIABLE.search(uri) else {}

@@ -13,7 +13,7 @@ import hashlib
 import time
 import zlib
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
@@ -227,7 +227,6 @@ class Packer:
     Args:
         reader: Where the files are.
         send: Gets each blob that was read, but not the manifest. None only hashes.
-        may_change: Paths that are read up to their listed size even if they change, such as logs.
         with_checksums: Whether to fill `Manifest.checksums`. The plan must have no memo.
     """
 
@@ -235,7 +234,6 @@ class Packer:
         self,
         reader: TreeReader,
         send: SendBlob | None = None,
-        may_change: Container[str] = (),
         *,
         with_checksums: bool = False,
     ) -> None:
@@ -243,7 +241,6 @@ class Packer:
         self._checksums: dict[str, str] = {}
         self._reader = reader
         self._sink = send
-        self._may_change = may_change
         self._slots = asyncio.Semaphore(WINDOW)
         self._sent: set[str] = set()
         self._inode_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
@@ -260,15 +257,11 @@ class Packer:
         """
         jobs = (self._part(plan.memo, key, entries) for key, entries in plan.parts)
         async with aclosing(in_order(jobs, WINDOW)) as results:
-            parts = [part async for part in results if part is not None]
+            parts = [part async for part in results]
         return await self._in_thread(lambda: self._finish(parts, plan, location))
 
-    def read_small(self, entries: Sequence[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
-        """Yield the entries of a bundle with their content. A subclass may omit some. Blocks."""
-        return self._reader.read_files(entries, self._may_change)
-
-    async def pack_file(self, entry: FileRef) -> tuple[FileRef, tuple[str, ...]] | None:
-        """Send a larger file, and return it with its chunks. A subclass may omit it."""
+    async def _pack_file(self, entry: FileRef) -> tuple[str, ...]:
+        """Send a larger file, and return the digests of its chunks."""
         inode = entry.hardlink or entry.path
         async with self._inode_locks[inode]:
             if (inode, entry.size) not in self._inode_chunks:
@@ -280,38 +273,36 @@ class Packer:
                 self._inode_chunks[inode, entry.size] = chunks
                 if checksum is not None:
                     self._checksums[digest_of_chunks(chunks)] = checksum.hash.hexdigest()
-        return entry, self._inode_chunks[inode, entry.size]
+        return self._inode_chunks[inode, entry.size]
 
-    async def _part(self, memo: PackMemo, key: bytes, compressed: bytes) -> PackedPart | None:
+    async def _part(self, memo: PackMemo, key: bytes, compressed: bytes) -> PackedPart:
         if key in memo:
             return memo[key]
         entries = _expand(compressed)
         if entries[0].size <= SMALL_BYTES:
             async with self._slots:
-                part, blobs, is_as_listed = await self._in_thread(lambda: self._bundle(entries))
+                part, blobs = await self._in_thread(lambda: self._bundle(entries))
                 await wait_all(*map(self._send, blobs))
-        elif packed := await self.pack_file(entries[0]):
-            entry, chunks = packed
+        else:
+            entry = entries[0]
+            chunks = await self._pack_file(entry)
             hashed = changed(entry, sha256=digest_of_chunks(chunks))
             part = PackedPart(entries=_compress([hashed]), chunks=chunks)
-            is_as_listed = entry == entries[0]
-        else:
-            return None
-        if key and is_as_listed:
+        if key:
             memo[key] = part
         return part
 
-    def _bundle(self, listed: Sequence[FileRef]) -> tuple[PackedPart, list[Bytes], bool]:
+    def _bundle(self, listed: Sequence[FileRef]) -> tuple[PackedPart, list[Bytes]]:
         entries = []
         contents = {}
-        for entry, data in self.read_small(sorted(listed, key=lambda entry: entry.path)):
+        for entry, data in self._reader.read_files(sorted(listed, key=lambda entry: entry.path)):
             sha256 = hashlib.sha256(data).hexdigest() if entry.is_file else ""
             contents[sha256] = data
             entries.append(changed(entry, sha256=sha256, size=len(data)))
         index = Bytes(encode_manifest(Manifest(files=tuple(entries))))
         content = Bytes(b"".join(contents[sha256] for sha256, _ in bundle_offsets(entries)))
         part = PackedPart(entries=_compress(entries), bundle=_bundle_ref(index, content))
-        return part, [index, content], len(entries) == len(listed)
+        return part, [index, content]
 
     async def _chunk(
         self, entry: FileRef, offset: int, size: int, checksum: _Checksum | None
@@ -322,7 +313,7 @@ class Packer:
             else:
                 chunk = Bytes(self._reader.read(entry, offset, size))
             # Stop early, because the chunks of a file that is being rewritten only fill the store.
-            is_valid = entry.path in self._may_change or self._reader.is_unchanged(entry)
+            is_valid = self._reader.is_unchanged(entry)
             if chunk.size != size or not is_valid:
                 raise RefusedError(f"{entry.path!r} changed while it was read")
             return chunk

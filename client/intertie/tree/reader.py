@@ -4,7 +4,7 @@ import errno
 import os
 import posixpath
 import stat
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import accumulate
@@ -60,13 +60,10 @@ class TreeReader:
         max_entries: int = MAX_FILES,
         pace: Pace = lambda: None,
         on_file: Callable[[str, os.stat_result], None] = lambda _path, _status: None,
-        *,
-        all_directories: bool = False,
     ) -> Listing:
         """List the tree without reading file contents. `on_file` gets the status of each file.
 
-        With `all_directories`, each directory is listed with its mode and time. Otherwise only the
-        empty ones are listed, without these.
+        Only empty directories are listed, without their mode and time.
 
         Raises:
             RefusedError: there are more than `max_entries` entries.
@@ -97,13 +94,11 @@ class TreeReader:
                         skipped.append(f"{path!r} cannot be read")
                     elif stat.S_ISDIR(status.st_mode):
                         pending.append(f"{path}/")
-                        if all_directories:
-                            entries.append(directory_entry(path, status))
                     else:
                         on_file(path, status)
                         entries.append(_file_entry(path, status, inodes))
                     is_empty = False
-            if prefix and is_empty and not all_directories:
+            if prefix and is_empty:
                 entries.append(FileRef(path=prefix[:-1], directory=True))
             if len(entries) + len(skipped) > max_entries:
                 raise RefusedError(f"there are more than {max_entries} files")
@@ -128,16 +123,13 @@ class TreeReader:
             for entry, offset, limit in ranges:
                 yield self._read(parents, entry, offset, limit)
 
-    def read_files(
-        self, entries: Iterable[FileRef], may_change: Container[str] = ()
-    ) -> Iterator[tuple[FileRef, bytes]]:
+    def read_files(self, entries: Iterable[FileRef]) -> Iterator[tuple[FileRef, bytes]]:
         """Yield small entries with their content. Raises as `read`, also if one has changed."""
         with ParentCache(self.root) as parents:
             for entry in entries:
                 data = self._read(parents, entry, 0, entry.size) if entry.size else b""
-                must_rest = entry.is_file and entry.path not in may_change
                 if len(data) != entry.size or (
-                    must_rest and not self._is_unchanged(parents, entry)
+                    entry.is_file and not self._is_unchanged(parents, entry)
                 ):
                     raise RefusedError(f"{entry.path!r} changed while it was read")
                 yield entry, data

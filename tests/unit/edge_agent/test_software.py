@@ -20,7 +20,6 @@ from intertie.model.images import parse_image
 from intertie.model.pool import Device
 from intertie.model.spec import PythonSpec
 from intertie.model.variables import (
-    escape_variables,
     expand_arguments,
     expand_uri,
     expand_variables,
@@ -78,7 +77,6 @@ def test_arguments_are_expanded_once_and_scripts_are_left_to_their_shell() -> No
         return expand_arguments("run.command", arguments, {"A": "${B}", "B": "b" * 999}, before)
 
     assert expand("${A}", "-c", "${N:-1}", "$${A} $A ${N}") == ("${B}", "-c", "1", "${A} $A ${N}")
-    assert expand(escape_variables("${A} $${A} ${")) == ("${A} $${A} ${",)
     script = "n=2; echo ${n:-1}"
     assert expand("/bin/sh", "-ec", script, "${A}")[2:] == (script, "${B}")
     for options in ("-euo pipefail -c", "-o errexit -c", "-Eec", "+x -c", "-c -O extglob"):
