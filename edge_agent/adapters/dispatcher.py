@@ -244,7 +244,7 @@ class EffectDispatcher:
         context = copy_context()
         context.run(step_context.set, record)
         project = project_of(key.task)
-        workers = self._workers.setdefault(project, ProjectWorkers(project))
+        workers = self._workers.setdefault(project, ProjectWorkers())
         context.run(current_workers.set, workers)
         context.run(enter_run, key)
         on_error = partial(self._fail_collection, key) if isinstance(effect, Collect) else None

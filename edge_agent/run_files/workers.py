@@ -19,8 +19,7 @@ T = TypeVar("T")
 class ProjectWorkers:
     """The workers of one project. Threads start on demand, and exit when this object is freed."""
 
-    def __init__(self, project: str = "") -> None:
-        self.project = project
+    def __init__(self) -> None:
         self.threads = ChargingExecutor(MAX_THREADS)
         self.transfers = asyncio.Semaphore(MAX_TRANSFERS)
 

@@ -30,7 +30,6 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun, StartRun
-from intertie.model.names import project_of
 
 MAX_ACTIVE = 4
 MIN_FREE_MEMORY_BYTES = 512 << 20
@@ -123,7 +122,7 @@ class Preparer:
     async def _run(self, key: RunKey, job: _Job) -> None:
         try:
             # The project's real runs keep their threads and transfer slots.
-            current_workers.set(ProjectWorkers(project_of(key.task)))
+            current_workers.set(ProjectWorkers())
             enter_run(key)
             await self._prepare(key, job)
         except (IntertieError, OSError) as exc:
