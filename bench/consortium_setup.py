@@ -162,4 +162,6 @@ def _start_nodes(sites: Consortium, region: str) -> None:
         node.configure(f"{NODE}/config.toml", settings)
         node.run(f"intertie join --dir {NODE} --systemd")
         sites.start_server(node, f"intertie-agent-{node.name}")
+        # As everywhere in the bed, tasks do not yield, because all hosts share the same CPUs.
+        node.run("systemctl set-property intertie.slice CPUWeight=100 IOWeight=100")
     sites.wait_for_nodes(region)
