@@ -17,7 +17,7 @@ from intertie.base.values import changed
 from intertie.model.spec import Accelerators, Gang
 from intertie.model.states import TaskState
 from tests.support.cluster import SMALL, RealCluster, connect, last_run
-from tests.support.pilot_cluster import pilot_cluster
+from tests.support.pilot_cluster import list_pilots, pilot_cluster
 from tests.support.providers import command_provider
 from tests.support.waiting import eventually
 
@@ -85,7 +85,11 @@ async def test_a_region_that_dies_while_it_submits_adopts_the_pilot(machines: Pa
     marker = machines / "killed"
     script = f'"$@" || exit; [ "$4" != submit -o -e {marker} ] || {{ >{marker}; kill -9 $PPID; }}'
     table["command"] = ["sh", "-c", script, "sh", *table["command"]]
+    marker.touch()  # A new provider first starts one pilot to learn what its nodes offer.
     with pilot_cluster(once=table) as cluster:
+        await eventually(lambda: list_pilots(cluster, "ended"), what="the end of the first pilot")
+        await eventually(lambda: not find(machines, "*/pilot-once-*"), what="no pilot")
+        marker.unlink()
         async with connect(cluster) as user:
             task = await user.submit("true")
             await eventually(lambda: marker.exists() and "region" not in cluster.processes.alive())

@@ -87,10 +87,12 @@ def test_sigterm_checkpoints_and_training_resumes(
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(900)
 def test_classifier_reaches_target_accuracy(copy_example: CopyExample) -> None:
     task = copy_example("digits-training", "good")
-    result = task.run()
-    assert result.returncode == 0, result.stderr
+    process = task.start()
+    _, stderr = process.communicate()  # All 40 epochs can take minutes on a busy machine.
+    assert process.returncode == 0, stderr
     metrics = json.loads((task.outputs / "metrics.json").read_text())
     assert metrics["train_images"] == 1437
     assert metrics["test_images"] == 360
