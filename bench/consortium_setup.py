@@ -34,7 +34,7 @@ from tools import environment
 
 ML_PYTHON = environment.ML_VENV.resolve() / "bin" / "python"
 LEASE = "4m"
-"""Jobs leave the lost site after this time, instead of 10 minutes."""
+"""The regions' lease (default: 10m). A lost site's jobs restart elsewhere when it expires."""
 INSTALL_TIMEOUT_S = 900
 PACKAGES = {"squid": "/usr/sbin/squid", "systemd": "/lib/systemd/systemd"}
 SMALL_DISK = f"""[Service]

@@ -164,7 +164,7 @@ class Consortium:
         self.servers[host, unit] = _unit_property(host, unit, "MainPID")
 
     def release_server(self, host: Host, unit: str) -> str:
-        """Stop watching a server, and return its PID. Count an exit, which systemd would hide."""
+        """Stop watching a server, and return its PID. Report it if systemd has restarted it."""
         pid = _unit_property(host, unit, "MainPID")
         if pid != self.servers.pop((host, unit), pid):
             self.count("admin_interventions", f"{unit} on {host.name} has exited")

@@ -12,7 +12,7 @@ from tests.support.sites.host import Host
 
 MIN_DISKS = 5
 MIN_SAVES_DURING_UPLOAD = 2
-"""An upload that spans two saves has outlasted the time between them."""
+"""If a job saves twice during one upload, that upload took longer than its save interval."""
 _HEADER = re.compile(rb"\d+ [0-9a-f]{64} ")
 
 
@@ -57,7 +57,7 @@ class StorageWatch:
         self._blobs: set[Path] = set()
 
     def watch_storage(self) -> None:
-        """Sample until the trial ends."""
+        """Scan the jobs' saves and the regions' blobs every two seconds, until the trial ends."""
         before: dict[str, int] = {}
         while not self._sites.ended.wait(2):
             steps = self._scan_saves()

@@ -139,7 +139,7 @@ class StockJob(TrialJob):
         return path
 
     def read_result(self, outputs: Path) -> str:
-        """Return all outputs. A run from the beginning would have the same, and prove nothing."""
+        """Return all outputs as JSON, or an error text if the last run started from step 0."""
         if 0 in self._steps_of_last_run():
             return "its last run did not resume"
         return json.dumps(read_files(outputs))

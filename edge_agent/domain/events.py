@@ -470,7 +470,7 @@ class Collect(Value, frozen=True):
     is_moving: bool = False
     """Whether its stop was scheduled, so that this node will not restore its last snapshot."""
     log_bytes: int = 0
-    """How much it has written to stdout and stderr together, or 0 if that is unknown."""
+    """The bytes that the run wrote to stdout and stderr together, or 0 if that is unknown."""
 
 
 class PurgeRun(Value, frozen=True):
