@@ -173,6 +173,13 @@ async def test_restricted_secret_stays_in_its_zone(regions: Cluster, ids: System
         assert (await user.wait(task)).region == "eu-closed"
         assert digest(value) in await user.logs(task)
 
+        # The secret narrows the placement, which must not make a repeated request look new.
+        wider = changed(spec, residency=Residency(within=("DE", "CN")))
+        request_id = "3f2b8c1e-5d4a-4e6f-9a7b-0c1d2e3f4a5b"
+        task = await client.create_task(wider, request_id=request_id)
+        assert (await client.create_task(wider, request_id=request_id)).id == task.id
+        assert (await user.wait(task)).state is TaskState.SUCCEEDED
+
         own = ids.token_hex(16)
         restricted = changed(spec, residency=Residency(within=("DE",)))
         task = await user.create(await client.attach_secrets(restricted, {"TOKEN": own}))

@@ -166,12 +166,12 @@ class Submissions:
             (spec,) = await self._check_payloads(project, [spec])
         if isinstance(spec, IntertieError):
             raise spec
+        digest = _digest(request, spec)  # Admission changes the spec, but only the first time.
         spec = await self._admit_once(project, request.request_id, spec)
         source = await self._resume_source(project, request.request_id, spec)
         upstream = await self._upstream(project, request.request_id, spec, request.validate_only)
         if request.validate_only:
             return self._dry_run_task(request, project, spec, principal)
-        digest = _digest(request, spec)
         must_match = request.fail_if_unmatched
         make_event, claim = self._core_request(
             project,
