@@ -15,7 +15,7 @@ from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.dependencies import with_input_locations
-from intertie.model.inputs import FEDERATION, items_of, volume_requirements, written_volumes
+from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.money import Money
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.project import TRUST_ALL, ProjectTrust
@@ -396,11 +396,11 @@ class SchedulingClasses:
 
 
 def _volume_region(task: Task, spec: TaskSpec) -> str:
-    """Return the region whose volume a task has written to, unless the user has chosen regions.
+    """Return the region whose volume a task has used, unless the user has chosen regions.
 
-    Another site may use the same name for its own volume, where the task would not find its saves.
+    Another site may use the same name for its own volume, with other data and without the saves.
     """
-    if not task.runs or spec.placement.only or not written_volumes(*spec.data, *spec.model_weights):
+    if not task.runs or spec.placement.only or not volume_requirements(spec, task.project):
         return ""
     return next((run.region for run in reversed(task.runs) if run.started_ms), "")
 

@@ -152,9 +152,9 @@ def test_long_earlier_run_raises_expected_duration(harness: CoreHarness) -> None
 
 @pytest.mark.parametrize(
     ("mode", "chosen", "allowed"),
-    [("write", (), ("eu",)), ("", (), ()), ("write", ("eu", "us"), ("eu", "us"))],
+    [("write", (), ("eu",)), ("", (), ("eu",)), ("write", ("eu", "us"), ("eu", "us"))],
 )
-def test_a_task_stays_at_the_volume_that_it_has_written_to(
+def test_a_task_stays_at_the_volume_that_it_has_used(
     harness: CoreHarness, mode: str, chosen: tuple[str, ...], allowed: tuple[str, ...]
 ) -> None:
     task = harness.run_task(make_spec())
