@@ -69,7 +69,7 @@ from intertie.sdk.calls.debug import (
 )
 from intertie.sdk.calls.download import download_entries, max_run_bytes
 from intertie.sdk.calls.latency import measure, needs_measuring, with_measurements
-from intertie.sdk.calls.log_follow import follow
+from intertie.sdk.calls.log_follow import follow, warn_if_restarted
 from intertie.sdk.calls.log_gaps import mark_gaps
 from intertie.sdk.calls.log_read import STREAMS, read_log
 from intertie.sdk.calls.names import find_task
@@ -747,7 +747,8 @@ class Client(WorkspaceCalls, ServiceCalls):
     ) -> AsyncIterator[bytes]:
         """Stream the bytes of one log, resuming after a disconnect.
 
-        A line `[intertie: N bytes omitted; ...]` marks each gap in the log.
+        A line `[intertie: N bytes omitted; ...]` marks each gap in the log. A warning is logged if
+        a restart within the region has replaced the log.
 
         Args:
             name: Full name of the task.
@@ -770,6 +771,10 @@ class Client(WorkspaceCalls, ServiceCalls):
         async with aclosing(chunks) as opened:
             async for chunk in opened:
                 yield chunk.data
+                run = chunk.run
+        if not tail_bytes:
+            task = await self.get_task(name)
+            warn_if_restarted(task, run or (task.run.n if task.run else 0), was_followed=follow)
 
     async def log_chunks(
         self,
