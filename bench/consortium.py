@@ -7,7 +7,8 @@ DuckDB, batch inference, a sweep from a workspace and a service. For 10 minutes,
 back, uploads are slow, a disk fills, a volume hangs, the federation is killed and one site is lost
 for good. A fourth lab refuses all runs, and later leaves with the only copy of restricted data.
 
-Disks, links, snapshot intervals and the regions' lease are scaled down. The exit code is 1 unless
+Disks, links, snapshot intervals and the regions' lease are scaled down. Tasks have a normal CPU
+and I/O weight, because all hosts share the same CPUs. The exit code is 1 unless
 the first five figures are 0.
 
 wrong_results: results that differ from an uninterrupted local run, have failed, or are not on their
@@ -27,9 +28,10 @@ site may bill 65 s less, and for runs that it still had, nothing since the last 
 
 failed_steps: submissions, faults and checks that the trial could not carry out. It also counts a
 trial that was too easy: written_disks or stored_disks below 5, or saves_during_upload below 2.
+The first two are sums over all regions, divided by the disk of one.
 
 leaked_bytes: what is left two minutes after the users have deleted all tasks. These are the files
-in the blob roots, except for cached inputs, and the saves on the nodes.
+in the blob roots, except for cached inputs, and the nodes' run directories, chunks and saves.
 
 user_actions: `task fence` and `task retry`, which users run when the CLI suggests them, or to
 delete a task at the lost site.

@@ -66,3 +66,5 @@ def check_restricted_work(sites: Consortium) -> None:
     hosts = filter(sites.survives, (*sites.heads.values(), *sites.nodes))
     holders = {host.site.name for host in hosts if _has_canary(host)}
     assert holders == {sites.heir}, f"the restricted data is at {holders}"
+    central = files_with(sites.federation.path(f"{STATE}/federation"), CANARY)
+    assert not central, f"the federation has the restricted data in {central}"

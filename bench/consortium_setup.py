@@ -36,7 +36,12 @@ ML_PYTHON = environment.ML_VENV.resolve() / "bin" / "python"
 LEASE = "4m"
 """The regions' lease (default: 10m). A lost site's jobs restart elsewhere when it expires."""
 INSTALL_TIMEOUT_S = 900
-PACKAGES = {"squid": "/usr/sbin/squid", "systemd": "/lib/systemd/systemd"}
+PACKAGES = {
+    "binutils": "/usr/bin/readelf",
+    "debian-archive-keyring": str(environment.DEBIAN_KEYRING),
+    "squid": "/usr/sbin/squid",
+    "systemd": "/lib/systemd/systemd",
+}
 SMALL_DISK = f"""[Service]
 Environment=INTERTIE_REGIONAL_STORE=sqlite:///{DISK}/store.sqlite
 Environment=INTERTIE_REGIONAL_BLOBS={DISK}/blobs

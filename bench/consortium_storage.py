@@ -6,13 +6,18 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from bench.consortium_departure import CANARY
 from bench.consortium_job import SAVE_EVERY
 from bench.consortium_sites import DISK, NODE, STATE, Consortium, operator
+from tests.support.canaries import files_with
 from tests.support.sites.host import Host
 
 MIN_DISKS = 5
 MIN_SAVES_DURING_UPLOAD = 2
 """If a job saves twice during one upload, that upload took longer than its save interval."""
+_MAX_INPUT_BYTES = 64 << 10
+"""More than the model from the hub and the outputs of the sweep, which regions may cache."""
+_IN_JOB_SOURCE = "SAVE_EVERY"
 _HEADER = re.compile(rb"\d+ [0-9a-f]{64} ")
 
 
@@ -43,7 +48,7 @@ class StorageWatch:
 
     Attributes:
         written_bytes: The size of all different saves.
-        stored_bytes: The size of all blobs that have arrived in a region, with the copies.
+        stored_bytes: The size of all blobs that have arrived in any region, with the copies.
         saves_during_upload: The most saves that a job made while an earlier one was on its way.
     """
 
@@ -96,15 +101,20 @@ def find_leaks(sites: Consortium) -> dict[str, int]:
         if not sites.survives(head):
             continue
         report = head.json(f"{operator(region)} pool --storage")
-        # The model from the hub belongs to no task, and stays until its space is needed.
+        # Downloads and `task:` inputs belong to no task, and stay until their space is needed.
         cached = (each for each in report.get("totals", []) if each["storage_class"] == "cache")
         sizes = _blob_sizes(head, f"{DISK}/blobs")
-        excess = sum(sizes.values()) - sum(int(each.get("size_bytes", 0)) for each in cached)
+        cached_bytes = sum(int(each.get("size_bytes", 0)) for each in cached)
+        excess = sum(sizes.values()) - min(cached_bytes, _MAX_INPUT_BYTES)
         leaks[f"{sizes}, of which {region} reports {report}"] = excess
+        for text in (CANARY, _IN_JOB_SOURCE):
+            for path in files_with(head.path(f"{DISK}/blobs"), text):
+                leaks[f"{region}: {path.name}, which contains {text}"] = _read_save(path)[1]
     for node in filter(sites.survives, sites.nodes):
+        task_directories = [node.path(f"{NODE}/state/{name}") for name in ("runs", "cache")]
         for path in _files(node.path(NODE)):
             header, size = _read_save(path)
-            if header:
+            if header or any(map(path.is_relative_to, task_directories)):
                 leaks[f"{node.name}: {path.relative_to(node.path(NODE))}"] = size
     return {where: size for where, size in leaks.items() if size > 0}
 

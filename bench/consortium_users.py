@@ -140,7 +140,8 @@ class StockJob(TrialJob):
 
     def read_result(self, outputs: Path) -> str:
         """Return all outputs as JSON, or an error text if the last run started from step 0."""
-        if 0 in self._steps_of_last_run():
+        steps = self._steps_of_last_run()
+        if not steps or 0 in steps:
             return "its last run did not resume"
         return json.dumps(read_files(outputs))
 
