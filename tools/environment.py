@@ -116,6 +116,7 @@ KUBERNETES_PROGRAMS = {
     "/usr/lib/cni/bridge": ("containernetworking-plugins",),
 }
 GUEST_PROGRAMS = {
+    "/lib/systemd/systemd": ("systemd",),
     "aarch64-linux-gnu-strip": ("binutils-aarch64-linux-gnu",),
     "depmod": ("kmod",),
     "mkfs.ext4": ("e2fsprogs",),

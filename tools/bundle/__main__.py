@@ -24,7 +24,11 @@ from tools.environment import DEBIAN_KEYRING, ROOT
 
 
 def build(architecture: str, out: Path) -> Path:
-    """Write the three files to `out`, and return the archive."""
+    """Write the three files to `out`, and return the archive. Exit if a program is missing."""
+    tools = ("apt-get", "micromamba", "readelf", f"{architecture}-linux-gnu-strip")
+    if not all(map(shutil.which, tools)) or not DEBIAN_KEYRING.exists():
+        packages = f"binutils binutils-{architecture.replace('_', '-')}-linux-gnu"
+        sys.exit(f"Install micromamba, and run: apt-get install {packages} debian-archive-keyring")
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     archive = out / f"intertie-{version}-linux-{architecture}.tar.gz"
     out.mkdir(parents=True, exist_ok=True)
@@ -92,10 +96,6 @@ def main() -> None:
     parser.add_argument("--arch", choices=("x86_64", "aarch64"), default=platform.machine())
     parser.add_argument("--out", type=Path, default=ROOT / "dist")
     options = parser.parse_args()
-    tools = ("apt-get", "micromamba", "readelf", f"{options.arch}-linux-gnu-strip")
-    if not all(map(shutil.which, tools)) or not DEBIAN_KEYRING.exists():
-        packages = f"binutils binutils-{options.arch.replace('_', '-')}-linux-gnu"
-        sys.exit(f"Install micromamba, and run: apt-get install {packages} debian-archive-keyring")
     os.umask(0o022)
     archive = build(options.arch, options.out)
     print(f"{archive}: {archive.stat().st_size / 1e6:.0f} MB")
