@@ -34,6 +34,11 @@ SAVE = """
 cd "$INTERTIE_CHECKPOINT_DIR"
 while [ ! -e "$FILES/finish" ]; do cmp -s "$FILES/stage" stage || cp "$FILES/stage" .; sleep 1; done
 """
+FAIL_THEN_RESUME = """
+cd "$INTERTIE_CHECKPOINT_DIR"
+if [ -e large ]; then sha256sum -c small; exit; fi
+head -c 9M /dev/urandom > large; sha256sum large > small; exit 1
+"""
 SERVE = "echo hello > index.html; exec /usr/bin/python3 -m http.server 8123"
 FETCH = """python3 -c 'import urllib.request as u; u.urlopen("http://127.0.0.1:8123").read()'"""
 
@@ -140,6 +145,7 @@ async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: Mixed
         federation.upgrade("west-1")
         await check_stage(work, "agents")
 
+        work.cli("task", "retry", "resuming", "--wait")
         await check_work_finishes(work)
         for agent in ("east-1", "east-2"):
             federation.replace_supervisor(agent)
@@ -150,6 +156,9 @@ async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: Mixed
 async def start_work(work: Workload) -> None:
     """Start work of every kind with the old client. It lasts until the file `finish` exists."""
     checkpoint = {"interval": "2s", "settle": "200ms"}
+    resuming = work.file("resuming", FAIL_THEN_RESUME, checkpoint=checkpoint)
+    failed = await work.user.wait(await work.submit(resuming, old=True), TIMEOUT_S)
+    assert failed.state is TaskState.FAILED
     for file in (
         work.file("sandboxed", WAIT, run={"network": "none"}, resources=GPU),
         work.file("saving", SAVE, checkpoint=checkpoint, tolerance={"on_disconnect": "move"}),
@@ -220,7 +229,7 @@ async def read_records(user: User) -> list[dict[str, Any]]:
 
 async def check_billing(work: Workload) -> None:
     """Each rank has started once, and is billed once for its whole time."""
-    ranks = Counter([*work.tasks, "gang", "site"])
+    ranks = Counter([*work.tasks, "gang", "site", "resuming"])
     assert Counter((work.files / "starts").read_text().split()) == ranks
 
     async def has_all_ends() -> bool:

@@ -88,6 +88,9 @@ class MixedFederation:
         command = ["git", "archive", commit, *PACKAGES, "tests/support"]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
         if archive.returncode:
+            query = ["git", "rev-parse", "--is-shallow-repository"]
+            is_shallow = subprocess.run(query, cwd=ROOT, capture_output=True, check=False).stdout
+            assert is_shallow != b"false\n", archive.stderr.decode()
             pytest.skip(
                 f"needs commit {commit[:8]}, which a shallow clone or an export lacks "
                 f"(git fetch --unshallow): {archive.stderr.decode().strip()}"

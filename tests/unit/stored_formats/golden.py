@@ -26,7 +26,9 @@ from intertie.base.codec import decoder, encode
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.pricing.prices import PriceList, PriceRule
 from intertie.billing.pricing.schedule import Schedule
+from intertie.model.manifest import Manifest
 from intertie.model.money import Money
+from serverlib.blobs.input_index import InputIndex
 from serverlib.store.journal import _Entry
 from tests.support.sources import product_modules
 
@@ -35,7 +37,7 @@ Json: TypeAlias = Any
 GOLDEN_FILE = Path(__file__).with_name("golden.json")
 _DECODER_CALL = re.compile(r"(?<!def )\bdecoder\((\w+)\)")
 _WRITE_CALL = re.compile(r"\b(Write|WriteKey|Put|PutRow|write_global|write_with_task)\(")
-_OTHER_TYPES = (Restored, _Entry, SupervisedRun, Description)
+_OTHER_TYPES = (Restored, _Entry, SupervisedRun, Description, InputIndex, Manifest)
 """Stored types that are not read with `decoder`."""
 _FIXED_VALUES: dict[tuple[type, str], Json] = {
     (CompactRange, "size"): 1,

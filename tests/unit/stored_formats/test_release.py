@@ -1,0 +1,45 @@
+"""What release 0.5.0 has stored must stay readable. Never regenerate `RELEASE`."""
+
+import json
+from pathlib import Path
+
+import pytest
+from sqlalchemy import create_mock_engine
+from sqlalchemy.schema import CreateTable
+
+from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
+from intertie.model.manifest import EMPTY_MANIFEST
+from serverlib.blobs.references import _key_of
+from serverlib.store.sql import schema_1
+from tests.unit.stored_formats.golden import round_trip, stored_types
+from tests.unit.stored_formats.test_stored_formats import field_paths
+
+RELEASE = Path(__file__).parents[2] / "data" / "stores-0.5"
+
+
+def describe_schema(database: str) -> str:
+    dialect = create_mock_engine(f"{database}://", print).dialect
+    lines = []
+    for table in schema_1.metadata.sorted_tables:
+        lines += str(CreateTable(table).compile(dialect=dialect)).splitlines()
+        lines += sorted(f"INDEX {each.name} {each.columns.keys()}" for each in table.indexes)
+    return "".join(f"{line.strip()}\n" for line in lines if line)
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgresql"])
+def test_the_released_tables_are_unchanged(database: str) -> None:
+    released = (RELEASE / f"{database}.txt").read_text()
+    assert describe_schema(database) == released, "add a migration instead"
+
+
+def test_released_rows_keep_all_their_fields() -> None:
+    for label, row in json.loads((RELEASE / "rows.json").read_text())["rows"].items():
+        written = round_trip(stored_types()[label], row)
+        assert set(field_paths(row, label)) <= set(field_paths(written, label))
+
+
+def test_stored_digests_and_keys_are_unchanged() -> None:
+    assert CHUNK_BYTES == 8 << 20
+    assert EMPTY_MANIFEST.startswith("e5eccfdf0ce59ef3")
+    assert digest_of_chunks(["a" * 64, "b" * 64]).startswith("9f542b0286de53d2")
+    assert _key_of("vision", "tasks/a") == "23fd29b8ad5bdd2ef780ad3397beb668"
