@@ -81,6 +81,16 @@ async def test_the_log_decides_the_class_and_the_line_is_shown(user: User) -> No
         assert failure.message.endswith(line)
 
 
+async def test_a_restart_that_has_replaced_the_log_is_reported(
+    cluster: RealCluster, user: User, caplog: pytest.LogCaptureFixture
+) -> None:
+    script = "echo 'Watchdog caught collective operation timeout: WorkNCCL(SeqNum=7)' >&2; exit 1"
+    task = await user.wait(await user.submit(script, attempts=2))
+    await user.logs(task)
+    assert "run 1 was restarted in its region" in caplog.text
+    assert "run 1 was restarted in its region" in cluster.cli("task", "logs", task.id).stderr
+
+
 async def test_the_cause_is_reported_although_its_victim_ends_first(user: User) -> None:
     ended = await user.wait(await user.create(_python(user, PEERS + CLOSES_THEN_FAILS, nodes=2)))
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, F.USER)

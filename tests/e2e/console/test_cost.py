@@ -1,8 +1,7 @@
-"""Costs and restarts in the CLI and the console, and the task list in a narrow window."""
+"""The cost of a sweep in the CLI and the console, and the task list in a narrow window."""
 
 import asyncio
 import json
-from urllib.parse import urljoin
 
 import pytest
 from playwright.async_api import expect
@@ -75,17 +74,3 @@ async def test_the_cost_of_a_sweep_waits_for_every_attempt(user: User) -> None:
         return (await read_cost(user.client, [sweep])).complete
 
     await eventually(is_complete)
-
-
-async def test_a_log_that_a_restart_has_replaced_is_reported(
-    cluster: RealCluster, user: User, browser: Browser, caplog: pytest.LogCaptureFixture
-) -> None:
-    twice = Tolerance(retry_on_exit_codes=(75,), max_attempts=2)
-    task = await user.wait(await user.create(changed(user.spec("exit 75"), tolerance=twice)))
-    notice = "was restarted in its region"
-    await user.logs(task)
-    assert notice in caplog.text
-    assert notice in cluster.cli("task", "logs", task.id).stderr
-    await browser.sign_in(cluster)
-    await browser.page.goto(urljoin(browser.page.url, f"/{task.name}"))
-    await expect(browser.page.get_by_text(notice)).to_be_visible()

@@ -5,6 +5,7 @@ import html
 import mmap
 import re
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -261,6 +262,18 @@ async def test_a_finished_task_shows_its_metered_usage(
     page = (await web.get(f"/{name}/usage")).text
     for text in (">40% of the request<", ">25% of the request<", ">40ms<"):
         assert text in page
+
+
+async def test_a_restart_that_has_replaced_the_log_is_shown(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
+) -> None:
+    name = (await tasks.CreateTask(make_create())).name
+    await wait_for_state(tasks, name, "RUNNING")
+    assert "was restarted" not in (await web.get(f"/{name}")).text
+    eu.runs[name] = replace(eu.runs[name], placements=2)
+    await eu.end(name)
+    await wait_for_state(tasks, name, "SUCCEEDED")
+    assert "was restarted" in (await web.get(f"/{name}")).text
 
 
 async def test_only_the_end_of_a_huge_log_is_read(

@@ -86,6 +86,7 @@ class FakeRun:
     outcome: Outcome | None = None
     checkpoint: CheckpointRef | None = None
     outputs: tuple[OutputTree, ...] = ()
+    placements: int = 1
 
 
 @dataclass(slots=True)
@@ -397,7 +398,7 @@ class FakeRegion(Peer[FromFederation]):
                 state=run.state,
                 outcome=run.outcome,
                 node="n1" if run.state is not RunState.QUEUED else "",
-                placements=1,
+                placements=run.placements,
                 failure_class=failure,
                 exit_code=0 if run.outcome is Outcome.SUCCEEDED else None,
                 checkpoint=run.checkpoint,
