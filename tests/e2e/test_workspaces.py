@@ -133,7 +133,8 @@ async def test_a_restricted_home_survives_failed_starts_and_can_become_empty(
 @pytest.mark.heavy
 @pytest.mark.parametrize(
     "fill",
-    ["fallocate -l 99M junk/large", "fallocate -l 250M junk/large", "cd junk; touch $(seq 18000)"],
+    # Not zeros, which a restore turns into holes.
+    ["yes | head -c 99M > junk/a", "yes | head -c 250M > junk/a", "cd junk; touch $(seq 18000)"],
 )
 async def test_an_overfull_home_starts_and_can_be_cleaned(lab: Lab, fill: str) -> None:
     await lab.create()

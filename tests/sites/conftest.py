@@ -12,14 +12,17 @@ TEST_TIMEOUT_S = 900
 """A test installs and starts several hosts, and may wait for outages to end."""
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Set the timeout before the default for heavy tests applies. A module can set its own."""
+    if item.get_closest_marker("timeout") is None:
+        item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.path.is_relative_to(Path(__file__).parent):
-            # A marker on the test would override the timeout that its module sets.
-            if item.get_closest_marker("timeout") is None:
-                item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))
-            if reason := why_unavailable():
-                item.add_marker(pytest.mark.skip(reason=reason))
+        if item.path.is_relative_to(Path(__file__).parent) and (reason := why_unavailable()):
+            item.add_marker(pytest.mark.skip(reason=reason))
 
 
 @pytest.hookimpl(wrapper=True)
