@@ -123,7 +123,7 @@ class Deleter:
         for payload in {*request.payloads, *copies}:
             await self._payloads.delete(project, payload)
         for reference in cached:
-            await references.drop(reference)
+            await references.drop_with_pull(reference)
 
     def _purge_nodes(self, runs: Sequence[RegionRun]) -> None:
         tasks: dict[str, set[str]] = {}

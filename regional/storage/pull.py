@@ -100,10 +100,6 @@ class Puller:
         """Return an object that the pulls of a reference update for as long as it is held."""
         return self._progress.setdefault(reference.key, TransferProgress())
 
-    def lease(self, reference: Reference) -> Reference:
-        """Return the lease that holds what an unfinished pull has received."""
-        return self.references.new(reference.project, reference.owner, f"pull/{reference.name}")
-
     async def pull(self, reference: Reference, source: PullSource) -> None:
         """Fetch `reference.trees` and `source.blobs`, and then create or replace the reference.
 
@@ -112,11 +108,13 @@ class Puller:
                 or INVALID_FIELD for damaged data; an error of the source.
             StoreUnavailableError: The region's database or blob root has failed.
         """
-        lease = self.lease(reference)
+        lease = self.references.pull_lease(reference)
         async with self._locks.setdefault(reference.key, asyncio.Lock()):
             try:
                 sizes = await self._fetch(reference, source)
-                expires_ms = max(reference.expires_ms, self.lease(reference).expires_ms)
+                expires_ms = max(
+                    reference.expires_ms, self.references.pull_lease(reference).expires_ms
+                )
                 await self.references.put(changed(reference, expires_ms=expires_ms), sizes)
             except IntertieError as exc:
                 if exc.reason in _PERMANENT:
@@ -127,7 +125,7 @@ class Puller:
             await self.references.drop(lease)
 
     async def _fetch(self, reference: Reference, source: PullSource) -> dict[str, int]:
-        progress, lease = self.progress(reference), self.lease(reference)
+        progress, lease = self.progress(reference), self.references.pull_lease(reference)
         received = self._received.setdefault((lease.project, *source.tasks[:1]), _Received())
         sizes = await self._list(reference, source)
         held = await self.references.hold(lease, await self._known(lease, source, sizes))
@@ -165,7 +163,10 @@ class Puller:
 
     async def _list(self, reference: Reference, source: PullSource) -> dict[str, int]:
         """Fetch the manifests, and return the sizes of all blobs by digest."""
-        lease, blobs = self.lease(reference), self.references.blobs.of(reference.project)
+        lease, blobs = (
+            self.references.pull_lease(reference),
+            self.references.blobs.of(reference.project),
+        )
         # The source keeps the snapshot that was read last, which must be the newest.
         trees = dict.fromkeys(chain(*reversed(reference.trees)))
         known = await self._known(lease, source, trees)
@@ -206,7 +207,7 @@ class Puller:
             return False
         if (location := await remote.locate(sha256)) is None:
             return False
-        lease, progress = self.lease(reference), self.progress(reference)
+        lease, progress = self.references.pull_lease(reference), self.progress(reference)
         received = 0
 
         def on_received(count: int) -> None:
@@ -227,7 +228,7 @@ class Puller:
         return False
 
     async def _receive(self, reference: Reference, read: ReadBlob, sha256: str, size: int) -> None:
-        lease, progress = self.lease(reference), self.progress(reference)
+        lease, progress = self.references.pull_lease(reference), self.progress(reference)
         blobs = self.references.blobs.of(lease.project)
         upload = await blobs.begin(sha256, size, owner=lease.key, prove=True)
         progress.done_bytes += upload.offset
@@ -237,7 +238,7 @@ class Puller:
                     await self._space.admit(lease, len(data))
                     await upload.append(upload.offset, data)
                     progress.done_bytes += len(data)
-        await upload.finish(partial(self._space.record, self.lease(reference)))
+        await upload.finish(partial(self._space.record, self.references.pull_lease(reference)))
 
 
 async def _read_manifest(stream: AsyncGenerator[bytes, None]) -> bytes:

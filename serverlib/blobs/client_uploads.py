@@ -103,7 +103,7 @@ class ClientUploads:
     async def release(self, project: str, digests: Iterable[str]) -> None:
         """Delete files and trees that no task names any more."""
         for sha256 in digests:
-            await self._references.drop(self.reference(project, sha256))
+            await self._references.drop_with_pull(self.reference(project, sha256))
         await self._references.collect(project)
 
     async def review(

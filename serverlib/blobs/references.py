@@ -182,6 +182,10 @@ class References:
             expires_ms=expires_ms,
         )
 
+    def pull_lease(self, reference: Reference) -> Reference:
+        """Return the lease that holds what an unfinished pull of a reference has received."""
+        return self.new(reference.project, reference.owner, f"pull/{reference.name}")
+
     # --- reading ---------------------------------------------------------------------------------
 
     async def get(self, project: str, path: str) -> Reference | None:
@@ -292,6 +296,11 @@ class References:
             return stored is not None
 
         return await self._locked(reference.project, delete)
+
+    async def drop_with_pull(self, reference: Reference) -> None:
+        """Delete a reference, and what an interrupted pull of it has left."""
+        await self.drop(self.pull_lease(reference))
+        await self.drop(reference)
 
     async def _write(
         self, reference: Reference, added: Mapping[str, int], removed: Collection[str]

@@ -163,7 +163,7 @@ class CopyHolder:
         _log.warning("copy failed", task=request.task, error=cause)
         if code is not Reason.REGION_UNREACHABLE:
             with suppress(StoreUnavailableError, FencedError):  # The lease also expires.
-                await self._references.drop(self._puller.lease(self._reference(request)))
+                await self._references.drop(self._references.pull_lease(self._reference(request)))
         return changed(done, error=code.value, message=text)
 
     def _reference(self, request: CopyRequest | ReleaseCopy) -> Reference:
@@ -178,7 +178,7 @@ class CopyHolder:
 
     async def _release(self, request: ReleaseCopy) -> None:
         reference = self._reference(request)
-        await self._references.drop(self._puller.lease(reference))
+        await self._references.drop(self._references.pull_lease(reference))
         if request.when_full:
             await self._references.update(reference, storage_class=StorageClass.SPARE)
         else:
@@ -256,7 +256,7 @@ class CopyHolder:
         target = Target(request.source.region, Scope.TASK, request.source.task, request.consumer)
         report = await self._peers.gateways.report(target, request.run)
         trees, sizes = stored_roots(copied_files(report, request))
-        data, lease = msgspec.json.encode(report), self._puller.lease(reference)
+        data, lease = msgspec.json.encode(report), self._references.pull_lease(reference)
         digest = await self._references.blobs.of(reference.project).put(
             data, lease.key, lambda sha256, size: self._references.add(lease, {sha256: size})
         )

@@ -19,6 +19,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.arrays import array_id_of, member_id
 from regional.storage.pull import Puller, PullSource
+from serverlib.blobs.client_uploads import ClientUploads
 from serverlib.blobs.references import (
     MIN_BLOB_BYTES,
     UNKNOWN_MS,
@@ -301,3 +302,18 @@ async def test_a_report_counts_each_chunk_once(tmp_path: Path) -> None:
         assert not (await storage_report(table, "projects/ada")).is_truncated
         everything = await storage_report(table, "")
     assert (everything.items, everything.is_truncated) == (report.items, True)
+
+
+async def test_a_deletion_includes_what_an_interrupted_pull_has_left(tmp_path: Path) -> None:
+    table = await open_table(tmp_path, FakeClock())
+    uploads = ClientUploads(StoreSpace(table), lambda *_: None)
+    tree = digest(manifest_of(b"code"))
+    with (
+        patch.object(table, "put", side_effect=[None, asyncio.CancelledError]),
+        pytest.raises(asyncio.CancelledError),
+    ):
+        await pull(table, uploads.reference("ada", tree), b"code")
+    await table.collect()
+    assert digest(b"code") in stored_digests(tmp_path)
+    await uploads.release("ada", [tree])
+    assert not stored_digests(tmp_path)
