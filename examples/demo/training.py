@@ -68,7 +68,8 @@ class Training:
     async def _progress(self, task: Task) -> Progress | None:
         run, log = task.run, ""
         if run is not None and task.state in (TaskState.RUNNING, TaskState.SUCCEEDED):
-            log = b"".join([chunk async for chunk in self.client.logs(self.name)]).decode()
+            chunks = self.client.logs(self.name, tail_bytes=1 << 20)
+            log = b"".join([chunk async for chunk in chunks]).decode()
         starts = re.findall(r"from step (\d+)\n", log)
         epochs = re.findall(r"epoch (\d+)/(\d+) (.*)\n", log.rpartition("from step")[2])
         if run is None or not epochs:

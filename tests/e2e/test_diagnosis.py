@@ -86,8 +86,8 @@ async def test_a_restart_that_has_replaced_the_log_is_reported(
 ) -> None:
     script = "echo 'Watchdog caught collective operation timeout: WorkNCCL(SeqNum=7)' >&2; exit 1"
     task = await user.wait(await user.submit(script, attempts=2))
-    await user.logs(task)
-    assert "run 1 was restarted in its region" in caplog.text
+    assert await user.logs(task) == await user.logs(task)
+    assert caplog.text.count("run 1 was restarted in its region") == 1
     assert "run 1 was restarted in its region" in cluster.cli("task", "logs", task.id).stderr
 
 

@@ -153,6 +153,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         self._project = project
         self._beacons = dict(beacons or {})
         self._residency = ProjectResidency(self.connection, self._get_policy)
+        self._reported_restarts: set[str] = set()
 
     @classmethod
     def from_context(
@@ -747,8 +748,8 @@ class Client(WorkspaceCalls, ServiceCalls):
     ) -> AsyncIterator[bytes]:
         """Stream the bytes of one log, resuming after a disconnect.
 
-        A line `[intertie: N bytes omitted; ...]` marks each gap in the log. A warning is logged if
-        a restart within the region has replaced the log.
+        A line `[intertie: N bytes omitted; ...]` marks each gap in the log. If a restart within
+        the region has replaced the log, this warns once for each task, except with `tail_bytes`.
 
         Args:
             name: Full name of the task.
@@ -772,9 +773,10 @@ class Client(WorkspaceCalls, ServiceCalls):
             async for chunk in opened:
                 yield chunk.data
                 run = chunk.run
-        if not tail_bytes:
+        if not tail_bytes and name not in self._reported_restarts:
             task = await self.get_task(name)
-            warn_if_restarted(task, run or (task.run.n if task.run else 0), was_followed=follow)
+            if warn_if_restarted(task, run or (task.run.n if task.run else 0), was_followed=follow):
+                self._reported_restarts.add(name)  # A caller may poll the log.
 
     async def log_chunks(
         self,

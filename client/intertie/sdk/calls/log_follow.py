@@ -51,14 +51,15 @@ async def follow(
                     return
 
 
-def warn_if_restarted(task: Task, number: int, *, was_followed: bool) -> None:
-    """Warn if a region has placed a run again, which starts a new log at offset 0."""
+def warn_if_restarted(task: Task, number: int, *, was_followed: bool) -> bool:
+    """Warn and return True if a region has placed a run again, which starts a new log."""
     if not any(run.n == number and run.placements > 1 for run in task.runs):
-        return
+        return False
     message = f"run {number} was restarted in its region, and has only the logs of its last start"
     if was_followed:
         message += f"; to see any skipped lines: intertie task logs {task.id} --run {number}"
     _log.warning(message)
+    return True
 
 
 async def _ranks_in(
