@@ -376,12 +376,14 @@ def main() -> None:
         finally:
             sites.ended.set()
             save_logs(sites, options.logs)
-    out = Report("consortium", options.output == "json")
-    conditions = f"seed {options.seed}, {options.minutes:g} min, {sites.lost} lost"
-    for metric in MUST_BE_ZERO:
-        out.add(Figure(metric, len(sites.findings[metric]), "count", conditions))
-    for figure in figures:
-        out.add(figure)
+        pool.shutdown()  # Its threads can still count a finding.
+        out = Report("consortium", options.output == "json")
+        conditions = f"seed {options.seed}, {options.minutes:g} min, {sites.lost} lost"
+        for metric in MUST_BE_ZERO:
+            out.add(Figure(metric, len(sites.findings[metric]), "count", conditions))
+        for figure in figures:
+            out.add(figure)
+        log.warning("removing the hosts, which can take minutes")
     sys.exit(has_failed(sites))
 
 
