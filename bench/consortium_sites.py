@@ -3,6 +3,7 @@
 import logging
 import os
 import re
+import select
 import threading
 import time
 from collections import Counter, defaultdict
@@ -11,6 +12,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from intertie.base.clock import SystemClock
 from intertie.model.shutdown import SERVING_STATUS
 from intertie.sdk.membership.federation_setup import REPLICA
 from intertie.sdk.membership.region_setup import operator_context
@@ -58,6 +60,7 @@ class SeenProgram:
     rank: str
     node: Host
     checkpoints: Path
+    started_boot_s: float
 
 
 class Consortium:
@@ -192,22 +195,32 @@ class Consortium:
 
     def watch_processes(self) -> None:
         """Time the programs in /proc, so that no figure depends on Intertie's own reports."""
-        before_s = time.perf_counter()
         while not self.ended.wait(0.5):
-            now_s = time.perf_counter()
             found = {program.pid: program for program in self._programs()}
             # A library's child process has the same command line until it calls exec.
             self.running = [each for each in found.values() if each.parent not in found]
             self.busy = {program.node for program in self.running}
             for program in self.running:
-                lived = self.processes[program.task, program.node.site.name]
-                lived[program.pid] = lived.get(program.pid, 0) + now_s - before_s
-                self.last_seen_s[program.task, program.pid] = time.perf_counter()
+                if (program.task, program.pid) not in self.last_seen_s:
+                    threading.Thread(target=self._record_exit, args=[program], daemon=True).start()
+                self._record_life(program)
             ranks = Counter((program.task, program.rank) for program in self.running)
             for (task, rank), copies in ranks.items():
                 if copies > 1:
                     self.count("wrong_results", f"rank {rank} of {task} runs twice at once")
-            before_s = now_s
+
+    def _record_life(self, program: SeenProgram) -> None:
+        lived = self.processes[program.task, program.node.site.name]
+        lived[program.pid] = SystemClock().now().boot_ns / 1e9 - program.started_boot_s
+        self.last_seen_s[program.task, program.pid] = time.perf_counter()
+
+    def _record_exit(self, program: SeenProgram) -> None:
+        """The scans alone would miss the last seconds of a process on a busy machine."""
+        with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(int(program.pid))) as process:
+            poller = select.poll()
+            poller.register(process, select.POLLIN)
+            poller.poll()
+            self._record_life(program)
 
     def _programs(self) -> Iterator[SeenProgram]:
         for process in Path("/proc").glob("[0-9]*"):
@@ -218,9 +231,13 @@ class Consortium:
                 env = dict(entry.partition("=")[::2] for entry in entries)
                 task = env.get("INTERTIE_TASK", "").rpartition("/")[2]
                 cgroups = (process / "cgroup").read_text()
-                _, parent, *_ = (process / "stat").read_text().rpartition(")")[2].split()
+                fields = (process / "stat").read_text().rpartition(")")[2].split()
+                parent = fields[1]
+                started_s = int(fields[19]) / os.sysconf("SC_CLK_TCK")
                 checkpoints = Path(f"{process}/root{env.get('INTERTIE_CHECKPOINT_DIR', '')}")
                 for node in self.nodes:
                     if task and f"{self.bed.directory.name}-{node.name}" in cgroups:
                         rank = env["INTERTIE_NODE_RANK"]
-                        yield SeenProgram(process.name, parent, task, rank, node, checkpoints)
+                        yield SeenProgram(
+                            process.name, parent, task, rank, node, checkpoints, started_s
+                        )
