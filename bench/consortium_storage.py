@@ -16,7 +16,7 @@ MIN_DISKS = 5
 MIN_SAVES_DURING_UPLOAD = 2
 """If a job saves twice during one upload, that upload took longer than its save interval."""
 _MAX_INPUT_BYTES = 64 << 10
-"""More than the model from the hub and the outputs of the sweep, which regions may cache."""
+"""A region may keep this much in cached inputs. Anything more counts as a leak."""
 _IN_JOB_SOURCE = "SAVE_EVERY"
 _HEADER = re.compile(rb"\d+ [0-9a-f]{64} ")
 

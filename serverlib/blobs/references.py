@@ -298,7 +298,7 @@ class References:
         return await self._locked(reference.project, delete)
 
     async def drop_with_pull(self, reference: Reference) -> None:
-        """Delete a reference, and what an interrupted pull of it has left."""
+        """Delete a reference, and release the blobs of any unfinished download for it."""
         await self.drop(self.pull_lease(reference))
         await self.drop(reference)
 

@@ -14,7 +14,7 @@ TEST_TIMEOUT_S = 900
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Set the timeout before the default for heavy tests applies. A module can set its own."""
+    """Give these tests `TEST_TIMEOUT_S`, before tests/conftest.py sets its shorter default."""
     if item.get_closest_marker("timeout") is None:
         item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))
 

@@ -1,4 +1,4 @@
-"""What release 0.5.0 has stored must stay readable. Never regenerate `RELEASE`."""
+"""Data that version 0.5.0 wrote must stay readable. Never regenerate tests/data/stores-0.5."""
 
 import json
 from pathlib import Path

@@ -52,7 +52,7 @@ async def follow(
 
 
 def warn_if_restarted(task: Task, number: int, *, was_followed: bool) -> bool:
-    """Warn and return True if a region has placed a run again, which starts a new log."""
+    """Warn if a restart within the region has replaced the log. Return whether it warned."""
     if not any(run.n == number and run.placements > 1 for run in task.runs):
         return False
     message = f"run {number} was restarted in its region, and has only the logs of its last start"
