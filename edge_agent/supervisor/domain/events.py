@@ -119,6 +119,8 @@ class Executed(NamedTuple):
 
     key: PlacementKey
     process: tuple[int, int] | None = None
+    created_at: int = 0
+    """When the kernel created that process, in ns on the boot clock, or 0 if that is unknown."""
 
 
 class ExecFailed(NamedTuple):

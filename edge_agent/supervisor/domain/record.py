@@ -142,6 +142,12 @@ class SupervisedRun(NamedTuple):
             instants.append(self.timeout_at)
         return min((instant for instant in instants if instant is not None), default=None)
 
+    def with_start(self, started_at: int) -> "SupervisedRun":
+        """Count the run time and the timeout from an instant on the boot clock."""
+        timeout_ms = self.admission.timeout_ms
+        timeout_at = None if timeout_ms is None else started_at + timeout_ms * MS
+        return self._replace(started_at=started_at, timeout_at=timeout_at)
+
     def view(self, boot_id: str) -> RunView:
         """Return the part of the record that is reported to the agent."""
         return RunView(

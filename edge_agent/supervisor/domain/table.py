@@ -290,16 +290,8 @@ class RunTable:
     # -- process events and timers -----------------------------------------------------------------
 
     def _on_spawned(self, event: Spawned, now: int) -> None:
-        run = self.runs[event.key]
-        timeout_ms = run.admission.timeout_ms
-        self._put(
-            run._replace(
-                pid=event.pid,
-                pid_ticks=event.pid_ticks,
-                started_at=now,
-                timeout_at=None if timeout_ms is None else now + timeout_ms * MS,
-            )
-        )
+        run = self.runs[event.key]._replace(pid=event.pid, pid_ticks=event.pid_ticks)
+        self._put(run.with_start(now))
 
     def _on_spawn_failed(self, event: SpawnFailed, now: int) -> None:
         run = self.runs[event.key]
@@ -308,12 +300,15 @@ class RunTable:
                 run._replace(start_failure=event.failure), BY_START_FAILURE, "", now
             )
 
-    def _on_executed(self, event: Executed, _now: int) -> None:
+    def _on_executed(self, event: Executed, now: int) -> None:
         run = self.runs[event.key]
         if event.process is not None:
             run = run._replace(pid=event.process[0], pid_ticks=event.process[1])
             self._put(run)
         if run.state == STARTING:
+            # The start of a sandbox takes seconds on a busy node, and is not the task's run time.
+            if run.started_at is not None and run.started_at < event.created_at <= now:
+                run = run.with_start(event.created_at)
             self._put(run.transition(RUNNING))
             self._emit(Save(event.key, durable=False))
             self._emit(Notify("started", event.key))

@@ -310,7 +310,9 @@ class Children:
         if isinstance(result, Started):
             child_run.set_started(result)
             self._by_pid |= dict.fromkeys((result.pid, *child_run.helpers), child_run)
-            self._report(Executed(child_run.key, (result.pid, procfs.start_ticks(result.pid))))
+            ticks = procfs.start_ticks(result.pid)
+            created_at = ticks * 1_000_000_000 // procfs.TICKS_PER_SECOND
+            self._report(Executed(child_run.key, (result.pid, ticks), created_at))
             return
         child_run.close_lifeline()
         if isinstance(result, StartFailure):

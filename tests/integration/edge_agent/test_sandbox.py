@@ -354,6 +354,26 @@ async def test_entered_process_is_confined_like_the_command(node: Node) -> None:
 
 
 @pytest.fixture
+def slow_firewall(site: Site, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Delay each sandbox. Return a file with the Unix time in ms from the middle of the delay."""
+    directory = site.root / "firewall"
+    directory.mkdir()
+    directory.chmod(0o777)
+    delay = f"sleep 0.3; date +%s%3N > {directory}/time; sleep 0.3"
+    (directory / "nft").write_text(f'#!/bin/sh\n{delay}\nexec {program("nft")} "$@"\n')
+    (directory / "nft").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
+    return directory / "time"
+
+
+@pytest.mark.heavy
+async def test_run_time_begins_with_the_command(slow_firewall: Path, node: Node) -> None:
+    command = node.start("sleep 0.3; date +%s%3N")
+    end = await node.site.region.ended(command)
+    assert int(slow_firewall.read_text()) < end.started_ms < int(await node.site.output(command))
+
+
+@pytest.fixture
 def own_crun(site: Site, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A copy of crun that anyone may write, so that only its mount protects it."""
     directory = site.root / "runtime"

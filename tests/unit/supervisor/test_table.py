@@ -474,3 +474,13 @@ def test_run_record_round_trips() -> None:
     again = SupervisedRun.from_body(run.to_body())
     assert again.to_body() == run.to_body()
     assert again.admission == run.admission
+
+
+@pytest.mark.parametrize(("created_at", "started_at"), [(0, 10), (9, 10), (25, 25), (31, 10)])
+def test_the_start_of_a_sandbox_is_not_run_time(created_at: int, started_at: int) -> None:
+    table, key = new_table(), key_of()
+    table.handle(StartRequested(admission(key, timeout_ms=5), 1), 10)
+    table.handle(Spawned(key, 100, 5), 10)
+    table.handle(Executed(key, (101, 6), created_at), 30)
+    assert table.runs[key].view(BOOT).started_boot_ns == started_at
+    assert table.runs[key].timeout_at == started_at + 5 * MS
