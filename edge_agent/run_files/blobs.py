@@ -81,7 +81,7 @@ class UploadSource(Protocol):
         ...
 
     def read(self, offset: int, limit: int) -> bytes:
-        """Return up to `limit` bytes, starting at `offset`."""
+        """Return `limit` bytes from `offset`, or fewer at the end."""
         ...
 
 

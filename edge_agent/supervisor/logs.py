@@ -139,18 +139,26 @@ class LogReader:
         return segments[-1].end if segments else 0
 
     def read(self, offset: int, limit: int) -> Chunk:
-        """Read up to `limit` bytes at `offset`, or at the next offset that has not been dropped."""
+        """Read up to `limit` bytes at `offset`, or at the next offset that has not been dropped.
+
+        The result is shorter than `limit` only before a gap, or at the end of the log.
+        """
+        data = b""
         for segment in self.segments():
             if segment.end <= offset:
                 continue
+            if data and (len(data) == limit or segment.start != offset + len(data)):
+                break
             start = max(offset, segment.start)
             try:
                 fd = os.open(segment.path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
             except FileNotFoundError:
                 continue
             try:
-                data = os.pread(fd, limit, start - segment.start)
+                part = os.pread(fd, limit - len(data), start - segment.start)
             finally:
                 os.close(fd)
-            return Chunk(start, data)
-        return Chunk(offset, b"")
+            if part and not data:
+                offset = start
+            data += part
+        return Chunk(offset, data)

@@ -1,5 +1,6 @@
 """Misbehaving tasks end in the right state and leave no process behind."""
 
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -85,6 +86,11 @@ async def test_exceeded_disk_quota_holds_the_task(user: User) -> None:
     assert (again.state, again.attempts) == (TaskState.PENDING, 0)
     await user.client.cancel_task(str(ended.name))
     assert (await user.wait(again)).state is TaskState.CANCELLED
+
+
+async def test_a_log_of_several_segments_is_kept(user: User) -> None:
+    ended = await user.wait(await user.submit("yes 0123456 | head -c 5M", large=True))
+    assert Counter((await user.logs(ended)).splitlines()) == {b"0123456": (5 << 20) // 8}
 
 
 @pytest.mark.heavy

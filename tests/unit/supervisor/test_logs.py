@@ -40,7 +40,8 @@ def test_reads_match_writes_within_size_limit(
         head = reader.read(0, cap // 4)
         assert head == Chunk(0, whole[: cap // 4])
         newest = min(len(whole), cap * 3 // 8)
-        assert reader.read(len(whole) - newest, newest).offset == len(whole) - newest
+        start = len(whole) - newest
+        assert reader.read(start, newest) == Chunk(start, whole[start:])
 
 
 def test_following_reader_never_repeats_bytes(
