@@ -114,7 +114,12 @@ CRASHING_AGENT = """
 import os, signal, sys
 from edge_agent import __main__ as program
 from edge_agent.run_files.files import FileStager
-FileStager.write = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
+write = FileStager.write
+def write_or_crash(self, root, entries, *rest):
+    if entries[0].path != "blocked":
+        os.kill(os.getpid(), signal.SIGKILL)
+    return write(self, root, entries, *rest)
+FileStager.write = write_or_crash
 os.execv = lambda _, command: program.exit_process(program.main(command[3:]))
 program.main(sys.argv[4:])
 """
@@ -125,7 +130,7 @@ async def test_a_run_that_crashes_the_agent_twice_is_failed(site: Site) -> None:
     agent = site.agent()
     blocked = await site.region.blobs.put(b"never")
     site.block_blob(blocked)
-    waiting = site.command("true", **site.files(("in", blocked, 5, 0o644)))
+    waiting = site.command("true", **site.files(("blocked", blocked, 5, 0o644)))
     crashing = await staged_command(site, "true")
     wrapper = (sys.executable, "-c", CRASHING_AGENT)
     agent.spawn(wrapper)
