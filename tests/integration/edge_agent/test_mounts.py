@@ -28,7 +28,7 @@ from tests.support.old_hosts import LINUX_4_18
 from tests.support.processes import alive
 from tests.support.registry import Registry, busybox_layer, entry, layer, running_registry
 from tests.support.s3_server import SECRET, S3Server
-from tests.support.stored_trees import stored_outputs
+from tests.support.stored_trees import read_tree, stored_outputs
 from tests.support.waiting import eventually
 
 pytestmark = [
@@ -164,7 +164,8 @@ async def test_only_changed_files_of_an_image_are_results(node: Node, registry: 
     run = {"image": f"{registry.address}/many:1", "cwd": "/app"}
     end = await node.end("chmod +x 1; echo new >> 2", run)
     assert end.exit_code == 0, end.evidence
-    contents = [await node.site.region.blobs.get(each.sha256, MIB) for each in end.outputs]
+    (tree,) = end.outputs
+    contents = (await read_tree(node.site.region.blobs.get, tree.sha256)).values()
     assert b"oldnew\n" in contents
     assert set(contents) <= {b"old", b"oldnew\n"}
 
