@@ -154,7 +154,7 @@ async def test_files_return_to_the_working_directory_of_an_image(
             await pool.evict_run(str(task.name), "test")
     found = " ".join((await output(user, task)).split())
     messages = [run.message for run in (await user.wait(task)).runs]
-    assert found == ".: out out: kept state a app 640 1000", messages
+    assert found == ".: other out out: kept state a app 640 1000", messages
     outputs = {each.path async for each in user.client.list_outputs(str(task.name))}
     assert {"out/kept", "out/state"} <= outputs
 

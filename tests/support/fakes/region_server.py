@@ -97,6 +97,7 @@ class RunRecord:
 class _Session:
     hello: AgentHello
     outbox: Outbox[session_pb2.SchedulerMessage]
+    starts: list[StartRun] = field(default_factory=list)
 
 
 class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
@@ -204,7 +205,10 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
 
     def send(self, node: str, message: FromRegionToAgent) -> None:
         """Send one message to an attached node."""
-        self._sessions[node].outbox.put(scheduler_message_to_pb(message))
+        session = self._sessions[node]
+        session.outbox.put(scheduler_message_to_pb(message))
+        if isinstance(message, StartRun):
+            session.starts.append(message)
 
     def stop_run(
         self,
@@ -325,6 +329,11 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
             jurisdiction=self._jurisdiction,
         )
         session.outbox.put(scheduler_message_to_pb(welcome))
+        # An agent reconnects when a test blocks the event loop. A real region repeats lost starts.
+        if before is not None and before.hello.incarnation == hello.incarnation:
+            for command in before.starts:
+                if not self.record(command).updates:
+                    self.send(hello.node, command)
         return session
 
     async def _read(
