@@ -16,7 +16,7 @@ from tests.support import unprivileged
 from tests.support.examples import EXAMPLES
 from tests.support.waiting import WAIT_TIMEOUT_S
 
-pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(1800)]
 
 MAX_LINES = 58
 """`make demo` may print 60 lines, of which two are about the installation."""

@@ -97,9 +97,9 @@ RPCS = [
     *_capability(OWNER, "call", "$running"),
     *_capability(OWNER | {"colleague"}, "exec", "$shared_member"),
     *_capability(NOBODY, "link", "$running"),
-    *_debug(MEMBERS),
+    *_debug(MEMBERS, stats={}),
     *_debug(CONTROL, save={}),
-    *_debug(OWNER, command=["sh"]),
+    *_debug(OWNER, exec={"command": ["sh"]}),
     *_rows("DebugService", "DialBack OpenLink GetLinkRoute", NOBODY),
     *_rows("SecretService", "ListSecrets LocateSecret", MEMBERS, parent=DEMO),
     *_rows(
