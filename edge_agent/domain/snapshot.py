@@ -65,6 +65,7 @@ class ChangedFile(Value, frozen=True, kw_only=True):
         is_zip: Whether it is a ZIP file, or was one before it was emptied.
         is_truncated: Whether its format shows that its end is missing.
         is_overwritten: Whether the program has changed it in place after closing it.
+        loses_attributes: Whether it has set-ID bits or `user.*` attributes, which no tree stores.
     """
 
     entry: FileRef
@@ -76,6 +77,7 @@ class ChangedFile(Value, frozen=True, kw_only=True):
     is_zip: bool = False
     is_truncated: bool = False
     is_overwritten: bool = False
+    loses_attributes: bool = False
 
     @property
     def changed_ms(self) -> float:

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import re
+import stat
 import threading
 import zlib
 from collections.abc import Callable, Container, Iterator, Mapping
@@ -170,6 +171,7 @@ def _examine(
             return changed(
                 file,
                 is_zip=was_zip or head.startswith(_ZIP_START),
+                loses_attributes=_loses_attributes(fd, status.st_mode),
                 is_open=writers.is_open(fd, found.name),
                 is_fresh=file.changed_ms > at_ms - _TICK_MS,
                 is_text=not head or (b"\n" in head and b"\0" not in head),
@@ -179,6 +181,14 @@ def _examine(
         finally:
             os.close(fd)
     return changed(file, is_fresh=True)
+
+
+def _loses_attributes(fd: int, mode: int) -> bool:
+    with suppress(OSError):  # Some file systems have no extended attributes.
+        for name in os.listxattr(fd):
+            if name.startswith("user.") and not name.startswith("user.overlay."):
+                return True
+    return bool(mode & (stat.S_ISUID | stat.S_ISGID))
 
 
 def _is_truncated(fd: int, entry: FileRef, head: bytes, pace: Pace) -> bool:

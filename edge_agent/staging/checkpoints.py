@@ -540,6 +540,9 @@ class Snapshotter:
             warnings.append(f"the run ended while it was writing {quoted(self.policy.unfinished)}")
         if is_restorable and scan.problems:
             warnings.append(f"not saved: {abbreviated(scan.problems)}")
+        stripped = [path for path, file in scan.files.items() if file.loses_attributes]
+        if is_restorable and stripped:
+            warnings.append(f"saved without extended attributes or set-ID bits: {quoted(stripped)}")
         is_offered = saved.manifest == request.offered and not (in_gang or self._disk.is_home)
         return None if is_offered else saved, warnings
 

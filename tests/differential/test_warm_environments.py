@@ -48,8 +48,10 @@ async def compare_with_cold(warm: BuildNode, index: str, *requirements: str) -> 
     assert await (await warm.build(python, {})).shell(_DESCRIBE) == expected
 
 
-def stored_bytecode(node: BuildNode) -> dict[Path, int]:
-    return {path: path.stat().st_mtime_ns for path in node.trees.glob("*/content/cache/bytecode/*")}
+def stored_bytecode(node: BuildNode) -> dict[Path, tuple[str, int]]:
+    """Return the name and time of each file. The directory changes with each update."""
+    paths = node.trees.glob("*/content/cache/bytecode/*")
+    return {path: (path.name, path.stat().st_mtime_ns) for path in paths}
 
 
 async def test_adding_removing_and_unpinning(index: str) -> None:
@@ -57,7 +59,9 @@ async def test_adding_removing_and_unpinning(index: str) -> None:
         await node.build(PythonSpec(requirements=("alpha==1.0",)), {})
         first = stored_bytecode(node)
         await compare_with_cold(node, index, "alpha==1.0", "beta")
-        assert len(stored_bytecode(node).items() - first.items()) == 2, "only beta and gamma"
+        assert len(set(stored_bytecode(node).values()) - set(first.values())) == 2, (
+            "only beta and gamma"
+        )
         await compare_with_cold(node, index, "alpha")
         for path in stored_bytecode(node):
             path.write_bytes(path.read_bytes().replace(b"2.0", b"6.6"))

@@ -86,6 +86,19 @@ async def test_final_checkpoint_is_offered_before_end(site: Site, agent: Agent) 
     assert kinds.index("CheckpointOffer") < len(kinds) - 1
 
 
+async def test_attributes_that_are_not_saved_are_reported(site: Site, agent: Agent) -> None:
+    code = """
+import os
+os.chdir(os.environ["INTERTIE_CHECKPOINT_DIR"])
+os.system("touch plain tagged setuid; chmod u+s setuid")
+os.setxattr("tagged", "user.step", b"7")
+"""
+    command = site.python(code, checkpoint_interval_ms=3_600_000)
+    site.region.send("n1", command)
+    end = await site.region.ended(command)
+    assert "or set-ID bits: 'setuid', 'tagged'" in end.evidence[Evidence.OUTPUT_WARNING]
+
+
 async def test_files_deleted_during_scan_do_not_break_snapshots(site: Site, agent: Agent) -> None:
     drops_the_one_before = "step > 1 and __import__('shutil').rmtree(f'{directory}/{step - 1}')"
     code = (
