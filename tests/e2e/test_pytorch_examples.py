@@ -9,6 +9,7 @@ import pytest
 
 from intertie.formats.specfile import load_spec
 from intertie.model.states import Outcome, TaskState
+from intertie.model.task import Task
 from intertie.sdk.client import Client
 from tests.support.cluster import User
 from tests.support.examples import EXAMPLES
@@ -18,6 +19,8 @@ from tests.support.software_cluster import Settings, SoftwareCluster, software_c
 TOOLS = EXAMPLES.with_name(".tools")
 WHEELS = TOOLS / "wheels"
 LONG_S = 1_500
+SAVE_BYTES = 250_000_000
+"""Slightly less than the model and its optimizer."""
 
 pytestmark = [
     pytest.mark.heavy,
@@ -57,9 +60,12 @@ async def test_a_reclaimed_fine_tune_resumes_in_another_region(
     directory = EXAMPLES / "finetune"
     shorter = {"checkpoint.interval": "1s"}
     task = await user.create(load_spec(directory / "task.yaml", shorter), base=directory)
-    saved = await user.wait_until(
-        task, lambda task: task.is_final or task.checkpoint is not None, "a checkpoint", LONG_S
-    )
+
+    def has_saved(task: Task) -> bool:
+        """The first snapshots have only what the libraries write at their start."""
+        return task.is_final or (task.checkpoint is not None and task.checkpoint.size > SAVE_BYTES)
+
+    saved = await user.wait_until(task, has_saved, "a checkpoint", LONG_S)
     assert not saved.is_final, (saved.message, await user.logs(task, "stderr"))
     async with site.reclaimed(saved.region):
         ended = await user.wait(task, LONG_S)
