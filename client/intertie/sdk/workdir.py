@@ -7,8 +7,9 @@ import asyncio
 import hashlib
 import logging
 import stat
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -29,13 +30,17 @@ _INPUT_CREDENTIALS = tuple(f"/{path}" for path in INPUT_CREDENTIAL_PATHS)
 _log = logging.getLogger("intertie.files")
 
 
+@contextmanager
 def list_directory(
     directory: Path, field: str, cache: DigestCache
-) -> tuple[TreeReader, tuple[FileRef, ...]]:
-    """Return a reader for a directory and its entries, sorted by path.
+) -> Iterator[tuple[TreeReader, tuple[FileRef, ...]]]:
+    """Yield a reader for a directory and its entries, sorted by path.
 
     Ignore rules apply only to `run.workdir`, because data is usually ignored by git on purpose.
     An input leaves out only credential files.
+
+    Hash the entries inside the block. The warnings follow it, because with `nohup` or `tee` they
+    would change a file of this directory.
 
     Raises:
         CallerError: the directory cannot be read, or has too many files or bytes.
@@ -44,9 +49,13 @@ def list_directory(
         raise invalid(field, f"{directory} is not a directory")
     tree = TreeReader(directory.resolve())
     try:
-        return tree, _scan(tree, field, cache)
+        entries, omissions = _scan(tree, field, cache)
     except OSError as exc:
         raise invalid(field, str(exc), remedy=_remedy(field)) from None
+    yield tree, entries
+    for what, items in omissions.items():
+        if items:
+            _log.warning("%s: %s: %s", field, what, abbreviated(items, 20))
 
 
 def pack_entries(
@@ -64,7 +73,10 @@ def pack_entries(
         thread.shutdown(wait=False)
 
 
-def _scan(tree: TreeReader, field: str, cache: DigestCache) -> tuple[FileRef, ...]:
+def _scan(
+    tree: TreeReader, field: str, cache: DigestCache
+) -> tuple[tuple[FileRef, ...], dict[str, list[str]]]:
+    """Return the entries, and the paths that are left out for each reason."""
     rules = IgnoreRules(tree.root) if field == _WORKDIR else None
     ignored: dict[str, list[str]] = {}
 
@@ -89,14 +101,10 @@ def _scan(tree: TreeReader, field: str, cache: DigestCache) -> tuple[FileRef, ..
     if tree_size(listing.entries) > MAX_FILES_BYTES:
         raise _too_large(field, f"has more than {MAX_FILES_BYTES >> 40} TiB")
     links = [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(listing.entries)]
-    for what, items in (
-        *((why, sorted(paths)) for why, paths in sorted(ignored.items())),
-        ("not uploaded", listing.skipped),
-        ("links uploaded without their targets", links),
-    ):
-        if items:
-            _log.warning("%s: %s: %s", field, what, abbreviated(items, 20))
-    return listing.entries
+    omissions = {why: sorted(paths) for why, paths in sorted(ignored.items())}
+    omissions["not uploaded"] = list(listing.skipped)
+    omissions["links uploaded without their targets"] = links
+    return listing.entries, omissions
 
 
 def file_ref(path: str, file: Path) -> FileRef:

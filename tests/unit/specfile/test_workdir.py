@@ -1,6 +1,7 @@
 """Selecting the files of a work directory."""
 
 import hashlib
+import logging
 import os
 import random
 import subprocess
@@ -26,8 +27,8 @@ def make(directory: Path, *names: str) -> None:
 
 def pack_directory(directory: Path) -> tuple[TreeReader, list[FileRef]]:
     cache = DigestCache(directory, "run.workdir")
-    tree, entries = list_directory(directory, "run.workdir", cache)
-    return tree, pack_entries(tree, entries, "run.workdir", cache).entries()
+    with list_directory(directory, "run.workdir", cache) as (tree, entries):
+        return tree, pack_entries(tree, entries, "run.workdir", cache).entries()
 
 
 def packed(directory: Path) -> list[str]:
@@ -119,9 +120,21 @@ def test_an_input_leaves_out_only_credentials(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     make(tmp_path, ".env", ".git/HEAD", ".git/config", "maze.env")
-    _, entries = list_directory(tmp_path, "data[0].uri", DigestCache(tmp_path, "data"))
-    assert [entry.path for entry in entries] == [".git/HEAD", "maze.env"]
+    with list_directory(tmp_path, "data[0].uri", DigestCache(tmp_path, "data")) as (_, entries):
+        assert [entry.path for entry in entries] == [".git/HEAD", "maze.env"]
     assert "'.env', '.git/config'" in caplog.text
+
+
+def test_the_warnings_may_go_to_a_file_of_the_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make(tmp_path, ".env", "nohup.out")
+    with (tmp_path / "nohup.out").open("a") as file:
+        handlers = [logging.StreamHandler(file)]
+        monkeypatch.setattr(logging.getLogger("intertie.files"), "handlers", handlers)
+        tree, entries = pack_directory(tmp_path)
+    assert "'.env'" in (tmp_path / "nohup.out").read_text()
+    assert tree.read_bundle(entries) == b"nohup.out"
 
 
 def test_ignored_directory_can_be_workdir(tmp_path: Path) -> None:

@@ -76,8 +76,10 @@ def _pack_files(spec: TaskSpec, base: Path, blobs: dict[FileRef, Source]) -> tup
         if file is not None:
             blobs[ref] = file
     if run.workdir:
-        with DigestCache(workdir, _WORKDIR) as cache:
-            tree, listing = list_directory(workdir, _WORKDIR, cache)
+        with (
+            DigestCache(workdir, _WORKDIR) as cache,
+            list_directory(workdir, _WORKDIR, cache) as (tree, listing),
+        ):
             if entries := [entry for entry in listing if entry.path not in files]:
                 _check_workdir(spec, entries, list(files.values()))
                 sha256 = _add_tree(pack_entries(tree, entries, _WORKDIR, cache), workdir, blobs)
@@ -144,8 +146,13 @@ def _pack_item(field: str, item: DataItem, base: Path, blobs: dict[FileRef, Sour
         return changed(item, uri=BLOB + ref.sha256, size=ref.size)
     name = "" if source.is_dir() else TREE_FILE
     with DigestCache(source, "data") as cache:
-        tree, entries = _list_file(source, cache) if name else list_directory(source, field, cache)
-        sha256 = _add_tree(pack_entries(tree, entries, field, cache), source, blobs)
+        if name:
+            tree, entries = _list_file(source, cache)
+            packed = pack_entries(tree, entries, field, cache)
+        else:
+            with list_directory(source, field, cache) as (tree, entries):
+                packed = pack_entries(tree, entries, field, cache)
+    sha256 = _add_tree(packed, source, blobs)
     return changed(item, uri=f"{BLOB}{sha256}/{name}", size=max(tree_size(entries), 1))
 
 
