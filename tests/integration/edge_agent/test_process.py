@@ -152,8 +152,6 @@ async def test_full_disk_blocks_new_runs_and_recovers(small_disk: Path, site: Si
     assert not site.region.record(during).updates
     ballast.unlink()
     assert (await site.region.ended(before)).exit_code == 0
-    await site.region.attached("n1")
-    site.region.send("n1", during)
     assert (await site.region.ended(during)).exit_code == 0
 
 
