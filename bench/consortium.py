@@ -79,7 +79,7 @@ from tests.support.waiting import WaitTimeoutError, eventually_sync
 MUST_BE_ZERO = ("wrong_results", "admin_interventions", "invoice_mismatches", "failed_steps")
 DEVICE_HOUR_EUR = 1.80
 TOLERANCE_S = 3
-"""For each process. The bill ends when the node has also removed its sandbox."""
+"""How far the bill may differ from the life of one process. It includes the cleanup."""
 UNSENT_S = 65
 RECORD_S = 1200
 """A region records the usage of a running task at multiples of this Unix time."""

@@ -20,7 +20,7 @@ TOOLS = EXAMPLES.with_name(".tools")
 WHEELS = TOOLS / "wheels"
 LONG_S = 1_500
 SAVE_BYTES = 250_000_000
-"""Slightly less than the model and its optimizer."""
+"""A snapshot above this size contains the saved model and optimizer."""
 
 pytestmark = [
     pytest.mark.heavy,
@@ -62,7 +62,7 @@ async def test_a_reclaimed_fine_tune_resumes_in_another_region(
     task = await user.create(load_spec(directory / "task.yaml", shorter), base=directory)
 
     def has_saved(task: Task) -> bool:
-        """The first snapshots have only what the libraries write at their start."""
+        """Return whether the task has ended, or has a snapshot with a save of the Trainer."""
         return task.is_final or (task.checkpoint is not None and task.checkpoint.size > SAVE_BYTES)
 
     saved = await user.wait_until(task, has_saved, "a checkpoint", LONG_S)

@@ -120,7 +120,7 @@ class Executed(NamedTuple):
     key: PlacementKey
     process: tuple[int, int] | None = None
     created_at: int = 0
-    """When the kernel created that process, in ns on the boot clock, or 0 if that is unknown."""
+    """When the command started in its sandbox, in ns on the boot clock. 0 means unknown."""
 
 
 class ExecFailed(NamedTuple):
