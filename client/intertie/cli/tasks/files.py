@@ -182,7 +182,7 @@ def outputs(
                 print_notice(f"notice: run {task.run.n}: {task.run.message}")
             elif not selected:
                 print_notice(
-                    "notice: the task wrote nothing to $INTERTIE_OUTPUT_DIR; "
+                    "notice: the task left nothing in $INTERTIE_OUTPUT_DIR; "
                     f"to list all its files: intertie task checkpoint {task.id}"
                 )
             if download is not None:

@@ -96,9 +96,10 @@ async def _continued_outputs(
                 for tree in (t for t in await _trees(connection, task, run) if t.is_saved):
                     outputs += await list_tree(tree, run.n, open_blob, budget, is_continued=True)
         except (IntertieError, TimeoutError):
-            # Only the sizes can then show that later runs lack files.
-            later_bytes = sum(t.size for each in task.runs if each.n > run.n for t in each.outputs)
-            if sum(tree.size for tree in run.outputs) > later_bytes:
+            # Without the listing, we can only see that later runs left fewer bytes, or no files.
+            later = [tree for each in task.runs if each.n > run.n for tree in each.outputs]
+            has_shrunk = sum(tree.size for tree in run.outputs) > sum(tree.size for tree in later)
+            if has_shrunk or (run.outputs and not later):
                 outputs.append(TaskOutput(path="*", run=run.n, is_continued=True))
     return outputs
 
