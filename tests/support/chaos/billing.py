@@ -93,15 +93,22 @@ def run_of(record: Record) -> RunKey:
     return record["task"], record["run"].rpartition(".")[0]
 
 
-def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
-    """Check that each run has one end record that matches its usage, and no intervals overlap."""
+def check_usage(
+    records: Sequence[Record], runs: Mapping[RunKey, Run], *, wrong_clocks: bool
+) -> None:
+    """Check that each run has one end record that matches its usage, and no intervals overlap.
+
+    With `wrong_clocks`, the dates of different regions cannot be compared. The process log, which
+    uses the boot clock, still shows whether their runs overlapped.
+    """
     ends = Counter(run_of(record) for record in records if record["kind"] == "run_end")
     assert {run: ends[run] for run in runs if ends[run] != 1} == {}
     held = HeldIntervals()
     metered: Counter[RunKey] = Counter()
     for record in records:
         if record["kind"] == "usage" and ".held_" in record["meter"]:
-            key = (record["task"], record["rank"], record["meter"])
+            clock = record["region"] if wrong_clocks else None
+            key = (record["task"], record["rank"], record["meter"], clock)
             if record["start_ms"] < record["end_ms"]:
                 assert held.add(key, record["start_ms"], record["end_ms"]) is None, record
             # A few milliseconds of a part of a core round to zero, and so have no CPU record.

@@ -53,7 +53,7 @@ async def check_guarantees(
     logs = Logs(biller, directory, origins)
     records = await logs.until_ended(set(runs))
     await logs.verify(frozenset({ErrorCode.CLOCK_ANOMALY} if wrong_clocks else ()))
-    check_usage(records, runs)
+    check_usage(records, runs, wrong_clocks=wrong_clocks)
     statement = json.loads((await biller.metering.statement(ended[0].project)).statement)
     check_statement(statement, await logs.pull())
     credited = sum(line["kind"] == "credit" for line in statement["lines"])
