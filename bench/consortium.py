@@ -149,7 +149,8 @@ def unsent_seconds(sites: Consortium, task: str) -> float:
     for pid, lived_s in sites.processes.get((task, sites.lost), {}).items():
         unsent_s += UNSENT_S
         if (seen_s := sites.last_seen_s[task, pid]) > sent_until_s:
-            unsent_s += max(0, sent_until_s - max(recorded_until_s, seen_s - lived_s))
+            unrecorded_s = seen_s - max(recorded_until_s, seen_s - lived_s)
+            unsent_s += max(0, unrecorded_s + TOLERANCE_S - UNSENT_S)
     return unsent_s
 
 
