@@ -1,4 +1,4 @@
-"""The heading of each alarm in docs/operate/runbooks.md, and the circuit breaker's alarm."""
+"""The heading of each alarm in docs/operate/runbooks.md, and the circuit breaker's gauge."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -42,11 +42,14 @@ _log = logger(__name__)
 
 
 def report_circuit_breaker(metrics: Metrics, change: CircuitBreakerChanged) -> None:
-    """Log the change and set the gauge. A pause also raises an alarm."""
+    """Log the change and set the gauge.
+
+    A pause has its own check and alert, which end with it. It is not counted as an alarm, because
+    a normal restart also pauses rescheduling until the members have reconnected.
+    """
     metrics.gauge(RESCHEDULING_PAUSED).set(change.is_open)
     if change.is_open:
-        metrics.counter(ALARMS, "rescheduling_paused").inc()
-        _log.error("ALARM: the circuit breaker paused rescheduling", reason=change.reason)
+        _log.warning("the circuit breaker paused rescheduling", reason=change.reason)
     else:
         _log.info("rescheduling resumed", reason=change.reason)
 

@@ -1,0 +1,17 @@
+"""Which events leave `intertie status` failing."""
+
+from intertie.base.clock import SystemClock
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from serverlib.rpc.conditions.sources import alarms
+from serverlib.telemetry.alarms import report_circuit_breaker
+from serverlib.telemetry.registry import Metrics
+
+
+async def test_a_pause_of_rescheduling_that_has_ended_leaves_no_alarm() -> None:
+    metrics = Metrics()
+    for is_open in (True, False):
+        report_circuit_breaker(metrics, CircuitBreakerChanged(is_open=is_open, reason="a restart"))
+        assert metrics.registry.get_sample_value("intertie_rescheduling_paused") == is_open
+
+    (condition,) = await alarms("fed-1", metrics)(SystemClock().now())
+    assert condition.passed
