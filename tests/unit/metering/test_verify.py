@@ -14,6 +14,7 @@ from intertie.billing.metering.audit.auditor import Auditor
 from intertie.billing.metering.audit.overlaps import HeldIntervals
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import ErrorCode
+from intertie.billing.metering.intervals import RunTime
 from intertie.billing.metering.log import checkpoint
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
@@ -26,6 +27,7 @@ from intertie.billing.metering.verify import (
     verify_log,
 )
 from intertie.errors import IntertieError
+from intertie.model.states import Outcome, Party
 from tests.support.metering import LogBuilder, period_close_record, void_record
 from tests.support.properties import examples
 
@@ -321,6 +323,39 @@ def test_overlap_when_something_is_held_twice(builder: LogBuilder) -> None:
         builder.usage(6, start=NOON, end=NOON + 9, meter="net.egress_bytes"),
     )
     assert error_codes(verify(builder)) == [(ErrorCode.OVERLAP, 1), (ErrorCode.OVERLAP, 3)]
+
+
+@pytest.mark.parametrize(
+    ("run", "node", "minutes", "is_overlap"),
+    [
+        ("1-1.2", "n8", 1, True),
+        ("1-2.1", "n7", 1, True),
+        ("1-2.1", "n8", 20, False),
+        ("1-2.1", "n8", 21, True),
+    ],
+)
+def test_overlap_allows_for_clock_errors_only_between_runs_on_different_nodes(
+    builder: LogBuilder, run: str, node: str, minutes: int, *, is_overlap: bool
+) -> None:
+    run_ms = HOUR // 2
+    for start, key in (
+        (NOON, {"run": "1-1.1", "node": "n7"}),
+        (NOON + run_ms - minutes * 60_000, {"run": run, "node": node}),
+    ):
+        end = records.run_end(
+            builder.key(**key),
+            records.Span(start, start + run_ms, run_ms),
+            outcome=Outcome.SUCCEEDED,
+            time=RunTime(run_ms, 0, 0),
+            cause=Party.TASK,
+            complete=True,
+        )
+        builder.append(builder.usage(start=start, end=start + run_ms, **key))
+        if not run.startswith("1-1."):
+            builder.append(end)
+
+    found = [code for code, _ in error_codes(verify(builder, grants=None))]
+    assert found == ([ErrorCode.OVERLAP] if is_overlap else [])
 
 
 def test_bad_adjustment_when_target_does_not_match(builder: LogBuilder) -> None:

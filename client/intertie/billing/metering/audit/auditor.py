@@ -60,7 +60,8 @@ class Auditor:
         self._last_recorded = 0
         self._digests = bytearray()
         self._first: int | None = None
-        self._held = HeldIntervals()
+        self._held_by_run = HeldIntervals()
+        self._held_by_node = HeldIntervals()
         self._used: dict[tuple[str, str], int] = {}
         self._over: dict[tuple[str, str], int] = {}
         self._below: dict[tuple[str, str], int] = {}
@@ -138,8 +139,13 @@ class Auditor:
         meter = record["meter"]
         self._check_times(seq, record, start, end)
         if meter in _HELD and start < end:
-            other = self._held.add((record["task"], record["rank"], meter), start, end)
-            if other is not None:
+            # A region keeps the dates of one run, and those of one node, in order. Other dates come
+            # from different clocks, so `Runs` compares them with a tolerance.
+            key = (record["task"], record["rank"], meter)
+            epoch = record["run"].partition(".")[0]
+            in_run = self._held_by_run.add((*key, epoch), start, end)
+            on_node = self._held_by_node.add((*key, record["node"]), start, end)
+            if other := in_run or on_node:
                 detail = f"{meter}: [{start}, {end}) overlaps [{other[0]}, {other[1]})"
                 self._add(ErrorCode.OVERLAP, seq, detail)
         observed = None

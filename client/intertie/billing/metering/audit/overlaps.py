@@ -1,8 +1,7 @@
 """Detects overlapping allocation intervals.
 
-A rank cannot hold the same resources twice, so the intervals of one (task, rank, meter) must be
-disjoint across all runs and placements. Most intervals arrive in order and just extend the last
-span. Only late ones need a search.
+A rank cannot hold the same resources twice, so its intervals must be disjoint. Most intervals
+arrive in order and just extend the last span. Only late ones need a search.
 """
 
 from bisect import bisect_right

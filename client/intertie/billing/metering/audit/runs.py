@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from intertie.billing.metering.audit.overlaps import HeldIntervals
 from intertie.billing.metering.errors import ErrorCode
 
 SKEW_MS = 600_000
@@ -60,6 +61,7 @@ class Runs:
 
     def __init__(self) -> None:
         self._runs: dict[tuple[str, str, int], _Run] = {}
+        self._ended = HeldIntervals()
 
     def add_usage(self, seq: int, record: dict[str, Any], not_after_ms: int = 0) -> None:
         """Add a usage record. `not_after_ms` is the run's latest allowed start, or 0 if unknown."""
@@ -81,7 +83,7 @@ class Runs:
         """Record the end of a run. Return an error if it has already ended, otherwise ""."""
         run = self._run_for(record)
         if run.end is not None:
-            return f"the run already ended at seq {run.end[0]}, as {run.end[1]['rid']}"
+            return f"the run already ended at seq {run.end[0]}"
         run.end = (seq, record)
         return ""
 
@@ -97,6 +99,12 @@ class Runs:
             if run.end is not None and run.end[1]:
                 seq, record = run.end
                 yield from _check_run_end(run, seq, record)
+                # Leave out what an error of the node's clock could explain.
+                start_ms, end_ms = run.start_ms + SKEW_MS, run.end_ms - SKEW_MS
+                rank = (record["task"], record["rank"])
+                if start_ms < end_ms and self._ended.add(rank, start_ms, end_ms):
+                    detail = f"[{run.start_ms}, {run.end_ms}) overlaps another run of the task"
+                    yield ErrorCode.OVERLAP, seq, detail
                 run.end = (seq, {})
 
     def _run_for(self, record: dict[str, Any]) -> _Run:
