@@ -1,4 +1,4 @@
-"""The heading of each alarm in docs/operate/runbooks.md, and the circuit breaker's gauge."""
+"""Report alarms and rescheduling pauses, and name their runbooks (docs/operate/runbooks.md)."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -31,7 +31,8 @@ RUNBOOKS: Mapping[str, str] = {
 """Runbook headings, by the `kind` label of `intertie_alarms_total`."""
 DEFAULT_RUNBOOK = "Runbooks"
 """The runbook for alarms that have no specific one."""
-
+QUARANTINE_ALARMS = frozenset({"device_quarantined", "node_quarantined", "node_suspected"})
+"""These fail `intertie status` only through the checks of the nodes, while a quarantine lasts."""
 
 INTERNAL_ERROR = "internal_error"
 """The kind of alarm for a bug that did not stop the service."""

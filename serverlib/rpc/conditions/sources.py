@@ -26,7 +26,7 @@ from serverlib.store.backup.schedule import SLOW_MS, BackupSchedule
 from serverlib.store.chained import ChainedStore
 from serverlib.store.durable import database_reserve_bytes
 from serverlib.store.sql.archiving import Archived, Archiving
-from serverlib.telemetry.alarms import DEFAULT_RUNBOOK, RUNBOOKS
+from serverlib.telemetry.alarms import DEFAULT_RUNBOOK, QUARANTINE_ALARMS, RUNBOOKS
 from serverlib.telemetry.metrics import ALARMS
 from serverlib.telemetry.registry import Metrics
 
@@ -191,6 +191,7 @@ def alarms(id_: str, metrics: Metrics) -> Source:
         raised = [
             (f"{kind} {count}", RUNBOOKS.get(kind, DEFAULT_RUNBOOK))
             for kind, count in sorted(counts)
+            if kind not in QUARANTINE_ALARMS
         ]
         return [
             Condition(
@@ -198,7 +199,7 @@ def alarms(id_: str, metrics: Metrics) -> Source:
                 name="alarms",
                 need="none since startup",
                 have=have,
-                passed=not counts,
+                passed=not raised,
                 runbook=runbook,
             )
             for have, runbook in raised or [("none", DEFAULT_RUNBOOK)]

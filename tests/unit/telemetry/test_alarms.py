@@ -1,9 +1,12 @@
 """Which events leave `intertie status` failing."""
 
+import pytest
+
 from intertie.base.clock import SystemClock
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from serverlib.rpc.conditions.sources import alarms
 from serverlib.telemetry.alarms import report_circuit_breaker
+from serverlib.telemetry.metrics import ALARMS
 from serverlib.telemetry.registry import Metrics
 
 
@@ -15,3 +18,14 @@ async def test_a_pause_of_rescheduling_that_has_ended_leaves_no_alarm() -> None:
 
     (condition,) = await alarms("fed-1", metrics)(SystemClock().now())
     assert condition.passed
+
+
+@pytest.mark.parametrize(
+    "kind", ["device_quarantined", "node_quarantined", "node_suspected", "log_fork"]
+)
+async def test_a_past_alarm_fails_the_check_unless_it_was_a_quarantine(kind: str) -> None:
+    metrics = Metrics()
+    metrics.counter(ALARMS, kind).inc()
+
+    (condition,) = await alarms("eu", metrics)(SystemClock().now())
+    assert condition.passed == (kind != "log_fork")
