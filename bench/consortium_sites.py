@@ -215,7 +215,7 @@ class Consortium:
         self.last_seen_s[program.task, program.pid] = time.perf_counter()
 
     def _record_exit(self, program: SeenProgram) -> None:
-        """Wait for a process to exit, and record its life. Polling would be seconds off."""
+        """Wait for a process to exit, and record how long it ran. Polling is too imprecise."""
         with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(int(program.pid))) as process:
             poller = select.poll()
             poller.register(process, select.POLLIN)

@@ -49,7 +49,7 @@ async def compare_with_cold(warm: BuildNode, index: str, *requirements: str) -> 
 
 
 def stored_bytecode(node: BuildNode) -> dict[Path, tuple[str, int]]:
-    """Return the name and mtime of each cached bytecode file. Its path changes with each build."""
+    """Return the name and mtime of each cached bytecode file. Paths differ between builds."""
     paths = node.trees.glob("*/content/cache/bytecode/*")
     return {path: (path.name, path.stat().st_mtime_ns) for path in paths}
 

@@ -20,7 +20,7 @@ class CircuitBreakerStatus(Value, frozen=True, kw_only=True):
 
 
 class CircuitBreakerChanged(Value, frozen=True, kw_only=True):
-    """External effect: the breaker tripped or was reset."""
+    """External effect: the circuit breaker has paused or resumed rescheduling."""
 
     is_open: bool
     reason: str
