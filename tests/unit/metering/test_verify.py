@@ -350,7 +350,7 @@ def test_overlap_allows_for_clock_errors_only_between_runs_on_different_nodes(
             cause=Party.TASK,
             complete=True,
         )
-        builder.append(builder.usage(start=start, end=start + run_ms, **key))
+        builder.append(builder.usage(1, run_ms, start=start, end=start + run_ms, **key))
         if not run.startswith("1-1."):
             builder.append(end)
 
