@@ -32,7 +32,7 @@ RUNBOOKS: Mapping[str, str] = {
 DEFAULT_RUNBOOK = "Runbooks"
 """The runbook for alarms that have no specific one."""
 QUARANTINE_ALARMS = frozenset({"device_quarantined", "node_quarantined", "node_suspected"})
-"""These fail `intertie status` only through the checks of the nodes, while a quarantine lasts."""
+"""Alarms that `intertie status` leaves out, because it already lists quarantined nodes."""
 
 INTERNAL_ERROR = "internal_error"
 """The kind of alarm for a bug that did not stop the service."""
@@ -43,7 +43,7 @@ _log = logger(__name__)
 
 
 def report_circuit_breaker(metrics: Metrics, change: CircuitBreakerChanged) -> None:
-    """Log the change and set the gauge.
+    """Log that rescheduling has paused or resumed, and update its metric.
 
     A pause has its own check and alert, which end with it. It is not counted as an alarm, because
     a normal restart also pauses rescheduling until the members have reconnected.

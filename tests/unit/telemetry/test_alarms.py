@@ -1,4 +1,4 @@
-"""Which events leave `intertie status` failing."""
+"""Test that `intertie status` passes again after a pause or a quarantine has ended."""
 
 import pytest
 
