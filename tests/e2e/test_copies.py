@@ -484,3 +484,45 @@ async def test_user_follows_the_advice_for_outputs_without_a_copy(tmp_path: Path
             await cli(cluster, "submit", file, *options.split(), "--wait")
             await cli(cluster, "task", "outputs", name, "--download", directory)
             assert (directory / "result").read_text() == expected
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_user_repeats_a_sweep_whose_region_is_lost_before_the_copy(tmp_path: Path) -> None:
+    write = """while [ $INTERTIE_ARRAY_INDEX = 1 ] && [ ! -e "$1" ]; do sleep 0.1; done
+    echo member $INTERTIE_ARRAY_INDEX > $INTERTIE_OUTPUT_DIR/result"""
+    async with federation(WEST, EAST) as (cluster, user):
+        go, file = cluster.layout.root / "go", tmp_path / "pipeline.yaml"
+        models = DataItem(name="models", uri="task:sweep", path="models")
+        in_east = Placement(only=("east",))
+        steps = (
+            user.spec(write, str(go), name="sweep", array=2),
+            user.spec("cat models/*/result", name="evaluate", data=(models,), placement=in_east),
+        )
+        file.write_text("---\n".join(map(format_spec, steps)))
+        await lend_east(cluster, user, takes_runs=False)
+        await cli(cluster, "submit", file)
+        first, last, reader = [
+            await user.client.find_task(name) for name in ("sweep[0]", "sweep[1]", "evaluate")
+        ]
+        await user.wait_until(first, has_output_copy, "a copy of the outputs")
+        await cli(cluster, "region", "cordon", "east", "--reason", "to delay the next copy")
+        go.touch()
+        await user.wait(last)
+        await asyncio.to_thread(destroy, cluster, "west")
+        await cli(cluster, "region", "uncordon", "east", "--reason", "west is lost")
+        await lend_east(cluster, user, takes_runs=True)
+
+        def advice(task: Task) -> list[str]:
+            return re.findall("`intertie ([^`]+)`", task.wait.next if task.wait else "")
+
+        reader = await user.wait_until(reader, lambda t: len(advice(t)) == 2, "the advice")
+        for command in advice(reader):
+            await cli(cluster, *command.replace("TASK.yaml", str(file)).split())
+        repeated = await user.wait(await user.client.find_task("evaluate"), 120)
+        assert await user.logs(repeated) == b"member 0\nmember 1\n"
+
+        sweep = await user.client.find_task("sweep")
+        assert blob_files(cluster, "east", b"member 0\n")
+        await cli(cluster, "task", "delete", reader.id, first.group, repeated.id, sweep.id)
+        await eventually(lambda: not blob_files(cluster, "east", b"member 0\n"))

@@ -93,6 +93,14 @@ def test_second_run_end_is_a_duplicate(builder: LogBuilder) -> None:
     assert "ended at seq 1" in detail
 
 
+def test_second_run_end_is_also_found_after_a_check(builder: LogBuilder) -> None:
+    runs = Runs()
+    runs.add_usage(0, dict(builder.usage(1)))
+    runs.add_end(1, dict(end(builder, MINUTE)))
+    assert list(runs.check()) == []
+    assert "ended at seq 1" in runs.add_end(2, dict(end(builder, MINUTE, run="1-1.1")))
+
+
 def test_run_starting_after_observed_end_has_no_grant(builder: LogBuilder) -> None:
     builder.append(builder.usage(1))
     ended = builder.observed(builder.grant, NOON - 10 * MINUTE - 1)
