@@ -32,7 +32,8 @@ def pytest_runtest_makereport(
     """Add the guest's logs to the report of a failure."""
     report = yield
     guest = getattr(item, "funcargs", {}).get("guest")
-    if report.failed and isinstance(guest, Guest):
+    # The teardown of the last test deletes the guest. An error here would discard all reports.
+    if report.failed and isinstance(guest, Guest) and guest.directory.exists():
         report.sections.append(("console of the guest", guest.console(lines=20)))
         script = f"journalctl --no-pager --lines=100 || true; tail --lines=60 {AGENT_LOGS}"
         try:
