@@ -62,6 +62,8 @@ _TERMINATED = 128 + signal.SIGTERM
 _SIGNAL_WAIT_S = {False: 0.01, True: 0.25}
 _SIGNAL_WAIT_REST_NS = 2_500_000_000
 """The pause between two long waits. Any task can cause one, and it blocks the supervisor."""
+_FIRST_HELLO_TIMEOUT_NS = 30_000_000_000
+"""After this time, the agent that started the supervisor is assumed to have died."""
 
 
 class EventLoop:
@@ -90,6 +92,7 @@ class EventLoop:
         self._backend = backend
         self._journal_id = journal.supervisor_id
         self._started_boot_ns = linux.boot_ns()
+        self._first_hello_due_ns: int | None = self._started_boot_ns + _FIRST_HELLO_TIMEOUT_NS
         self._frozen = FrozenRuns()
         self._server = SocketServer(
             self._selector,
@@ -137,10 +140,13 @@ class EventLoop:
         while self._outbox.due:
             self._commit()
         self._server.flush()
+        if self._first_hello_due_ns is not None and self._first_hello_due_ns <= linux.boot_ns():
+            self._first_hello_due_ns = None
+            self._children.suspend()
 
     def _next_due(self) -> int | None:
         parts = (self._table, self._children, self._outbox, self._frozen)
-        instants = (part.next_due() for part in parts)
+        instants = (self._first_hello_due_ns, *(part.next_due() for part in parts))
         return min((instant for instant in instants if instant is not None), default=None)
 
     def _on_signal(self, signals: int) -> None:
@@ -201,6 +207,7 @@ class EventLoop:
     def _read(self, op: str, body: Body) -> Body:
         table = self._table
         if op == "hello":
+            self._first_hello_due_ns = None
             self._children.resume()
             return self._hello(protocol.negotiate_version(body.get("versions"))).to_body()
         if self._outbox.behind:

@@ -172,13 +172,16 @@ class BackendV2:
         """
         own_pid = os.getpid()
         was_moved = own_pid in self._fs.pids(f"{self._parent}/{MOVED_LEAF}/cgroup.procs")
-        if not (was_moved and self._parent.endswith(".service") and self.controllers):
+        if not (was_moved and self._parent.endswith(".service")):
             return
-        disable = " ".join(f"-{name}" for name in self.controllers)
-        with contextlib.suppress(OSError):  # Another supervisor of the unit still needs them.
-            self._fs.write(f"{self._base}/cgroup.subtree_control", disable)
-            self.controllers = frozenset()
-            self._fs.write(f"{self._parent}/cgroup.subtree_control", disable)
+        self.controllers = frozenset()
+        # Each step can fail alone. systemd may already have removed the base because it is empty,
+        # and another supervisor of the unit may still need the parent's controllers.
+        for path in (self._base, self._parent):
+            with contextlib.suppress(OSError):
+                file = f"{path}/cgroup.subtree_control"
+                enabled = self._fs.read(file).split()
+                self._fs.write(file, " ".join(f"-{name}" for name in enabled))
 
     def resume(self) -> None:
         """Create the directory, enable the controllers, and set the limits of live runs again.
