@@ -63,7 +63,11 @@ _SIGNAL_WAIT_S = {False: 0.01, True: 0.25}
 _SIGNAL_WAIT_REST_NS = 2_500_000_000
 """The pause between two long waits. Any task can cause one, and it blocks the supervisor."""
 _FIRST_HELLO_TIMEOUT_NS = 30_000_000_000
-"""After this time, the agent that started the supervisor is assumed to have died."""
+"""How long a new supervisor waits for its agent to connect.
+
+It then assumes that the agent has died, and disables the cgroup controllers if they would keep
+systemd from starting another one (see `BackendV2.suspend`).
+"""
 
 
 class EventLoop:
