@@ -126,6 +126,7 @@ nav:
           - Set up login and rotate CAs: operate/login.md
           - Supported hosts: operate/supported-hosts.md
           - Check a node: operate/check-a-node.md
+          - Home first: operate/home.md
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md
           - Use PostgreSQL: operate/postgresql.md

@@ -95,6 +95,8 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             image_digests=self.image_digests,
             queue=self.queue,
             preparation=self.preparation,
+            at_home=run.at_home,
+            reclaimable=run.reclaimable,
         )
 
 

@@ -322,6 +322,7 @@ class OfferRequest(Value, frozen=True, kw_only=True):
     interruptible: bool = False
     timeout_ms: int = 0
     write_ms: int = 0
+    at_home: bool = False
 
 
 class OfferRelease(Value, frozen=True, kw_only=True):
@@ -381,6 +382,8 @@ class Assignment(Value, frozen=True, kw_only=True):
     """See `ResourceRequest.max_share`."""
     preparation: int = 0
     """The number of a preparation. If it is set, the run is only prepared, and has no grant."""
+    at_home: bool = False
+    reclaimable: bool | None = None
 
 
 class Assign(Value, frozen=True, kw_only=True):

@@ -126,6 +126,15 @@ class Lending(Value, frozen=True, kw_only=True):
     network: str = ""
     banned_users: tuple[str, ...] = ()
     """Pseudonyms of the users whose tasks the region does not run."""
+    home_projects: tuple[str, ...] = ()
+    """The projects whose home the region agrees to be. Only `banned_users` applies to them."""
+    protect_guests: bool = False
+    """Waives the right to stop guests for the work of a home project."""
+
+    @property
+    def reclaims_for_home(self) -> bool:
+        """Whether the region stops guests when a home project needs their resources."""
+        return bool(self.home_projects) and not self.protect_guests
 
     def cap(self, project: str) -> Quantity | None:
         """Return the project's limit, or None if it has none."""

@@ -262,6 +262,8 @@ class LendingTerms(Value, frozen=True, kw_only=True):
     network: str = ""
     forbids_exec: bool = False
     banned_users: tuple[str, ...] = ()
+    home_projects: tuple[str, ...] = ()
+    reclaims_for_home: bool = False
 
 
 class Summary(Value, frozen=True, kw_only=True):

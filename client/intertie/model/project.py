@@ -3,6 +3,7 @@
 from intertie.base.values import Value, changed
 from intertie.model.money import Money
 from intertie.model.spec import Priority, Residency
+from intertie.model.states import OnDisconnect
 
 MAX_WEIGHT = 10_000
 
@@ -83,6 +84,8 @@ class Project(Value, frozen=True, kw_only=True):
         location: The jurisdiction path of members whose certificates have none.
         quotas: Its own quotas. The API also fills in the federation's defaults.
         trust: Its trusted regions and default residency.
+        home: The region that its manager has named as its home. That region must agree too.
+        on_disconnect: The default of `tolerance.on_disconnect` for its runs at home.
         created_ms: When an administrator created the project, or it submitted its first task.
         usage_ms: Decayed usage in device-milliseconds, as of `updated_ms`.
         updated_ms: When `usage_ms` was computed.
@@ -98,6 +101,8 @@ class Project(Value, frozen=True, kw_only=True):
     location: str = ""
     quotas: Quotas = Quotas()
     trust: ProjectTrust = TRUST_ALL
+    home: str = ""
+    on_disconnect: OnDisconnect | None = None
     created_ms: int = 0
     usage_ms: int = 0
     updated_ms: int = 0

@@ -357,6 +357,7 @@ class Tolerance(Value, frozen=True, kw_only=True):
     deadline: Millis = 0
     hang_timeout: Millis = 0
     max_memory: Bytes = 0
+    reclaimable: bool | None = None
 
 
 class Budget(Value, frozen=True, kw_only=True):

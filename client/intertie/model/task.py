@@ -278,6 +278,10 @@ class Run(Value, frozen=True, kw_only=True):
     """Whether the region has withheld details. `Client.with_details` reads them."""
     last_disk: CheckpointRef | None = None
     """Its newest files, if they are from an unfinished save and so are not restored."""
+    at_home: bool = False
+    """Whether the region was the project's home at the time of the assignment."""
+    reclaimable: bool = False
+    """Whether it is a guest that the region may stop for the work of a home project."""
 
     @property
     def moved_to(self) -> str:

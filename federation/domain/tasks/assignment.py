@@ -136,6 +136,7 @@ class Assigner:
         jurisdiction = self._fleet.members[region].hello.jurisdiction
         generation = self._generations.current.number
         after = lifecycle.assign(task, region, jurisdiction, offer.variant, now.utc_ms, generation)
+        after = self._with_terms(after)
         if spec != task.spec:
             after = changed(after, spec=spec, spec_ref="")  # An array member gets its own copy.
         budget_ms = self._ledger.first_grant_ms(task, hourly_nanos, prices, hold)
@@ -153,6 +154,18 @@ class Assigner:
         store_grant(self._effects, task.id, encoded)
         self._send(after, offer.id, encoded, grant.payer)
         return True
+
+    def _with_terms(self, task: Task) -> Task:
+        """Record whether a new run is at home, or else whether its region may take it back."""
+        summary = self._fleet.members[task.region].summary
+        if summary is None or summary.lending is None:
+            return task
+        terms = summary.lending
+        is_named = self._projects.home(task.project) == task.region
+        at_home = is_named and task.project in terms.home_projects
+        reclaimable = terms.reclaims_for_home and not at_home
+        run = changed(task.runs[-1], at_home=at_home, reclaimable=reclaimable)
+        return changed(task, runs=(*task.runs[:-1], run))
 
     def _sized_spec(self, task: Task, region: str, variant: int) -> TaskSpec:
         """Set the sizes for which no node was known at submission, if their price is usual."""
@@ -172,6 +185,7 @@ class Assigner:
                 n=epoch.n, token=Token(epoch, 0), region=region, variant=variant, assigned_ms=now_ms
             )
             task = changed(task, epoch=epoch, region=region, runs=(*task.runs, run))
+            task = self._with_terms(task)
         self._send(task, "", b"", "", preparation=number)
         return task.epoch
 

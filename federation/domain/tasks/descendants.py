@@ -48,7 +48,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "OutputSpec": "path uri",
     "Residency": "within not_within data_class transfer_basis allow_relay",
     "Tolerance": "interruptible on_disconnect move_after max_attempts retry_on_exit_codes deadline "
-    "hang_timeout max_memory",
+    "hang_timeout max_memory reclaimable",
     "Budget": "total per_hour",
     "PayloadRef": "sha256 regions salt",
     "TransferBasis": "basis reference expires",

@@ -254,6 +254,7 @@ def _check_summary_size(summary: Summary) -> None:
             terms.data_classes,
             terms.models,
             terms.banned_users,
+            terms.home_projects,
         ):
             if len(names) > MAX_LENDING_NAMES:
                 raise _protocol_error(f"summary.lending: a list has over {MAX_LENDING_NAMES} names")

@@ -251,6 +251,8 @@ class Assignments:
                 follows_reclaim=assignment.follows_reclaim,
                 uncounted_runs=assignment.uncounted_runs,
                 queue=assignment.queue,
+                at_home=assignment.at_home,
+                reclaimable=bool(assignment.reclaimable),
             ),
             checkpoint=assignment.checkpoint,
             image_digest=mask_image_digest(
@@ -279,6 +281,8 @@ class Assignments:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
         if run.request.principal in self.lender.policy.banned_users:
             return "NOT_LENT", USER_BANNED
+        if run.request.at_home and run.project not in self.lender.policy.home_projects:
+            return "NOT_LENT", f"the region is not the home of {run.project}"
         if reason := rejection_reason(self.lender.policy, run.variant_spec, run.project):
             return "NOT_LENT", reason
         if reason := self.runs.storage_refusal(run.project):

@@ -198,6 +198,8 @@ class Quota(Value, frozen=True):
             network=policy.network,
             forbids_exec=not policy.allow_exec,
             banned_users=policy.banned_users,
+            home_projects=policy.home_projects,
+            reclaims_for_home=policy.reclaims_for_home,
         )
 
     def has_left(self, request: ResourceRequest) -> bool:

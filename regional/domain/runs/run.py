@@ -115,6 +115,10 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """Whether the lending policy gave guests no network when the run was admitted."""
     notice_ms: int = 0
     """The policy's notice at that time. A node uses it while the region is unreachable."""
+    at_home: bool = False
+    """Whether the region was the project's home when the run was admitted."""
+    reclaimable: bool = False
+    """Whether it is a guest that has accepted to be stopped for the work of a home project."""
 
     @property
     def cache_owner(self) -> str:
@@ -391,6 +395,11 @@ class RegionRun(Value, frozen=True, kw_only=True):
         epoch, rank = self.token.epoch, f".{self.rank:04d}" if self.rank else ""
         created = order_of_id(self.task.rpartition("/")[2])
         return f"{created}.{epoch.generation:06d}-{epoch.n:06d}{rank}"
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether it borrows its resources, so that the lending policy applies to it."""
+        return not (self.native or self.request.at_home)
 
     @property
     def is_move(self) -> bool:

@@ -23,7 +23,7 @@ def check_policy(policy: Lending) -> None:
             "policy.share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
         )
     check_quantity("policy.floor", policy.floor)
-    for name in ("models", "projects", "kinds", "data_classes", "banned_users"):
+    for name in ("models", "projects", "kinds", "data_classes", "banned_users", "home_projects"):
         names: tuple[str, ...] = getattr(policy, name)
         if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
             raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")

@@ -17,7 +17,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.project import TRUST_ALL, Project, ProjectTrust, Quotas
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
-from intertie.model.states import RunState
+from intertie.model.states import OnDisconnect, RunState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.rules.scheduling.order import (
@@ -92,6 +92,16 @@ class Projects:
         if rejection := project_name_error(name, self._regions):
             raise rejection
         self._save(changed(self.get(name), trust=trust))
+
+    def home(self, name: str) -> str:
+        """Return the region that a project has named as its home, or empty."""
+        return self.records[name].home if name in self.records else ""
+
+    def set_home(self, name: str, home: str, on_disconnect: OnDisconnect | None) -> None:
+        """Store a project's home and its default there. Raises for the name of a region."""
+        if rejection := project_name_error(name, self._regions):
+            raise rejection
+        self._save(changed(self.get(name), home=home, on_disconnect=on_disconnect))
 
     def get(self, name: str) -> Project:
         """Return a project's record, or the defaults if it has none yet."""

@@ -361,7 +361,7 @@ class GridPoint(_message.Message):
     def __init__(self, since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., g_per_kwh: _Optional[float] = ..., pue: _Optional[float] = ...) -> None: ...
 
 class LendingTerms(_message.Message):
-    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users")
+    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users", "home_projects", "reclaims_for_home")
     OPEN_FIELD_NUMBER: _ClassVar[int]
     PROJECTS_FIELD_NUMBER: _ClassVar[int]
     KINDS_FIELD_NUMBER: _ClassVar[int]
@@ -377,6 +377,8 @@ class LendingTerms(_message.Message):
     FORBIDS_EXEC_FIELD_NUMBER: _ClassVar[int]
     LEFT_SHARE_FIELD_NUMBER: _ClassVar[int]
     BANNED_USERS_FIELD_NUMBER: _ClassVar[int]
+    HOME_PROJECTS_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMS_FOR_HOME_FIELD_NUMBER: _ClassVar[int]
     open: bool
     projects: _containers.RepeatedScalarFieldContainer[str]
     kinds: _containers.RepeatedScalarFieldContainer[str]
@@ -392,4 +394,6 @@ class LendingTerms(_message.Message):
     forbids_exec: bool
     left_share: int
     banned_users: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ...) -> None: ...
+    home_projects: _containers.RepeatedScalarFieldContainer[str]
+    reclaims_for_home: bool
+    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., reclaims_for_home: bool = ...) -> None: ...

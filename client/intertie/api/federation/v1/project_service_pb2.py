@@ -28,7 +28,7 @@ from intertie.api.federation.v1 import states_pb2 as intertie_dot_api_dot_federa
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/project_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/type/money.proto\x1a\'intertie/api/federation/v1/states.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xeb\x03\n\x07Project\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08usage_ms\x18\x05 \x01(\x03\x12/\n\x0bupdate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05payer\x18\x07 \x01(\t\x12*\n\x0emonthly_budget\x18\x08 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\t \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\x37\n\x05trust\x18\x14 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x37\n\x0bquota_usage\x18\n \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12!\n\x05spent\x18\x0b \x01(\x0b\x32\x12.google.type.Money\x12\x10\n\x08location\x18\x0c \x01(\t\"\xa8\x02\n\x06Quotas\x12\x1a\n\rdevice_millis\x18\x01 \x01(\x03H\x00\x88\x01\x01\x12\x19\n\x0cqueued_tasks\x18\x02 \x01(\x03H\x01\x88\x01\x01\x12\x17\n\nspec_bytes\x18\x03 \x01(\x03H\x02\x88\x01\x01\x12\x19\n\x0cstored_bytes\x18\x04 \x01(\x03H\x03\x88\x01\x01\x12 \n\x13requests_per_second\x18\x05 \x01(\x03H\x04\x88\x01\x01\x12\x1f\n\x12user_device_millis\x18\x06 \x01(\x03H\x05\x88\x01\x01\x42\x10\n\x0e_device_millisB\x0f\n\r_queued_tasksB\r\n\x0b_spec_bytesB\x0f\n\r_stored_bytesB\x16\n\x14_requests_per_secondB\x15\n\x13_user_device_millis\"\xed\x01\n\x0fProjectSettings\x12\r\n\x05payer\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12*\n\x0emonthly_budget\x18\x04 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\r\n\x05reset\x18\x06 \x03(\t\x12\x10\n\x08location\x18\x07 \x01(\t\"X\n\x0cProjectTrust\x12\x0f\n\x07regions\x18\x01 \x03(\t\x12\x0e\n\x06within\x18\x02 \x03(\t\x12\x12\n\nnot_within\x18\x03 \x03(\t\x12\x13\n\x0b\x61llow_relay\x18\x04 \x01(\x08\"&\n\x16GetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x82\x01\n\x16SetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x37\n\x05trust\x18\x02 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x11\n\tstop_runs\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\"!\n\x11GetProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListProjectsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"f\n\x14ListProjectsResponse\x12\x35\n\x08projects\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Project\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"s\n\x14\x43reateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"s\n\x14UpdateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\"\n\x12GetActivityRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"r\n\x08\x41\x63tivity\x12\x35\n\x06\x63ounts\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.TaskCount\x12/\n\x05moves\x18\x02 \x03(\x0b\x32 .intertie.api.federation.v1.Move\"`\n\tTaskCount\x12\x34\n\x05state\x18\x01 \x01(\x0e\x32%.intertie.api.federation.v1.TaskState\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\"\xb0\x01\n\x04Move\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x14\n\x0c\x64isplay_name\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12.\n\nevent_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xfc\x05\n\x0eProjectService\x12`\n\nGetProject\x12-.intertie.api.federation.v1.GetProjectRequest\x1a#.intertie.api.federation.v1.Project\x12o\n\x0fGetProjectTrust\x12\x32.intertie.api.federation.v1.GetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12o\n\x0fSetProjectTrust\x12\x32.intertie.api.federation.v1.SetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12q\n\x0cListProjects\x12/.intertie.api.federation.v1.ListProjectsRequest\x1a\x30.intertie.api.federation.v1.ListProjectsResponse\x12\x63\n\x0bGetActivity\x12..intertie.api.federation.v1.GetActivityRequest\x1a$.intertie.api.federation.v1.Activity\x12\x66\n\rCreateProject\x12\x30.intertie.api.federation.v1.CreateProjectRequest\x1a#.intertie.api.federation.v1.Project\x12\x66\n\rUpdateProject\x12\x30.intertie.api.federation.v1.UpdateProjectRequest\x1a#.intertie.api.federation.v1.Projectb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/project_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/type/money.proto\x1a\'intertie/api/federation/v1/states.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xba\x04\n\x07Project\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08usage_ms\x18\x05 \x01(\x03\x12/\n\x0bupdate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05payer\x18\x07 \x01(\t\x12*\n\x0emonthly_budget\x18\x08 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\t \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\x37\n\x05trust\x18\x14 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x37\n\x0bquota_usage\x18\n \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12!\n\x05spent\x18\x0b \x01(\x0b\x32\x12.google.type.Money\x12\x10\n\x08location\x18\x0c \x01(\t\x12\x0c\n\x04home\x18\x15 \x01(\t\x12?\n\ron_disconnect\x18\x16 \x01(\x0e\x32(.intertie.api.federation.v1.OnDisconnect\"\xa8\x02\n\x06Quotas\x12\x1a\n\rdevice_millis\x18\x01 \x01(\x03H\x00\x88\x01\x01\x12\x19\n\x0cqueued_tasks\x18\x02 \x01(\x03H\x01\x88\x01\x01\x12\x17\n\nspec_bytes\x18\x03 \x01(\x03H\x02\x88\x01\x01\x12\x19\n\x0cstored_bytes\x18\x04 \x01(\x03H\x03\x88\x01\x01\x12 \n\x13requests_per_second\x18\x05 \x01(\x03H\x04\x88\x01\x01\x12\x1f\n\x12user_device_millis\x18\x06 \x01(\x03H\x05\x88\x01\x01\x42\x10\n\x0e_device_millisB\x0f\n\r_queued_tasksB\r\n\x0b_spec_bytesB\x0f\n\r_stored_bytesB\x16\n\x14_requests_per_secondB\x15\n\x13_user_device_millis\"\xed\x01\n\x0fProjectSettings\x12\r\n\x05payer\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12*\n\x0emonthly_budget\x18\x04 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\r\n\x05reset\x18\x06 \x03(\t\x12\x10\n\x08location\x18\x07 \x01(\t\"X\n\x0cProjectTrust\x12\x0f\n\x07regions\x18\x01 \x03(\t\x12\x0e\n\x06within\x18\x02 \x03(\t\x12\x12\n\nnot_within\x18\x03 \x03(\t\x12\x13\n\x0b\x61llow_relay\x18\x04 \x01(\x08\"&\n\x16GetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x82\x01\n\x16SetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x37\n\x05trust\x18\x02 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x11\n\tstop_runs\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\"!\n\x11GetProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListProjectsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"f\n\x14ListProjectsResponse\x12\x35\n\x08projects\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Project\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"s\n\x14\x43reateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"s\n\x14UpdateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\"\n\x12GetActivityRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"r\n\x08\x41\x63tivity\x12\x35\n\x06\x63ounts\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.TaskCount\x12/\n\x05moves\x18\x02 \x03(\x0b\x32 .intertie.api.federation.v1.Move\"`\n\tTaskCount\x12\x34\n\x05state\x18\x01 \x01(\x0e\x32%.intertie.api.federation.v1.TaskState\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\"\xb0\x01\n\x04Move\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x14\n\x0c\x64isplay_name\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12.\n\nevent_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xfc\x05\n\x0eProjectService\x12`\n\nGetProject\x12-.intertie.api.federation.v1.GetProjectRequest\x1a#.intertie.api.federation.v1.Project\x12o\n\x0fGetProjectTrust\x12\x32.intertie.api.federation.v1.GetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12o\n\x0fSetProjectTrust\x12\x32.intertie.api.federation.v1.SetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12q\n\x0cListProjects\x12/.intertie.api.federation.v1.ListProjectsRequest\x1a\x30.intertie.api.federation.v1.ListProjectsResponse\x12\x63\n\x0bGetActivity\x12..intertie.api.federation.v1.GetActivityRequest\x1a$.intertie.api.federation.v1.Activity\x12\x66\n\rCreateProject\x12\x30.intertie.api.federation.v1.CreateProjectRequest\x1a#.intertie.api.federation.v1.Project\x12\x66\n\rUpdateProject\x12\x30.intertie.api.federation.v1.UpdateProjectRequest\x1a#.intertie.api.federation.v1.Projectb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,35 +36,35 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_PROJECT']._serialized_start=224
-  _globals['_PROJECT']._serialized_end=715
-  _globals['_QUOTAS']._serialized_start=718
-  _globals['_QUOTAS']._serialized_end=1014
-  _globals['_PROJECTSETTINGS']._serialized_start=1017
-  _globals['_PROJECTSETTINGS']._serialized_end=1254
-  _globals['_PROJECTTRUST']._serialized_start=1256
-  _globals['_PROJECTTRUST']._serialized_end=1344
-  _globals['_GETPROJECTTRUSTREQUEST']._serialized_start=1346
-  _globals['_GETPROJECTTRUSTREQUEST']._serialized_end=1384
-  _globals['_SETPROJECTTRUSTREQUEST']._serialized_start=1387
-  _globals['_SETPROJECTTRUSTREQUEST']._serialized_end=1517
-  _globals['_GETPROJECTREQUEST']._serialized_start=1519
-  _globals['_GETPROJECTREQUEST']._serialized_end=1552
-  _globals['_LISTPROJECTSREQUEST']._serialized_start=1554
-  _globals['_LISTPROJECTSREQUEST']._serialized_end=1614
-  _globals['_LISTPROJECTSRESPONSE']._serialized_start=1616
-  _globals['_LISTPROJECTSRESPONSE']._serialized_end=1718
-  _globals['_CREATEPROJECTREQUEST']._serialized_start=1720
-  _globals['_CREATEPROJECTREQUEST']._serialized_end=1835
-  _globals['_UPDATEPROJECTREQUEST']._serialized_start=1837
-  _globals['_UPDATEPROJECTREQUEST']._serialized_end=1952
-  _globals['_GETACTIVITYREQUEST']._serialized_start=1954
-  _globals['_GETACTIVITYREQUEST']._serialized_end=1988
-  _globals['_ACTIVITY']._serialized_start=1990
-  _globals['_ACTIVITY']._serialized_end=2104
-  _globals['_TASKCOUNT']._serialized_start=2106
-  _globals['_TASKCOUNT']._serialized_end=2202
-  _globals['_MOVE']._serialized_start=2205
-  _globals['_MOVE']._serialized_end=2381
-  _globals['_PROJECTSERVICE']._serialized_start=2384
-  _globals['_PROJECTSERVICE']._serialized_end=3148
+  _globals['_PROJECT']._serialized_end=794
+  _globals['_QUOTAS']._serialized_start=797
+  _globals['_QUOTAS']._serialized_end=1093
+  _globals['_PROJECTSETTINGS']._serialized_start=1096
+  _globals['_PROJECTSETTINGS']._serialized_end=1333
+  _globals['_PROJECTTRUST']._serialized_start=1335
+  _globals['_PROJECTTRUST']._serialized_end=1423
+  _globals['_GETPROJECTTRUSTREQUEST']._serialized_start=1425
+  _globals['_GETPROJECTTRUSTREQUEST']._serialized_end=1463
+  _globals['_SETPROJECTTRUSTREQUEST']._serialized_start=1466
+  _globals['_SETPROJECTTRUSTREQUEST']._serialized_end=1596
+  _globals['_GETPROJECTREQUEST']._serialized_start=1598
+  _globals['_GETPROJECTREQUEST']._serialized_end=1631
+  _globals['_LISTPROJECTSREQUEST']._serialized_start=1633
+  _globals['_LISTPROJECTSREQUEST']._serialized_end=1693
+  _globals['_LISTPROJECTSRESPONSE']._serialized_start=1695
+  _globals['_LISTPROJECTSRESPONSE']._serialized_end=1797
+  _globals['_CREATEPROJECTREQUEST']._serialized_start=1799
+  _globals['_CREATEPROJECTREQUEST']._serialized_end=1914
+  _globals['_UPDATEPROJECTREQUEST']._serialized_start=1916
+  _globals['_UPDATEPROJECTREQUEST']._serialized_end=2031
+  _globals['_GETACTIVITYREQUEST']._serialized_start=2033
+  _globals['_GETACTIVITYREQUEST']._serialized_end=2067
+  _globals['_ACTIVITY']._serialized_start=2069
+  _globals['_ACTIVITY']._serialized_end=2183
+  _globals['_TASKCOUNT']._serialized_start=2185
+  _globals['_TASKCOUNT']._serialized_end=2281
+  _globals['_MOVE']._serialized_start=2284
+  _globals['_MOVE']._serialized_end=2460
+  _globals['_PROJECTSERVICE']._serialized_start=2463
+  _globals['_PROJECTSERVICE']._serialized_end=3227
 # @@protoc_insertion_point(module_scope)

@@ -13,7 +13,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Project(_message.Message):
-    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer", "monthly_budget", "quotas", "trust", "quota_usage", "spent", "location")
+    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer", "monthly_budget", "quotas", "trust", "quota_usage", "spent", "location", "home", "on_disconnect")
     ID_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +27,8 @@ class Project(_message.Message):
     QUOTA_USAGE_FIELD_NUMBER: _ClassVar[int]
     SPENT_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
+    HOME_FIELD_NUMBER: _ClassVar[int]
+    ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     id: str
     weight: int
     max_priority: _task_spec_pb2.Priority
@@ -40,7 +42,9 @@ class Project(_message.Message):
     quota_usage: Quotas
     spent: _money_pb2.Money
     location: str
-    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., location: _Optional[str] = ...) -> None: ...
+    home: str
+    on_disconnect: _states_pb2.OnDisconnect
+    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., location: _Optional[str] = ..., home: _Optional[str] = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ...) -> None: ...
 
 class Quotas(_message.Message):
     __slots__ = ("device_millis", "queued_tasks", "spec_bytes", "stored_bytes", "requests_per_second", "user_device_millis")

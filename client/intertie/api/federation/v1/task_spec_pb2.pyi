@@ -496,7 +496,7 @@ class TransferBasis(_message.Message):
     def __init__(self, basis: _Optional[str] = ..., reference: _Optional[str] = ..., expires: _Optional[str] = ...) -> None: ...
 
 class Tolerance(_message.Message):
-    __slots__ = ("interruptible", "on_disconnect", "move_after", "max_attempts", "retry_on_exit_codes", "deadline", "hang_timeout", "max_memory")
+    __slots__ = ("interruptible", "on_disconnect", "move_after", "max_attempts", "retry_on_exit_codes", "deadline", "hang_timeout", "max_memory", "reclaimable")
     INTERRUPTIBLE_FIELD_NUMBER: _ClassVar[int]
     ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     MOVE_AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -505,6 +505,7 @@ class Tolerance(_message.Message):
     DEADLINE_FIELD_NUMBER: _ClassVar[int]
     HANG_TIMEOUT_FIELD_NUMBER: _ClassVar[int]
     MAX_MEMORY_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMABLE_FIELD_NUMBER: _ClassVar[int]
     interruptible: bool
     on_disconnect: _states_pb2.OnDisconnect
     move_after: _duration_pb2.Duration
@@ -513,7 +514,8 @@ class Tolerance(_message.Message):
     deadline: _duration_pb2.Duration
     hang_timeout: _duration_pb2.Duration
     max_memory: int
-    def __init__(self, interruptible: bool = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., move_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_attempts: _Optional[int] = ..., retry_on_exit_codes: _Optional[_Iterable[int]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., hang_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_memory: _Optional[int] = ...) -> None: ...
+    reclaimable: bool
+    def __init__(self, interruptible: bool = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., move_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_attempts: _Optional[int] = ..., retry_on_exit_codes: _Optional[_Iterable[int]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., hang_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_memory: _Optional[int] = ..., reclaimable: bool = ...) -> None: ...
 
 class Budget(_message.Message):
     __slots__ = ("total", "per_hour")

@@ -26,7 +26,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&intertie/api/regional/v1/lending.proto\x12\x18intertie.api.regional.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"E\n\x08Quantity\x12\x12\n\ncpu_millis\x18\x01 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07\x64\x65vices\x18\x03 \x01(\x05\"?\n\x05Hours\x12\x0c\n\x04\x64\x61ys\x18\x01 \x03(\x05\x12\x14\n\x0cstart_minute\x18\x02 \x01(\x05\x12\x12\n\nend_minute\x18\x03 \x01(\x05\"P\n\nProjectCap\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x31\n\x05limit\x18\x02 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\"\xb4\x03\n\x07Lending\x12\r\n\x05lends\x18\x01 \x01(\x08\x12\x14\n\x0cshare_millis\x18\x02 \x01(\x05\x12\x31\n\x05\x66loor\x18\x03 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\x12\x0e\n\x06models\x18\x04 \x03(\t\x12\x10\n\x08projects\x18\x05 \x03(\t\x12\x32\n\x04\x63\x61ps\x18\x06 \x03(\x0b\x32$.intertie.api.regional.v1.ProjectCap\x12\r\n\x05kinds\x18\x07 \x03(\t\x12\x14\n\x0c\x64\x61ta_classes\x18\x08 \x03(\t\x12.\n\x05hours\x18\t \x03(\x0b\x32\x1f.intertie.api.regional.v1.Hours\x12.\n\x0blongest_run\x18\n \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07network\x18\r \x01(\t\x12)\n\x06notice\x18\x0b \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x0c \x01(\x03\x12\x12\n\nallow_exec\x18\x0e \x01(\x08\x12\x14\n\x0c\x62\x61nned_users\x18\x0f \x03(\t\"\x9b\x04\n\x07Reclaim\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x34\n\x08quantity\x18\x02 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\x12+\n\x08\x64\x65\x61\x64line\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x35\n\x05state\x18\x05 \x01(\x0e\x32&.intertie.api.regional.v1.ReclaimState\x12/\n\x0b\x63reate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x30\n\x0creclaim_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0breturn_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nuntil_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06guests\x18\n \x01(\x05\x12\x13\n\x0bguests_left\x18\x0b \x01(\x05\x12?\n\x07uploads\x18\x0c \x03(\x0b\x32..intertie.api.regional.v1.Reclaim.UploadsEntry\x1a.\n\x0cUploadsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01*\x84\x01\n\x0cReclaimState\x12\x1d\n\x19RECLAIM_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18RECLAIM_STATE_RECLAIMING\x10\x01\x12\x1b\n\x17RECLAIM_STATE_RECLAIMED\x10\x02\x12\x1a\n\x16RECLAIM_STATE_RETURNED\x10\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&intertie/api/regional/v1/lending.proto\x12\x18intertie.api.regional.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"E\n\x08Quantity\x12\x12\n\ncpu_millis\x18\x01 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07\x64\x65vices\x18\x03 \x01(\x05\"?\n\x05Hours\x12\x0c\n\x04\x64\x61ys\x18\x01 \x03(\x05\x12\x14\n\x0cstart_minute\x18\x02 \x01(\x05\x12\x12\n\nend_minute\x18\x03 \x01(\x05\"P\n\nProjectCap\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x31\n\x05limit\x18\x02 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\"\xe3\x03\n\x07Lending\x12\r\n\x05lends\x18\x01 \x01(\x08\x12\x14\n\x0cshare_millis\x18\x02 \x01(\x05\x12\x31\n\x05\x66loor\x18\x03 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\x12\x0e\n\x06models\x18\x04 \x03(\t\x12\x10\n\x08projects\x18\x05 \x03(\t\x12\x32\n\x04\x63\x61ps\x18\x06 \x03(\x0b\x32$.intertie.api.regional.v1.ProjectCap\x12\r\n\x05kinds\x18\x07 \x03(\t\x12\x14\n\x0c\x64\x61ta_classes\x18\x08 \x03(\t\x12.\n\x05hours\x18\t \x03(\x0b\x32\x1f.intertie.api.regional.v1.Hours\x12.\n\x0blongest_run\x18\n \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07network\x18\r \x01(\t\x12)\n\x06notice\x18\x0b \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x0c \x01(\x03\x12\x12\n\nallow_exec\x18\x0e \x01(\x08\x12\x14\n\x0c\x62\x61nned_users\x18\x0f \x03(\t\x12\x15\n\rhome_projects\x18\x10 \x03(\t\x12\x16\n\x0eprotect_guests\x18\x11 \x01(\x08\"\x9b\x04\n\x07Reclaim\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x34\n\x08quantity\x18\x02 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\x12+\n\x08\x64\x65\x61\x64line\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x35\n\x05state\x18\x05 \x01(\x0e\x32&.intertie.api.regional.v1.ReclaimState\x12/\n\x0b\x63reate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x30\n\x0creclaim_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0breturn_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nuntil_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06guests\x18\n \x01(\x05\x12\x13\n\x0bguests_left\x18\x0b \x01(\x05\x12?\n\x07uploads\x18\x0c \x03(\x0b\x32..intertie.api.regional.v1.Reclaim.UploadsEntry\x1a.\n\x0cUploadsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01*\x84\x01\n\x0cReclaimState\x12\x1d\n\x19RECLAIM_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18RECLAIM_STATE_RECLAIMING\x10\x01\x12\x1b\n\x17RECLAIM_STATE_RECLAIMED\x10\x02\x12\x1a\n\x16RECLAIM_STATE_RETURNED\x10\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,8 +35,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RECLAIM_UPLOADSENTRY']._loaded_options = None
   _globals['_RECLAIM_UPLOADSENTRY']._serialized_options = b'8\001'
-  _globals['_RECLAIMSTATE']._serialized_start=1333
-  _globals['_RECLAIMSTATE']._serialized_end=1465
+  _globals['_RECLAIMSTATE']._serialized_start=1380
+  _globals['_RECLAIMSTATE']._serialized_end=1512
   _globals['_QUANTITY']._serialized_start=133
   _globals['_QUANTITY']._serialized_end=202
   _globals['_HOURS']._serialized_start=204
@@ -44,9 +44,9 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PROJECTCAP']._serialized_start=269
   _globals['_PROJECTCAP']._serialized_end=349
   _globals['_LENDING']._serialized_start=352
-  _globals['_LENDING']._serialized_end=788
-  _globals['_RECLAIM']._serialized_start=791
-  _globals['_RECLAIM']._serialized_end=1330
-  _globals['_RECLAIM_UPLOADSENTRY']._serialized_start=1284
-  _globals['_RECLAIM_UPLOADSENTRY']._serialized_end=1330
+  _globals['_LENDING']._serialized_end=835
+  _globals['_RECLAIM']._serialized_start=838
+  _globals['_RECLAIM']._serialized_end=1377
+  _globals['_RECLAIM_UPLOADSENTRY']._serialized_start=1331
+  _globals['_RECLAIM_UPLOADSENTRY']._serialized_end=1377
 # @@protoc_insertion_point(module_scope)
