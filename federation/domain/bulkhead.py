@@ -39,6 +39,8 @@ def _owner_and_subject(event: events.Event | Tick) -> tuple[str, object] | None:
             return event.member.project, event.member
         case events.SetProjectTrust():
             return event.id, event.trust
+        case events.SetProjectHome():
+            return event.id, (event.home, event.on_disconnect)
         case events.ChangeService():
             return event.path.partition("/")[0], changed(event, correlation_id=0)
         case events.ChangeSecrets() if secrets := (*filter(None, [event.put]), *event.remove):

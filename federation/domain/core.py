@@ -676,8 +676,8 @@ class FederationCore:
                 self._change_limits(event)
             case events.SetMember():
                 self._set_member(event)
-            case events.SetProjectTrust():
-                self._change_trust(event)
+            case events.SetProjectTrust() | events.SetProjectHome():
+                self._change_regions_of_project(event)
             case events.PublishTariff():
                 self._tariffs.publish(event)
             case events.PlannedStop():
@@ -730,11 +730,16 @@ class FederationCore:
         self.router.policy = event.policy
         self._review_destinations()
 
-    def _change_trust(self, event: events.SetProjectTrust) -> None:
+    def _change_regions_of_project(
+        self, event: events.SetProjectTrust | events.SetProjectHome
+    ) -> None:
         try:
-            if not event.stop_runs:
-                self.trust.check_no_run_stops(event.id, event.trust)
-            self.projects.set_trust(event.id, event.trust)
+            if isinstance(event, events.SetProjectHome):
+                self.projects.set_home(event.id, event.home, event.on_disconnect)
+            else:
+                if not event.stop_runs:
+                    self.trust.check_no_run_stops(event.id, event.trust)
+                self.projects.set_trust(event.id, event.trust)
         except IntertieError as rejection:
             self.effects.fail(event.correlation_id, rejection)
             return

@@ -19,7 +19,7 @@ from intertie.model.run_identity import CallingRun
 from intertie.model.secrets import StoredSecret
 from intertie.model.services import ServiceKey
 from intertie.model.spec import Replicas, TaskSpec
-from intertie.model.states import RegionState
+from intertie.model.states import OnDisconnect, RegionState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.token import Epoch
 from intertie.rules.residency import Policy
@@ -369,6 +369,15 @@ class SetProjectTrust(Value, frozen=True, kw_only=True):
     stop_runs: bool = False
 
 
+class SetProjectHome(Value, frozen=True, kw_only=True):
+    """Set a project's home, or "" for none, and its default `on_disconnect`. The reply is None."""
+
+    correlation_id: int
+    id: str
+    home: str
+    on_disconnect: OnDisconnect | None = None
+
+
 class SetAccount(Value, frozen=True, kw_only=True):
     """Create or update a billing account, or add a package to it. The reply is None."""
 
@@ -473,6 +482,7 @@ Event = (
     | SetProject
     | SetMember
     | SetProjectTrust
+    | SetProjectHome
     | SetAccount
     | UsageRated
 )

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 
-from federation.domain.events import SetProject, SetProjectTrust
+from federation.domain.events import SetProject, SetProjectHome, SetProjectTrust
 from federation.server.ownership import require_manager
 from federation.server.spending import SpendingReader
 from federation.server.task.lists import page_size
 from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import project_service_pb2 as pb
+from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceServicer
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
@@ -18,6 +19,7 @@ from intertie.model.money import Money
 from intertie.model.names import PROJECT as PROJECT_ID
 from intertie.model.project import MAX_WEIGHT, ProjectSettings, ProjectTrust, Quotas
 from intertie.model.spec import RunSpec, TaskSpec
+from intertie.model.states import OnDisconnect, RegionState
 from intertie.model.tags import suggestion
 from intertie.model.validate import validate
 from intertie.rules.residency.spec_checks import check_against
@@ -87,6 +89,37 @@ class ProjectServicer(ProjectServiceServicer):
         spec = TaskSpec(run=RunSpec(command=("-",)), residency=trust.residency)
         validate(spec)
         check_against(core.router.policy, spec)
+
+    async def SetProjectHome(
+        self, request: pb.SetProjectHomeRequest, context: Context
+    ) -> pb.Project:
+        id_ = resource_id(request.name)
+        require_manager(self._tasks, caller(), id_, "choose the project's home")
+        self._tasks.check_project(id_, caller())
+        if request.home and request.home != self._tasks.core.projects.get(id_).home:
+            self._validate_home(id_, request.home)
+        if request.on_disconnect and request.on_disconnect != states_pb2.ON_DISCONNECT_STAY:
+            raise invalid("on_disconnect", "a project's default can only be stay")
+        default = OnDisconnect.STAY if request.on_disconnect else None
+        await self._commit_loop.call(
+            lambda n: SetProjectHome(
+                correlation_id=n, id=id_, home=request.home, on_disconnect=default
+            )
+        )
+        return self._read(id_)
+
+    def _validate_home(self, project: str, home: str) -> None:
+        core = self._tasks.core
+        gone = (RegionState.LEFT, RegionState.REMOVED)
+        known = [record.id for record in core.registry.records.values() if record.state not in gone]
+        if home not in known:
+            message = f"there is no region {home[:60]!r}{suggestion(home[:60], tuple(known))}"
+            raise invalid("home", message, remedy="See: intertie region list")
+        if refusal := core.router.refusal(project, home):
+            trusted = core.projects.trust(project).regions
+            option = f"--add {home}" if trusted and home not in trusted else "--within AREAS"
+            remedy = f"First run: intertie project trust {project} {option}"
+            raise invalid("home", refusal, remedy=remedy)
 
     async def ListProjects(
         self, request: pb.ListProjectsRequest, context: Context

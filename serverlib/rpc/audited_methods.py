@@ -95,6 +95,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
         "parent", details=("member", "end_work")
     ),
     _FEDERATION + "ProjectService/SetProjectTrust": AuditRule(details=("trust", "stop_runs")),
+    _FEDERATION + "ProjectService/SetProjectHome": AuditRule(details=("home", "on_disconnect")),
     _FEDERATION + "ProjectService/CreateProject": AuditRule(details=("settings",)),
     _FEDERATION + "ProjectService/UpdateProject": AuditRule(details=("settings",)),
     _FEDERATION + "AccountService/CreateAccount": AuditRule(details=("settings",)),

@@ -120,6 +120,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "ProjectService/GetProject": _PEOPLE | _ACCOUNTANTS,
     _FEDERATION + "ProjectService/GetProjectTrust": _PEOPLE,
     _FEDERATION + "ProjectService/SetProjectTrust": _PEOPLE,
+    _FEDERATION + "ProjectService/SetProjectHome": _PEOPLE,
     _FEDERATION + "ProjectService/ListProjects": _PEOPLE | _ACCOUNTANTS,
     _FEDERATION + "ProjectService/GetActivity": _PEOPLE,
     _FEDERATION + "ProjectService/CreateProject": _ADMIN,

@@ -160,7 +160,7 @@ RPCS = [
     *_rows("ConsoleService", "CreateConsoleLink", ANYONE),
     *_rows("AuditService", "ListAuditEntries ExportLogs ExchangeHeads", NOBODY),
     *_rows("ProjectService", "GetProject GetProjectTrust GetActivity", MEMBERS, name=DEMO),
-    *_rows("ProjectService", "SetProjectTrust", MANAGER, name=DEMO),
+    *_rows("ProjectService", "SetProjectTrust SetProjectHome", MANAGER, name=DEMO),
     *_rows("ProjectService", "ListProjects", ANYONE),
     *_rows(
         "ProjectService",

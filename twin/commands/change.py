@@ -52,7 +52,10 @@ def parse_change(snapshot: TwinSnapshot, flags: Mapping[str, Any]) -> Change:
                 check_region(snapshot, name)
                 yield name, value
 
-    lending = {name: load_lending(Path(file)) for name, file in each("lending")}
+    lending = {
+        name: load_lending(Path(file), home_projects=regions[name].lending.home_projects)
+        for name, file in each("lending")
+    }
     for name, text in each("share"):
         if (share := parse_milli(text, "--share")) > 1000:
             raise invalid("--share", f"{text} is not between 0 and 1")

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
@@ -56,6 +57,15 @@ def open_client(ctx: typer.Context, project: str = "") -> "Client":
     return Client.from_context(
         _context(ctx), project=project, timeouts=_timeouts(ctx), on_retry=_retry_notifier()
     )
+
+
+def open_client_as_operator(ctx: typer.Context) -> "Client":
+    """Return a federation client with the identity of the context's region. It does not retry."""
+    from intertie.sdk.client import Client
+
+    context = select_context(_context(ctx))
+    endpoint = replace(context.federation(), identity=context.pool().identity)
+    return Client(endpoint, timeouts=Timeouts(call_s=RETRY_S, retry_s=0, outage_s=0))
 
 
 def open_pool(ctx: typer.Context) -> "PoolClient":

@@ -1,25 +1,29 @@
 """`intertie project`: payers, weights, entitlements, budgets and quotas."""
 
 from collections.abc import Callable
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from intertie.base.values import changed
 from intertie.cli import members
 from intertie.cli.clients import call_api, fetch_all, open_admin, open_client, open_projects
+from intertie.cli.homes import related_homes, warn_of_interruptions
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, RelatedList, View, print_notice
 from intertie.cli.storage import Storage, print_storage
-from intertie.errors import invalid
+from intertie.errors import IntertieError, invalid
 from intertie.formats.project_limits import parse_limits
 from intertie.formats.text import format_money, format_time
 from intertie.identity.spiffe import Role
+from intertie.model.home_agreement import HomeAgreement
 from intertie.model.project import MAX_WEIGHT, Project, ProjectSettings
 from intertie.model.spec import Priority
+from intertie.model.states import OnDisconnect
 from intertie.model.units import format_milli, format_size
 from intertie.sdk.projects import ProjectClient
 from intertie.sdk.protojson import json_of
+from intertie.sdk.resources import Region
 
 app = typer.Typer(no_args_is_help=True, help="Show and configure projects.")
 app.add_typer(members.app, name="member")
@@ -36,6 +40,15 @@ Weight = Annotated[
 ]
 MaxPriority = Annotated[
     Priority | None, typer.Option(help="Highest priority class that its tasks may use.")
+]
+Home = Annotated[
+    str, typer.Option(metavar="REGION", help="Where its tasks go first, before guests, or 'none'.")
+]
+DisconnectDefault = Annotated[
+    str,
+    typer.Option(
+        metavar="POLICY", help="Default tolerance.on_disconnect at home: 'stay' or 'none'."
+    ),
 ]
 Why = Annotated[str, typer.Option("--reason", help="Recorded in the audit log.")]
 
@@ -80,6 +93,8 @@ PROJECTS: View[Project] = View(
         Column("DEVICES", _used("device_millis", format_milli)),
         Column("QUEUED TASKS", _used("queued_tasks")),
         Column("DEVICES PER USER", _user_limit, wide=True),
+        Column("HOME", lambda project: project.home, wide=True),
+        Column("ON DISCONNECT", lambda project: project.on_disconnect or "", wide=True),
         Column("LOCATION", lambda project: project.location, wide=True),
         Column("TRUSTED REGIONS", lambda p: ", ".join(p.trust.regions) or "all", wide=True),
         Column("RESIDENCY", _residency, wide=True),
@@ -120,11 +135,21 @@ def show(
         return
     found = call_api(open_projects(ctx), lambda client: client.get(project))
     admin = open_admin(ctx)
-    related = []
+    related: list[RelatedList[Any]] = []
     if admin.role is not Role.BILLING:
+        related.append(_homes(found, _regions(ctx)))
         people = fetch_all(admin, lambda client: client.list_members(found.id))
         related.append(RelatedList("Members", members.MEMBERS, people))
     PROJECTS.print_one(found, output, *related)
+
+
+def _regions(ctx: typer.Context) -> list[Region]:
+    return fetch_all(open_client(ctx), lambda client: client.list_regions())
+
+
+def _homes(project: Project, regions: list[Region]) -> RelatedList[HomeAgreement]:
+    homes = (home for region in regions for home in region.homes)
+    return related_homes(home for home in homes if home.project == project.id)
 
 
 @app.command()
@@ -167,8 +192,9 @@ def trust(
     if not (changes or add):
         raise invalid("options", "name no change", remedy="See: intertie project trust --help")
 
+    current = call_api(open_projects(ctx), lambda client: client.get(project))
+
     async def call(client: ProjectClient) -> Project:
-        current = await client.get(project)
         new = changed(current.trust, **changes)
         if add and new.regions:  # An empty list already trusts all regions.
             new = changed(new, regions=(*new.regions, add))
@@ -180,7 +206,16 @@ def trust(
             )
         return changed(current, trust=new)
 
-    PROJECTS.print_one(call_api(open_projects(ctx), call), output)
+    result = call_api(open_projects(ctx), call)
+    known = _regions(ctx)
+    PROJECTS.print_one(result, output, _homes(result, known))
+    for region in known:
+        if region.id == add or (_trusts(result, region) and not _trusts(current, region)):
+            warn_of_interruptions(result.id, region)
+
+
+def _trusts(project: Project, region: Region) -> bool:
+    return not project.trust.regions or region.id in project.trust.regions
 
 
 def _names(option: str, text: str | None, no_limit: str) -> tuple[str, ...] | None:
@@ -195,7 +230,8 @@ def _names(option: str, text: str | None, no_limit: str) -> tuple[str, ...] | No
 @app.command(
     "update",
     help="Change a project. Runs that are already assigned keep the old settings.\n\n"
-    "Example: intertie project update vision --monthly-budget '500 EUR' --max-devices 8",
+    "Example: intertie project update vision --monthly-budget '500 EUR' --max-devices 8\n\n"
+    "Example: intertie project update vision --home north",
 )
 @app.command(
     "create",
@@ -216,6 +252,8 @@ def set_(
     location: Annotated[
         str, typer.Option(help="Where members read results by default, such as DE, or 'none'.")
     ] = "",
+    home: Home = "",
+    on_disconnect: DisconnectDefault = "",
     max_devices: Annotated[str, _quota("Accelerators in use at a time")] = "",
     max_user_devices: Annotated[str, _quota("Accelerators that one user has at a time")] = "",
     max_queued_tasks: Annotated[str, _quota("Unfinished tasks that are not running")] = "",
@@ -243,10 +281,35 @@ def set_(
         settings = changed(settings, reset=(*settings.reset, "location"))
     else:
         settings = changed(settings, location=location)
-    if not create and settings == ProjectSettings():
+    if on_disconnect not in ("", "stay", "none"):
+        raise invalid("--on-disconnect", "must be stay or none")
+    has_settings = create or settings != ProjectSettings()
+    if not (has_settings or home or on_disconnect):
         raise invalid("options", "name no change", remedy="See: intertie project update --help")
-    result = call_api(
-        open_projects(ctx),
-        lambda client: client.set(project, settings, create=create, reason=reason),
-    )
-    PROJECTS.print_one(result, output)
+    if has_settings:
+        result = call_api(
+            open_projects(ctx),
+            lambda client: client.set(project, settings, create=create, reason=reason),
+        )
+    related = []
+    if home or on_disconnect:
+        try:
+            result = _set_home(ctx, project, home, on_disconnect, reason)
+        except IntertieError:
+            if has_settings:
+                print_notice("notice: all options but --home and --on-disconnect were applied.")
+            raise
+        related.append(_homes(result, _regions(ctx)))
+    PROJECTS.print_one(result, output, *related)
+
+
+def _set_home(ctx: typer.Context, project: str, home: str, policy: str, reason: str) -> Project:
+    """Apply `--home` and `--on-disconnect`. An empty one keeps its value."""
+
+    async def call(client: ProjectClient) -> Project:
+        current = await client.get(project)
+        region = "" if home == "none" else home or current.home
+        default = {"": current.on_disconnect, "stay": OnDisconnect.STAY, "none": None}[policy]
+        return await client.set_home(project, region, on_disconnect=default, reason=reason)
+
+    return call_api(open_projects(ctx), call)

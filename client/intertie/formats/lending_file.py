@@ -26,18 +26,22 @@ class _FileCap(ProjectCap, frozen=True, kw_only=True):
 
 class _LendingFile(Lending, frozen=True, kw_only=True):
     caps: tuple[_FileCap, ...] = ()
+    home_projects: tuple[str, ...] | None = None  # type: ignore[assignment] # None: omitted
 
 
-def load_lending(path: Path) -> Lending:
+def load_lending(path: Path, *, home_projects: tuple[str, ...] = ()) -> Lending:
     """Read and validate a policy. A resource that a cap omits is unlimited.
 
+    `home_projects` applies if the file does not have that field.
     Raises NOT_FOUND, or INVALID_FIELD naming the field.
     """
     file = load_value(path, _LendingFile)
     caps = tuple(
         ProjectCap(project=cap.project, limit=Quantity(**asdict(cap.limit))) for cap in file.caps
     )
-    policy = Lending(**asdict(file) | {"caps": caps})
+    if file.home_projects is not None:
+        home_projects = file.home_projects
+    policy = Lending(**asdict(file) | {"caps": caps, "home_projects": home_projects})
     if not 0 <= policy.share <= FULL_SHARE:
         raise invalid(
             "share",

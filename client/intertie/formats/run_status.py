@@ -141,3 +141,10 @@ def _earlier_loss(task: Task, _: Translate) -> str:
 def _join(_: Translate, rank: int | None, *parts: str) -> str:
     prefix = "" if rank is None else _("rank %(rank)s") % {"rank": rank}
     return escape(": ".join(filter(None, (prefix, *parts))))
+
+
+def format_role(*, at_home: bool, reclaimable: bool) -> str:
+    """Return whether a run is at home or a guest, and whether work at home can stop it."""
+    if at_home:
+        return "home"
+    return "reclaimable guest" if reclaimable else "guest"

@@ -15,6 +15,7 @@ from intertie.model.activity import Activity
 from intertie.model.names import full_name
 from intertie.model.notifications import NotificationTarget
 from intertie.model.project import Project, ProjectSettings, ProjectTrust
+from intertie.model.states import OnDisconnect
 from intertie.sdk.calls.client import ServiceClient
 from intertie.wire.projects import (
     ACCOUNT_SETTINGS,
@@ -61,6 +62,32 @@ class ProjectClient(ServiceClient):
         )
         response = await self.connection.unary(ProjectServiceStub, "SetProjectTrust", request)
         return PROJECT_TRUST.from_pb(response)
+
+    async def set_home(
+        self,
+        project: str,
+        home: str,
+        *,
+        on_disconnect: OnDisconnect | None = None,
+        reason: str = "",
+    ) -> Project:
+        """Replace a project's home and its default `on_disconnect`, and return the project.
+
+        `home` is a region's ID, or "" for none. It takes effect when that region's lending policy
+        lists the project in `home_projects`. `on_disconnect` is STAY or None.
+
+        Raises:
+            IntertieError: INVALID_FIELD for an unknown or untrusted region; VERSION_UNSUPPORTED
+                if the federation is older than 0.6.
+        """
+        request = pb.SetProjectHomeRequest(
+            name=full_name("projects", project),
+            home=home,
+            on_disconnect=f"ON_DISCONNECT_{on_disconnect.name}" if on_disconnect else None,
+            reason=reason,
+        )
+        response = await self.connection.unary(ProjectServiceStub, "SetProjectHome", request)
+        return PROJECT.from_pb(response)
 
     async def activity(self, project: str = "") -> Activity:
         """Return where the unfinished tasks of a project are, by default of all readable ones."""

@@ -14,6 +14,7 @@ from intertie.model.changes import Rehearsal, Setting
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.forecast import Forecast
+from intertie.model.home_agreement import HomeAgreement
 from intertie.model.lending import Lending, Reclaim
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.notifications import NotificationTarget
@@ -68,6 +69,7 @@ from intertie.wire.pool import (
 )
 from intertie.wire.projects import (
     ACCOUNT_STATUS,
+    HOME_AGREEMENT,
     MEMBER,
     MEMBER_REMOVAL,
     NOTIFICATION_TARGET,
@@ -102,6 +104,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     TaskEvent: EVENT,
     Plan: PLAN,
     Project: PROJECT,
+    HomeAgreement: HOME_AGREEMENT,
     ProjectMember: MEMBER,
     MemberRemoval: MEMBER_REMOVAL,
     AccountStatus: ACCOUNT_STATUS,

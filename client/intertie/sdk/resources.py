@@ -10,6 +10,7 @@ from intertie.base.values import Value
 from intertie.errors import IntertieError
 from intertie.model.failure import Attestation, Failure
 from intertie.model.health import Health, Quarantine
+from intertie.model.home_agreement import HomeAgreement
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.pool import NodeCapability, Summary
 from intertie.model.run_conditions import RunCondition, StagingProgress
@@ -56,6 +57,7 @@ class Region(Value, frozen=True, kw_only=True):
     bandwidth: int = 0
     bandwidth_age_ms: int = -1
     coordinates: str = ""
+    homes: tuple[HomeAgreement, ...] = ()
 
     @property
     def id(self) -> str:
@@ -105,13 +107,15 @@ class Node(Value, frozen=True, kw_only=True):
 
 
 class PoolRun(Value, frozen=True, kw_only=True):
-    """A native or guest run as its region sees it. Each rank of a gang is a separate entry."""
+    """A run as its region sees it. Each rank of a gang is a separate entry."""
 
     task: str
     token: Token
     state: RunState
     outcome: Outcome | None = None
     native: bool = False
+    at_home: bool = False
+    reclaimable: bool = False
     principal: str = ""
     user: str = ""
     node: str = ""

@@ -5,9 +5,11 @@ from intertie.api.federation.v1 import (
     enrollment_service_pb2,
     notification_service_pb2,
     project_service_pb2,
+    region_service_pb2,
 )
 from intertie.model.account import AccountSettings, AccountStatus, Package
 from intertie.model.activity import Activity
+from intertie.model.home_agreement import HomeAgreement
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.notifications import NotificationTarget
 from intertie.model.project import Project, ProjectSettings, ProjectTrust
@@ -23,3 +25,4 @@ PACKAGE = mapper(Package, account_service_pb2.Package)
 MEMBER = mapper(ProjectMember, enrollment_service_pb2.ProjectMember)
 MEMBER_REMOVAL = mapper(MemberRemoval, enrollment_service_pb2.MemberRemoval)
 NOTIFICATION_TARGET = mapper(NotificationTarget, notification_service_pb2.NotificationTarget)
+HOME_AGREEMENT = mapper(HomeAgreement, region_service_pb2.HomeAgreement)

@@ -45,7 +45,9 @@ async def show_overview(visit: Visit) -> Response:
     activity = await ProjectClient(visit.connection).activity()
     regions = [region async for region in client.list_regions() if region.state in _JOINED_STATES]
     rows = [_row(region, activity, rtts[region.id]) for region in regions]
-    return visit.render("overview/page.html", rows=rows, activity=activity)
+    project = visit.identity.project
+    homes = [home for each in regions for home in each.homes if project in (None, home.project)]
+    return visit.render("overview/page.html", rows=rows, activity=activity, homes=homes)
 
 
 def _row(region: Region, activity: Activity, rtts: Sequence[Rtt]) -> RegionRow:

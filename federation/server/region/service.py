@@ -4,6 +4,7 @@ from federation.domain.core import FederationCore
 from federation.domain.events import AcknowledgeCircuitBreaker
 from federation.domain.regions.registry import RegionRecord, region_not_found
 from federation.domain.rows import REGION
+from federation.server.region.homes import home_agreements
 from federation.server.region.latency import LatencyTracker
 from federation.server.task.lists import page_size
 from federation.server.task.reader import TaskReader
@@ -21,6 +22,7 @@ from intertie.rules.latency import RttMeasurement
 from intertie.wire.canonical import check_request_id
 from intertie.wire.failures import circuit_breaker_to_pb
 from intertie.wire.pool import summary_to_pb
+from intertie.wire.projects import HOME_AGREEMENT
 from intertie.wire.scalars import fill_timestamp
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.outbox import take_batch
@@ -153,6 +155,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
             software=record.software,
             coordinates=record.coordinates,
             assigned_runs=len(core.tasks.at_region.get(record.id, ())),
+            homes=map(HOME_AGREEMENT.to_pb, home_agreements(core, record.id, caller())),
         )
         if member is not None:
             seen_ms = now.utc_ms - (now.boot_ns - member.last_seen_ns) // NS_PER_MS

@@ -43,6 +43,8 @@ async def _lend(visit: Visit, form: Form) -> None:
         floor=_quantity(form),
         models=_names(form, "models"),
         projects=_names(form, "projects"),
+        home_projects=_names(form, "home_projects"),
+        protect_guests="protect_guests" in form,
         kinds=_names(form, "kinds"),
         data_classes=_names(form, "data_classes"),
         notice=duration_of(form, "notice"),
@@ -51,7 +53,11 @@ async def _lend(visit: Visit, form: Form) -> None:
         network="internet" if "network" in form else "none",
     )
     await client.set_lending_policy(
-        policy, form.get("reason", ""), form.get("revision", "0"), gate=gate_of(form)
+        policy,
+        form.get("reason", ""),
+        form.get("revision", "0"),
+        gate=gate_of(form),
+        replace_home=True,
     )
 
 

@@ -105,13 +105,23 @@ class LendingMethods:
                     "policy.data_classes", problem, remedy="See `intertie admin policy get`."
                 )
 
+        current = LENDING_PB.from_pb(await self._load_policy())
+        required_etag = request.etag
+        if not request.replace_home and (current.home_projects or current.protect_guests):
+            policy = changed(
+                policy,
+                home_projects=policy.home_projects or current.home_projects,
+                protect_guests=policy.protect_guests or current.protect_guests,
+            )
+            required_etag = request.etag or str(current.revision)
+
         async def apply(etag: str) -> object:
             make_event = partial(
-                SetLending, policy=policy, revision=int(request.etag or etag or -1)
+                SetLending, policy=policy, revision=int(required_etag or etag or -1)
             )
             return await submit_request(self._commit_loop, request, make_event)
 
-        current, core = await self._load_policy(), self._commit_loop.runtime.core
+        core = self._commit_loop.runtime.core
         if not isinstance(core, RegionCore):
             raise commit_unconfirmed_error()
         # The active reclaims outlast the change, so the rehearsal has them on both sides.

@@ -83,6 +83,8 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
         state=f"RUN_STATE_{run.state.value}",
         outcome=f"OUTCOME_{run.result.outcome.value}" if run.result.outcome is not None else None,
         native=run.native,
+        at_home=run.request.at_home,
+        reclaimable=run.request.reclaimable,
         user=run.request.user,
         principal=run.request.principal,
         node=run.node,

@@ -14,7 +14,7 @@ import typer
 
 from intertie.base.programs import commands_directory
 from intertie.cli.clients import call_api, run
-from intertie.cli.options import Format, Output
+from intertie.cli.options import Format, Output, reject_options
 from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.identity.files import make_private_directory
@@ -31,14 +31,14 @@ from intertie.sdk.membership.config_file import read_config, write_config
 from intertie.sdk.membership.federation_setup import REPLICA
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.operator import OperatorClient
-from intertie.sdk.membership.region_setup import trust_hint
 from intertie.transport.proxy import bypassed_in_environment
-from serverlib.cli.lab import installers, steps
+from serverlib.cli.lab import installers, sharing, steps
 from serverlib.cli.lab.host import check_ports, ensure_certificate
 from serverlib.cli.lab.steps import LabSettings
 from serverlib.store.lock import StateDirLock
 
 _SYSTEM_DIRECTORY = Path("/var/lib/intertie")
+_SETTINGS_FILE = "lab.toml"
 _MAX_WORKERS = 100
 
 _Tokens = Annotated[
@@ -55,9 +55,14 @@ _Invitations = Annotated[
 _Archives = Annotated[
     list[Path] | None, typer.Option(metavar="FILE", help="A bundle for another architecture.")
 ]
+_ShareWith = Annotated[
+    str, typer.Option(metavar="LAB", help="Lend idle machines to another lab, and trust it.")
+]
+_StopSharing = Annotated[str, typer.Option(metavar="LAB", help="Undo --share-with.")]
 
 
 def init(
+    ctx: typer.Context,
     tokens: _Tokens = None,
     host: Annotated[str, typer.Option(help="DNS name or IPv4 address of this machine.")] = "",
     jurisdiction: Annotated[str, typer.Option(help="The lab's country, such as DE.")] = "",
@@ -65,6 +70,8 @@ def init(
     worker: Annotated[bool, typer.Option("--worker", help="Also run tasks here.")] = False,
     invite: _Invitations = None,
     invite_lab: Annotated[str, typer.Option(metavar="NAME", help="Print a new lab's line.")] = "",
+    share_with: _ShareWith = "",
+    stop_sharing: _StopSharing = "",
     archive: _Archives = None,
     port_offset: Annotated[
         int, typer.Option(metavar="N", min=0, max=20_000, help="Add to all ports.")
@@ -78,6 +85,8 @@ def init(
     command to get new lines, or to continue after an interruption. It keeps all keys and state.
 
     Example: intertie server init --host head.example.net --jurisdiction DE --invite ann
+
+    Example: intertie server init --share-with east
     """
     systemd.require_systemd("Run it as root. Without systemd, see docs/operate/joining.md.")
     for each in archive or ():
@@ -85,11 +94,22 @@ def init(
     default = _SYSTEM_DIRECTORY if os.geteuid() == 0 else Path.home() / "intertie-lab"
     given = {"host": host.lower(), "jurisdiction": jurisdiction, "name": name}
     directory = (directory or default).absolute()
+    if share_with or stop_sharing:
+        others = ("--worker", "--invite", "--invite-lab", "--archive")
+        reject_options(ctx, *others, why="with --share-with or --stop-sharing")
+        if not (directory / _SETTINGS_FILE).exists():
+            remedy = "Run this on the head, as the user who set up the lab."
+            raise invalid("--dir", f"{directory} has no lab.", remedy=remedy)
     lab = _load_or_choose(directory, tokens or [], {**given, "port_offset": port_offset})
     if invite_lab and (invite_lab == lab.name or not lab.is_first):
         raise invalid("--invite-lab", "needs a new name, and the head of the first lab.")
     # The steps call this machine's servers by its public name, which a proxy may not reach.
     os.environ["no_proxy"] = ",".join((*bypassed_in_environment(), lab.host))
+    if share_with or stop_sharing:
+        with progress_to_stderr(output):
+            _change_sharing(lab, share_with, stop_sharing)
+        print_result({"name": lab.name, "project": lab.project}, output, ())
+        return
     lock = StateDirLock(directory)
     with progress_to_stderr(output):
         _start(lab, tokens or [])
@@ -97,6 +117,7 @@ def init(
             OperatorClient.from_context(lab.name),
             lambda client: client.create_node_token(max_uses=_MAX_WORKERS, ttl_ms=DAY_MS),
         ).token
+        _try_to_set_home(lab)
         if worker:
             steps.start_node(lab, node_token)
         url = read_config(lab.config("region")).get("console.url")
@@ -106,13 +127,37 @@ def init(
     print_result({"name": lab.name, "project": lab.project, **lines}, output, ())
 
 
+def _try_to_set_home(lab: LabSettings) -> None:
+    """A lab must be able to add workers while the federation is down, or not upgraded yet."""
+    try:
+        run(sharing.set_home_once(lab))
+    except IntertieError as exc:
+        print_notice(
+            f"warning: {lab.name} is not the home of {lab.project} yet. {exc.message} {exc.remedy}"
+            "\nThen repeat: intertie server init"
+        )
+
+
+def _change_sharing(lab: LabSettings, start: str, stop: str) -> None:
+    if start and stop:
+        raise invalid("--stop-sharing", "cannot be combined with --share-with.")
+    if (start or stop) == lab.name or not REGION.fullmatch(start or stop):
+        option = "--share-with" if start else "--stop-sharing"
+        raise invalid(option, "must name another lab.", remedy="See: intertie region list")
+    if stop:
+        run(sharing.stop_sharing(lab, stop))
+        return
+    run(sharing.set_home_once(lab))  # Without a home, the lab's people would compete with guests.
+    run(sharing.start_sharing(lab, start))
+
+
 def _load_or_choose(directory: Path, tokens: list[str], given: dict[str, Any]) -> LabSettings:
     """Return the settings of the first run. That run stores them only if all checks pass."""
     purposes = [parse_join_string(token, "TOKEN").purpose for token in tokens]
     if purposes not in ([], [Purpose.REGION, Purpose.CLIENT]):
         remedy = "Use the whole line from --invite-lab. Other tokens are for `intertie join`."
         raise invalid("TOKEN", "a lab needs the tokens of a region and a manager.", remedy=remedy)
-    file = directory / "lab.toml"
+    file = directory / _SETTINGS_FILE
     if not file.exists():
         settings = asdict(_choose(directory, tokens, given))
         del settings["directory"]
@@ -199,7 +244,9 @@ def _start(lab: LabSettings, tokens: list[str]) -> None:
         f"`intertie ui` opens the console; the certificate of {lab.host} has the SHA-256 {digest}",
     ]
     if not lab.is_first:
-        lines.append(trust_hint(lab.name))
+        lines.append(
+            "to share machines, each lab runs: intertie server init --share-with OTHER_LAB"
+        )
     if os.geteuid() != 0:
         lines.append(f"to run it without a login: sudo loginctl enable-linger {getpass.getuser()}")
     print_lines(lines)

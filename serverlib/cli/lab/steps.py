@@ -1,6 +1,6 @@
 """The steps that set up a lab. Each skips what is done, so an interrupted setup can continue.
 
-A lab is a region, and a project that trusts only this region. The first lab also runs the
+A lab is a region, and a project that has its home there. The first lab also runs the
 federation, and then joins it as any later lab does.
 """
 
@@ -11,6 +11,7 @@ from contextlib import redirect_stdout
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import msgspec
 from babel.numbers import get_territory_currencies
 
 from intertie.cli.clients import call_api, run
@@ -20,7 +21,6 @@ from intertie.cli.printing import print_lines, print_notice
 from intertie.identity.files import write_private
 from intertie.identity.join_string import Purpose
 from intertie.identity.load import CERT
-from intertie.model.project import ProjectTrust
 from intertie.model.site_network import DATA_PORT
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
@@ -41,6 +41,7 @@ from intertie.sdk.membership.site_network import network_settings
 from intertie.sdk.membership.values import FederationAccess, Join
 from intertie.sdk.projects import ProjectClient
 from serverlib.cli.lab.host import subnet_rules
+from serverlib.cli.lab.policies import initial_lending, initial_trust
 from serverlib.config import INSTALLERS_DIRECTORY
 
 _PORTS = {
@@ -161,13 +162,13 @@ def join_federation(lab: LabSettings, tokens: Sequence[str]) -> None:
     region = lab.config("region").parent
     with redirect_stdout(io.StringIO()):  # The steps would each print their own next step.
         joined = run(_redeem(lab, *tokens))
-        write_private(region / LENDING_FILE, f"projects: [{lab.project}]\n".encode())
+        write_private(region / LENDING_FILE, msgspec.yaml.encode(initial_lending(lab.project)))
         apply_terms(LendingOptions(directory=region, lend="", tariff=None, free=True), joined)
     print_lines(network_settings((lab.host,), with_mirrors=True)[1])
     contexts = load_contexts()
     owner = replace(contexts.get(lab.name), region=contexts.get(operator_context(lab.name)).region)
     contexts.with_context(owner, use=True).save()
-    trust = ProjectTrust(regions=(lab.name,))
+    trust = initial_trust(lab.name)
     call_api(ProjectClient.from_context(lab.name), lambda c: c.set_trust(lab.project, trust))
     console = {f"console.{key}": value for key, value in lab.console("region").items()}
     rules = subnet_rules()

@@ -50,6 +50,18 @@ async def test_region_lends_everything_by_default(harness: RegionHarness) -> Non
     assert await pool.GetLendingPolicy(pb.GetLendingPolicyRequest()) == changed
 
 
+async def test_a_client_that_does_not_know_homes_keeps_them(harness: RegionHarness) -> None:
+    await harness.start()
+    pool = harness.pool()
+    await pool.SetLendingPolicy(policy_request(home_projects=["demo"], protect_guests=True))
+    kept = await pool.SetLendingPolicy(policy_request(2, share_millis=500))
+    assert (kept.home_projects, kept.protect_guests, kept.share_millis) == (["demo"], True, 500)
+    request = policy_request(3)
+    request.replace_home = True
+    replaced = await pool.SetLendingPolicy(request)
+    assert (replaced.home_projects, replaced.protect_guests) == ([], False)
+
+
 async def test_set_policy_is_idempotent_and_checks_the_etag(harness: RegionHarness) -> None:
     await harness.start()
     pool = harness.pool()
@@ -74,6 +86,7 @@ async def test_set_policy_is_idempotent_and_checks_the_etag(harness: RegionHarne
             "policy.caps[0].project",
         ),
         (policy_request(notice=Duration(seconds=-1)), "policy.notice"),
+        (policy_request(home_projects=["a,b"]), "policy.home_projects"),
         (policy_request(etag="newest"), "etag"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

@@ -10,11 +10,19 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
 
 from intertie.base.values import changed
-from intertie.cli.clients import call_api, fetch_all, open_pool, region_of, run
+from intertie.cli.clients import (
+    call_api,
+    fetch_all,
+    open_client_as_operator,
+    open_pool,
+    region_of,
+    run,
+)
 from intertie.cli.gate import GatedChange
+from intertie.cli.homes import format_guest_term, related_homes
 from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse
 from intertie.cli.printing import Column, RelatedList, View, print_notice, should_show_progress
-from intertie.errors import invalid
+from intertie.errors import IntertieError, invalid
 from intertie.formats.lending_file import load_lending
 from intertie.formats.text import (
     format_age,
@@ -23,6 +31,7 @@ from intertie.formats.text import (
     format_size,
     format_time,
 )
+from intertie.model.home_agreement import HomeAgreement, HomeState
 from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim, ReclaimState
 from intertie.model.tags import suggestion
 from intertie.model.units import format_milli, parse_bytes, parse_milli, parse_millis
@@ -75,9 +84,17 @@ def _format_hours(hours: tuple[Hours, ...]) -> str:
     return "; ".join(spans) + " UTC" if hours else "always"
 
 
+def _format_term(policy: Lending) -> str:
+    if not (policy.home_projects or policy.protect_guests):
+        return ""
+    return format_guest_term(reclaims_for_home=not policy.protect_guests, notice_ms=policy.notice)
+
+
 LENDING: View[Lending] = View(
     "policies",
     (
+        Column("HOME PROJECTS", lambda policy: ", ".join(policy.home_projects)),
+        Column("GUESTS", _format_term),
         Column("LENDS", lambda policy: "yes" if policy.lends else "no"),
         Column("SHARE", lambda policy: format_milli(policy.share)),
         Column("FLOOR", lambda policy: format_quantity(policy.floor)),
@@ -133,20 +150,39 @@ def _with_region_column(ctx: typer.Context, view: View[T]) -> View[T]:
 
 
 def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show the region's lending policy, and its reclaims, newest first.
+    """Show the region's lending policy, its homes, and its reclaims, newest first.
 
     Example: intertie pool lending
     """
     view = _with_region_column(ctx, LENDING)
     result = call_api(open_pool(ctx), lambda client: client.get_lending_policy())
     reclaims = fetch_all(open_pool(ctx), lambda client: client.list_reclaims())
-    view.print_one(result, output, RelatedList("Reclaims", RECLAIMS, reclaims))
+    homes = related_homes(_fetch_homes(ctx, result))
+    view.print_one(result, output, homes, RelatedList("Reclaims", RECLAIMS, reclaims))
+
+
+def _fetch_homes(ctx: typer.Context, policy: Lending) -> tuple[HomeAgreement, ...]:
+    """Ask the federation which projects agree. The commands of a pool must work without it."""
+    try:
+        return call_api(open_client_as_operator(ctx), lambda c: c.get_region(region_of(ctx))).homes
+    except IntertieError as exc:
+        if policy.home_projects:
+            print_notice(f"notice: cannot check that the home projects agree: {exc.message}")
+        return ()
 
 
 def lend(
     ctx: typer.Context,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Lending policy file (YAML).")],
     reason: AuditReason,
+    file: Annotated[
+        Path | None, typer.Argument(metavar="[FILE]", help="Lending policy file (YAML).")
+    ] = None,
+    add_home: Annotated[
+        str, typer.Option(metavar="PROJECT", help="Agree to be this project's home.")
+    ] = "",
+    remove_home: Annotated[
+        str, typer.Option(metavar="PROJECT", help="Stop being this project's home.")
+    ] = "",
     etag: Annotated[
         str, typer.Option("--etag", help="Fail unless the policy is at this revision.")
     ] = "",
@@ -157,16 +193,23 @@ def lend(
 ) -> None:
     """Set the region's lending policy. Guests that exceed it receive notice to stop.
 
-    docs/operate/run-a-region.md describes the file. Bans stay until `pool ban --lift`.
+    docs/operate/run-a-region.md describes the file. Bans stay until `pool ban --lift`. A file
+    without `home_projects` keeps them.
 
     Example: intertie pool lend lending.yaml --reason "lend at night"
+
+    Example: intertie pool lend --add-home vision --reason "they bought the machines"
     """
-    policy = load_lending(file)
+    if not (file or add_home or remove_home):
+        raise invalid("FILE", "is required without --add-home or --remove-home")
     gated = GatedChange(ctx, output, rehearse, force, dry_run, region=True)
     view = _with_region_column(ctx, LENDING)
 
     async def call() -> Lending:
         async with open_pool(ctx) as client:
+            current = await client.get_lending_policy()
+            policy = load_lending(file, home_projects=current.home_projects) if file else current
+            policy = _with_homes(policy, add_home, remove_home)
             nodes = [node.capability async for node in client.list_nodes()]
             models = tuple({device.model for node in nodes if node for device in node.devices})
             for model in policy.models:
@@ -174,7 +217,6 @@ def lend(
                     print_notice(
                         f"warning: models: no node has {model!r}{suggestion(model, models)}"
                     )
-            current = await client.get_lending_policy()
             if current.projects and not policy.projects:
                 print_notice(
                     "warning: this policy lends to all projects. To keep the current limit, add "
@@ -184,11 +226,32 @@ def lend(
             new = changed(policy, banned_users=banned)
             revision = etag or str(current.revision)
             return await gated.run(
-                client.set_lending_policy(new, reason, revision, gate=gated.gate)
+                client.set_lending_policy(new, reason, revision, gate=gated.gate, replace_home=True)
             )
 
     result = run(call())
     gated.view(view).print_one(result, output)
+    if result.home_projects:
+        _notify_of_missing_consent(ctx, result)
+
+
+def _with_homes(policy: Lending, add: str, remove: str) -> Lending:
+    if remove and remove not in policy.home_projects:
+        remedy = "See: intertie pool lending"
+        raise invalid("--remove-home", f"{remove} is not a home project", remedy=remedy)
+    homes = [project for project in policy.home_projects if project != remove]
+    if add and add not in homes:
+        homes.append(add)
+    return changed(policy, home_projects=tuple(homes))
+
+
+def _notify_of_missing_consent(ctx: typer.Context, policy: Lending) -> None:
+    """The federation may not have the new policy yet, so only the projects' side comes from it."""
+    homes = _fetch_homes(ctx, policy)
+    chosen = {home.project for home in homes if home.state is not HomeState.NEEDS_MANAGER}
+    for project in sorted(set(policy.home_projects) - chosen):
+        home = HomeAgreement(project=project, region=region_of(ctx), state=HomeState.NEEDS_MANAGER)
+        print_notice(f"notice: a manager of {project} must also agree, with: {home.command}")
 
 
 def ban(

@@ -5,6 +5,7 @@ from typing import Annotated, Any
 import typer
 
 from intertie.cli.clients import call_api, open_client, region_of, run
+from intertie.cli.homes import related_homes
 from intertie.cli.options import Format, Output, RegionId
 from intertie.cli.pools import circuit_breaker, region_admin
 from intertie.cli.pools.drains import DRAINS, wait_for_drain
@@ -75,7 +76,8 @@ def show(
             if wait and drains:
                 drains[0] = await wait_for_drain(admin, drains[0])
             related.append(RelatedList("Drains", DRAINS, drains))
-        REGIONS.print_one(await client.get_region(region), output, *related)
+        found = await client.get_region(region)
+        REGIONS.print_one(found, output, related_homes(found.homes), *related)
 
     call_api(open_client(ctx), call)
 

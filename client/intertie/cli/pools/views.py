@@ -4,9 +4,10 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TypeVar
 
+from intertie.cli.homes import format_guest_term
 from intertie.cli.pools.health import health_summary
 from intertie.cli.printing import Column, View
-from intertie.formats.run_status import format_status
+from intertie.formats.run_status import format_role, format_status
 from intertie.formats.text import (
     format_age,
     format_cores,
@@ -16,6 +17,7 @@ from intertie.formats.text import (
     format_time_left,
     with_due_time,
 )
+from intertie.model.home_agreement import HomeState
 from intertie.model.names import TaskName
 from intertie.model.pool import NO_TASKS, Capacity, NodeClass
 from intertie.model.states import Reachability
@@ -88,6 +90,17 @@ def _bandwidth(region: Region) -> str:
     return f"{region.bandwidth * 8 / 1e6:.0f} Mbit/s ({source})"
 
 
+def _home_of(region: Region) -> str:
+    return ", ".join(home.project for home in region.homes if home.state is HomeState.AGREED)
+
+
+def _guest_term(region: Region) -> str:
+    terms = region.summary.lending if region.summary else None
+    if terms is None or not terms.home_projects:
+        return ""
+    return format_guest_term(reclaims_for_home=terms.reclaims_for_home, notice_ms=terms.notice_ms)
+
+
 REGIONS: View[Region] = View(
     "regions",
     (
@@ -105,6 +118,8 @@ REGIONS: View[Region] = View(
         Column("BY", lambda region: region.state_actor, wide=True),
         Column("RUNS", _if_reachable(_queue), wide=True),
         Column("KINDS", _kinds, wide=True),
+        Column("HOME OF", _home_of, wide=True),
+        Column("GUESTS", _guest_term, wide=True),
         Column("GATEWAY", lambda region: region.gateway, wide=True),
         Column("BANDWIDTH", _bandwidth, wide=True),
         Column("VERSION", lambda region: region.software, wide=True),
@@ -239,6 +254,10 @@ def _run_reason(run: PoolRun) -> str:
     return "; ".join(filter(None, (format_status(run.conditions, run.progress), *parts)))
 
 
+def _role(run: PoolRun) -> str:
+    return "native" if run.native else format_role(at_home=run.at_home, reclaimable=run.reclaimable)
+
+
 RUNS: View[PoolRun] = View(
     "runs",
     (
@@ -249,8 +268,8 @@ RUNS: View[PoolRun] = View(
         Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("STATE", lambda run: run.state),
         Column("OUTCOME", lambda run: run.outcome.value if run.outcome else ""),
-        Column("NATIVE", lambda run: "yes" if run.native else "no", wide=True),
         Column("NODE", lambda run: run.node),
+        Column("ROLE", _role),
         Column("RANK", lambda run: str(run.rank), wide=True),
         Column("EXIT", lambda run: format_number(run.exit_code), wide=True),
         Column("AGE", lambda run: format_age(run.queued_ms)),

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from intertie.base.values import changed
 from intertie.cli.printing import Column, View
-from intertie.formats.run_status import format_condition, format_status
+from intertie.formats.run_status import format_condition, format_role, format_status
 from intertie.formats.text import (
     format_age,
     format_duration,
@@ -67,6 +67,16 @@ def _next(task: Task) -> str:
 
 def _node(task: Task) -> str:
     return task.run.node_names if task.run else ""
+
+
+def _role(run: Run) -> str:
+    return format_role(at_home=run.at_home, reclaimable=run.reclaimable)
+
+
+def _current_role(task: Task) -> str:
+    if task.live_run is not None and task.live_run.reclaimable:
+        return f"{_role(task.live_run)}: the region can stop it for its own projects"
+    return _role(task.run) if task.run else ""
 
 
 def _variant(task: Task) -> str:
@@ -164,6 +174,7 @@ TASK: View[Task] = View(
         Column("progress", lambda task: format_status((), task.run.progress) if task.run else ""),
         Column("next", _next),
         Column("region", lambda task: task.region),
+        Column("role", _current_role),
         Column("node", _node),
         Column("variant", _variant),
         Column("payload at", _payload_regions),
@@ -232,6 +243,7 @@ RUNS: View[Run] = View(
         Column("LOST", lambda run: format_duration(run.lost_ms)),
         Column("RESUMED", lambda run: f"snapshot {run.resumed_step}" if run.resumed_step else ""),
         Column("REASON", lambda run: _run_reason(run), brief=True),
+        Column("ROLE", _role, wide=True),
         Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("PLACEMENTS", lambda run: str(run.placements), wide=True),
         Column("JURISDICTION", lambda run: run.jurisdiction, wide=True),

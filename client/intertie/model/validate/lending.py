@@ -27,6 +27,7 @@ def check_policy(policy: Lending) -> None:
         names: tuple[str, ...] = getattr(policy, name)
         if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
             raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")
+    _check_home_projects(policy.home_projects)
     _check_pseudonyms(policy.banned_users)
     for kind in policy.kinds:
         if kind not in tuple(Kind):
@@ -41,6 +42,12 @@ def check_policy(policy: Lending) -> None:
     for name, value in (("longest_run", policy.longest_run), ("notice", policy.notice)):
         if not 0 <= value <= MAX_DURATION_MS:
             raise invalid(f"policy.{name}", "is not between 0 and 366 days")
+
+
+def _check_home_projects(projects: tuple[str, ...]) -> None:
+    for project in projects:
+        if not PROJECT.fullmatch(project):
+            raise invalid("policy.home_projects", f"{project!r} is not a project ID")
 
 
 def _check_pseudonyms(users: tuple[str, ...]) -> None:

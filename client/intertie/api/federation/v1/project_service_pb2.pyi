@@ -110,6 +110,18 @@ class SetProjectTrustRequest(_message.Message):
     reason: str
     def __init__(self, name: _Optional[str] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., stop_runs: bool = ..., reason: _Optional[str] = ...) -> None: ...
 
+class SetProjectHomeRequest(_message.Message):
+    __slots__ = ("name", "home", "on_disconnect", "reason")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    HOME_FIELD_NUMBER: _ClassVar[int]
+    ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    home: str
+    on_disconnect: _states_pb2.OnDisconnect
+    reason: str
+    def __init__(self, name: _Optional[str] = ..., home: _Optional[str] = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., reason: _Optional[str] = ...) -> None: ...
+
 class GetProjectRequest(_message.Message):
     __slots__ = ("name",)
     NAME_FIELD_NUMBER: _ClassVar[int]

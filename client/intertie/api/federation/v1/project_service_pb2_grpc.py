@@ -51,6 +51,11 @@ class ProjectServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectTrustRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.FromString,
                 _registered_method=True)
+        self.SetProjectHome = channel.unary_unary(
+                '/intertie.api.federation.v1.ProjectService/SetProjectHome',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectHomeRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Project.FromString,
+                _registered_method=True)
         self.ListProjects = channel.unary_unary(
                 '/intertie.api.federation.v1.ProjectService/ListProjects',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsRequest.SerializeToString,
@@ -94,6 +99,13 @@ class ProjectServiceServicer(object):
 
     def SetProjectTrust(self, request, context):
         """Replaces a project's trusted regions and default residency. For managers and administrators.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetProjectHome(self, request, context):
+        """Replaces a project's home and its default for `on_disconnect`. For managers and administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -144,6 +156,11 @@ def add_ProjectServiceServicer_to_server(servicer, server):
                     servicer.SetProjectTrust,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectTrustRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.SerializeToString,
+            ),
+            'SetProjectHome': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetProjectHome,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectHomeRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Project.SerializeToString,
             ),
             'ListProjects': grpc.unary_unary_rpc_method_handler(
                     servicer.ListProjects,
@@ -249,6 +266,33 @@ class ProjectService(object):
             '/intertie.api.federation.v1.ProjectService/SetProjectTrust',
             intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectTrustRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ProjectTrust.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetProjectHome(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.ProjectService/SetProjectHome',
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.SetProjectHomeRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Project.FromString,
             options,
             channel_credentials,
             insecure,

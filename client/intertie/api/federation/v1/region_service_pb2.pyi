@@ -16,19 +16,34 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class HomeState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    HOME_STATE_UNSPECIFIED: _ClassVar[HomeState]
+    HOME_STATE_AGREED: _ClassVar[HomeState]
+    HOME_STATE_NEEDS_OPERATOR: _ClassVar[HomeState]
+    HOME_STATE_NEEDS_MANAGER: _ClassVar[HomeState]
+    HOME_STATE_UNTRUSTED: _ClassVar[HomeState]
+    HOME_STATE_UNKNOWN: _ClassVar[HomeState]
+
 class DrainState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     DRAIN_STATE_UNSPECIFIED: _ClassVar[DrainState]
     DRAIN_STATE_RUNNING: _ClassVar[DrainState]
     DRAIN_STATE_DONE: _ClassVar[DrainState]
     DRAIN_STATE_CANCELLED: _ClassVar[DrainState]
+HOME_STATE_UNSPECIFIED: HomeState
+HOME_STATE_AGREED: HomeState
+HOME_STATE_NEEDS_OPERATOR: HomeState
+HOME_STATE_NEEDS_MANAGER: HomeState
+HOME_STATE_UNTRUSTED: HomeState
+HOME_STATE_UNKNOWN: HomeState
 DRAIN_STATE_UNSPECIFIED: DrainState
 DRAIN_STATE_RUNNING: DrainState
 DRAIN_STATE_DONE: DrainState
 DRAIN_STATE_CANCELLED: DrainState
 
 class Region(_message.Message):
-    __slots__ = ("name", "state", "reachability", "jurisdiction", "seen_time", "software", "summary", "assigned_runs", "state_reason", "state_actor", "until_time", "beacon", "bandwidth", "bandwidth_age_ms", "gateway", "coordinates")
+    __slots__ = ("name", "state", "reachability", "jurisdiction", "seen_time", "software", "summary", "assigned_runs", "state_reason", "state_actor", "until_time", "beacon", "bandwidth", "bandwidth_age_ms", "gateway", "coordinates", "homes")
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     REACHABILITY_FIELD_NUMBER: _ClassVar[int]
@@ -45,6 +60,7 @@ class Region(_message.Message):
     BANDWIDTH_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     GATEWAY_FIELD_NUMBER: _ClassVar[int]
     COORDINATES_FIELD_NUMBER: _ClassVar[int]
+    HOMES_FIELD_NUMBER: _ClassVar[int]
     name: str
     state: _states_pb2.RegionState
     reachability: _states_pb2.Reachability
@@ -61,7 +77,18 @@ class Region(_message.Message):
     bandwidth_age_ms: int
     gateway: str
     coordinates: str
-    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RegionState, str]] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., jurisdiction: _Optional[str] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., software: _Optional[str] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., assigned_runs: _Optional[int] = ..., state_reason: _Optional[str] = ..., state_actor: _Optional[str] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., beacon: _Optional[str] = ..., bandwidth: _Optional[int] = ..., bandwidth_age_ms: _Optional[int] = ..., gateway: _Optional[str] = ..., coordinates: _Optional[str] = ...) -> None: ...
+    homes: _containers.RepeatedCompositeFieldContainer[HomeAgreement]
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RegionState, str]] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., jurisdiction: _Optional[str] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., software: _Optional[str] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., assigned_runs: _Optional[int] = ..., state_reason: _Optional[str] = ..., state_actor: _Optional[str] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., beacon: _Optional[str] = ..., bandwidth: _Optional[int] = ..., bandwidth_age_ms: _Optional[int] = ..., gateway: _Optional[str] = ..., coordinates: _Optional[str] = ..., homes: _Optional[_Iterable[_Union[HomeAgreement, _Mapping]]] = ...) -> None: ...
+
+class HomeAgreement(_message.Message):
+    __slots__ = ("project", "region", "state")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    region: str
+    state: HomeState
+    def __init__(self, project: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[_Union[HomeState, str]] = ...) -> None: ...
 
 class GetRegionRequest(_message.Message):
     __slots__ = ("name",)
