@@ -38,6 +38,8 @@ USER_LABEL = "intertie:user"
 """Names the submitter in charges. It is not a valid `LABEL_KEY`, so no task can forge it."""
 NAME_LABEL = "intertie:name"
 """Names the task in charges. The members of an array and the replicas of a service share it."""
+HOME_LABEL = "intertie:home"
+"""Names the home that the project had when a run was assigned. It is empty if it had none."""
 LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
 """Matches every key that Kubernetes allows, such as `app.kubernetes.io/name`."""
 DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")

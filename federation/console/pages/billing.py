@@ -9,6 +9,7 @@ from decimal import Decimal
 
 from starlette.responses import Response, StreamingResponse
 
+from federation.console.pages.sharing import show_sharing
 from intertie.billing.metering.dsse import StatementKey, open_envelope
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.pricing.invoice import PAYLOAD_TYPE, Invoice
@@ -176,6 +177,7 @@ SECTION = NavigationSection(
         "GET /billing": show_spending,
         "GET /billing/usage.csv": export_usage,
         "GET /billing/focus.csv": export_focus,
+        "GET /billing/sharing": show_sharing,
         "GET /billing/accounts": list_accounts,
         "GET /billing/invoices": list_invoices,
         "GET /billing/invoices/{number}": show_invoice,

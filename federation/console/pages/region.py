@@ -2,6 +2,7 @@
 
 from starlette.responses import Response
 
+from federation.console.pages.sharing import show_sharing
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.sdk.client import Client
@@ -89,5 +90,6 @@ SECTION = NavigationSection(
         "GET /region": _region,
         "POST /region": with_actions(_region, _ACTIONS),
         "GET /region/earnings": _earnings,
+        "GET /region/sharing": show_sharing,
     },
 )

@@ -144,7 +144,8 @@ class Assigner:
             self._new_grant(after, resources, budget_ms), terms=terms, nodes=request.nodes
         )
         sha256, placements = grant.sha256, 1 + _local_retries(after)
-        self._ledger.open(after, grant, sha256, hourly_nanos, now, placements=placements)
+        home = self._home_for_reports(task.project)
+        self._ledger.open(after, grant, sha256, hourly_nanos, now, placements=placements, home=home)
         if hold is not None:
             self._funds.put(changed(hold, grant=sha256, granted_ms=budget_ms))
         after = lifecycle.with_grant(after, sha256, request.max_share)
@@ -154,6 +155,18 @@ class Assigner:
         store_grant(self._effects, task.id, encoded)
         self._send(after, offer.id, encoded, grant.payer)
         return True
+
+    def _home_for_reports(self, project: str) -> str:
+        """Return a project's home, unless that region is known not to agree.
+
+        A lab also borrows while its own region is down, and its policy may then be unknown.
+        """
+        home = self._projects.home(project)
+        member = self._fleet.members.get(home)
+        if member is None or member.summary is None:
+            return home
+        terms = member.summary.lending
+        return home if terms is not None and project in terms.home_projects else ""
 
     def _with_terms(self, task: Task) -> Task:
         """Record whether a new run is at home, or else whether its region may take it back."""

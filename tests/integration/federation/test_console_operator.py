@@ -45,6 +45,8 @@ async def test_an_operator_drains_only_their_own_region(
         assert "Uncordon" in page  # The region has no guests, so its drain is done.
         assert "&lt;script" in page
         assert HTML not in page
+        assert "No accelerator was used" in (await web.get("/region/sharing")).text
+        assert "is not a date" in (await web.get("/region/sharing?since=soon")).text
         assert "No earnings yet" in (await web.get("/region/earnings")).text
         page = (await web.get("/region/earnings", params={"hardware_cost": HTML})).text
         assert "not valid" in page

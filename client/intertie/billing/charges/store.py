@@ -26,12 +26,16 @@ from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice, PeriodClose, decode_invoice
 from intertie.billing.pricing.packages import HourlyCosts, drawn_after
+from intertie.billing.reports.homes import is_device_time
 from intertie.billing.reports.settlement import SettlementTerms
 from intertie.model.disputes import Dispute, DisputeState
+from intertie.model.names import HOME_LABEL
 
 PAGE_ROWS = 2_000
 DAY_LABEL = "intertie:day"
 """Splits the totals by the day of the usage in UTC, as `YYYY-MM-DD`. No charge has this label."""
+DAY_AND_HOME_LABEL = "intertie:day/home"
+"""Splits the totals of device time by `DAY_LABEL` and `HOME_LABEL`, as in `2026-11-01/north`."""
 SignedInvoice = tuple[Invoice, bytes]
 """An invoice or credit note, and its envelope."""
 
@@ -137,6 +141,11 @@ class ChargeStore:
         """
         equal = {"label": label, "period": period or None, "payer": payer or None}
         return self._scan("charge_totals", equal, kinds)
+
+    async def periods_since(self, month: str) -> list[str]:
+        """Return the periods from `month` on that have charges."""
+        sql = "SELECT DISTINCT period FROM charge_totals WHERE label = '' AND period >= $1"
+        return sorted(period for (period,) in await self._database.fetch(sql, month))
 
     async def closes(self, limit: int = 10_000) -> list[PeriodClose]:
         """Return the closes, newest first."""
@@ -385,6 +394,8 @@ def _add_charges(charges: Sequence[Charge]) -> list[Write]:
         day = time.strftime("%Y-%m-%d", time.gmtime(charge.hour_ms // 1000))
         for label in (("", ""), (DAY_LABEL, day), *charge.labels.items()):
             _merge(totals, (*label, line), charge)
+        if HOME_LABEL in charge.labels and is_device_time(charge):
+            _merge(totals, (DAY_AND_HOME_LABEL, f"{day}/{charge.labels[HOME_LABEL]}", line), charge)
     total_rows = []
     for (name, value, _), charge in totals.items():
         total = changed(charge, task="", hour_ms=0, labels={name: value} if name else {})

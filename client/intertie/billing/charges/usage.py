@@ -16,9 +16,11 @@ from intertie.billing.metering.audit.runs import SKEW_MS, STEP_MS
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.pricing import rating, skus
-from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
+from intertie.billing.pricing.charges import BILLED, LOST_DEVICE_TIME, Charge, ChargeKind
 from intertie.billing.pricing.prices import PriceList, Sku
-from intertie.model.meters import ENERGY_METER, TIME_METERS
+from intertie.model.meters import DEVICE_METER, ENERGY_METER, TIME_METERS
+from intertie.model.pool import WHOLE
+from intertie.model.states import Outcome, Party
 from intertie.model.units import HOUR_MS
 
 Record = Mapping[str, Any]
@@ -26,6 +28,13 @@ RUN_TIMES = ("useful_ms", "staging_ms", "lost_ms", "reclaimed_ms")
 """The fields of a run_end that become charges of class INFO, with the field's name as SKU."""
 INFLATED = "inflated"
 """The SKU of class INFO for the part of `over_grant` that a slow stop does not explain."""
+_INTERRUPTIONS = (
+    Outcome.PREEMPTED,
+    Outcome.RECLAIMED,
+    Outcome.EVICTED,
+    Outcome.LOST,
+    Outcome.SUPERSEDED,
+)
 _SLOW_STOP_S = 30
 _DATES = ("start_ms", "end_ms", "lost_end_ms")
 _MAX_RUN_MS = 10 * 366 * 24 * HOUR_MS
@@ -204,8 +213,22 @@ class GrantUsage:
                 self.note(ChargeKind.INFO, name, seq, record, record[name])
         if record["rank"] >= self.observed.grant.nodes:  # The grant has no such rank to credit.
             return []
+        if lost := self._lost_device_ms(record):
+            self.note(ChargeKind.INFO, LOST_DEVICE_TIME, seq, record, lost)
         found = skus.credits_of(record, self.observed.grant, self._prices)
         return [self._record(seq, ChargeKind.CREDIT, c.sku, c.start_ms, c.quantity) for c in found]
+
+    def _lost_device_ms(self, run_end: Record) -> int:
+        """Return what one rank has lost through interruptions, but not through its own errors."""
+        grant = self.observed.grant
+        if run_end["outcome"] in _INTERRUPTIONS and run_end["cause"] != Party.SUBMITTER:
+            lost_ms = run_end["lost_ms"]
+        else:
+            lost_ms = run_end["reclaimed_ms"] + run_end.get("hardware_ms", 0)
+        lost_ms = min(lost_ms, self.state.metered_ms.get(str(run_end["rank"]), 0))
+        device_millis = grant.resources.get(DEVICE_METER, 0) // grant.nodes
+        device_millis = device_millis * min(run_end.get("share", WHOLE), WHOLE) // WHOLE
+        return int(lost_ms * device_millis // WHOLE)
 
     def _record(self, seq: int, kind: ChargeKind, sku: Sku, start_ms: int, quantity: int) -> Charge:
         hour_ms = self._hour(start_ms)

@@ -25,6 +25,8 @@ class ChargeKind(StrEnum):
 
 
 BILLED = (ChargeKind.USAGE, ChargeKind.CORRECTION, ChargeKind.CREDIT)
+LOST_DEVICE_TIME = "lost_device_ms"
+"""The SKU of class INFO for the device time whose work was lost through an interruption."""
 
 
 class Charge(Value, frozen=True, kw_only=True, omit_defaults=False):

@@ -7,12 +7,15 @@ from typing import Annotated, BinaryIO
 
 import typer
 
+from intertie.base.clock import SystemClock
 from intertie.billing.reports.table import Page, Row
 from intertie.cli.clients import call_api, open_reports
-from intertie.cli.options import Format
+from intertie.cli.options import Format, parse_time, reject_options
 from intertie.cli.printing import print_document, print_notice, print_structured, print_table
 from intertie.errors import invalid
 from intertie.formats.text import format_decimal
+from intertie.model.days import day_of
+from intertie.model.units import DAY_MS
 from intertie.sdk.metering.reports import ReportClient, ReportKind, to_csv, write_parquet
 
 app = typer.Typer()
@@ -42,9 +45,19 @@ def usage(
     by: Annotated[
         str,
         typer.Option(
-            metavar="GROUP", help="project, user, name, task, region, day, hour or label:KEY."
+            metavar="GROUP", help="project, user, name, task, region, day, hour, home or label:KEY."
         ),
     ] = "project",
+    since: Annotated[
+        str,
+        typer.Option(
+            metavar="DATE", help="By home: the first day in UTC, such as 2026-11-01 or 14d."
+        ),
+    ] = "",
+    until: Annotated[
+        str,
+        typer.Option(metavar="DATE", help="By home: the end, in the form of --since. Exclusive."),
+    ] = "",
     payer: Payer = "",
     output: Output = ReportFormat.TABLE,
     out: Annotated[
@@ -54,7 +67,10 @@ def usage(
     """Show a month's hours and cost by project, user, name, task, region, day, hour or label.
 
     By name, a sweep or a service is one row. By hour, the rows follow FOCUS 1.2, for FinOps tools.
+    By home, it shows the device-hours that a lab has used at home, lent, borrowed and lost.
     The table is rounded.
+
+    Example: intertie bill usage --by home --since 14d
 
     Example: intertie bill usage --month 2026-11 --by label:team -o csv > teams.csv
 
@@ -62,12 +78,25 @@ def usage(
     """
     kind: ReportKind = "focus" if by == "hour" else "usage"
     query = {"month": month, "payer": payer, "group_by": "" if by == "hour" else by}
+    if by == "home":
+        query |= _whole_days(since, until)
+    else:
+        reject_options(ctx, "--since", "--until", why="without --by home")
     if out is None:
         _show(ctx, kind, output, **query)
     elif output is ReportFormat.TABLE:
         _export(ctx, kind, out, **query)
     else:
         raise invalid("--output", "cannot be combined with --out, whose name selects the format")
+
+
+def _whole_days(since: str, until: str) -> dict[str, str]:
+    """Widen a period to whole days in UTC. The rows of the report show the result."""
+    now_ms = SystemClock().now().utc_ms
+    return {
+        "since": since and day_of(parse_time(since, "--since", now_ms)),
+        "until": until and day_of(parse_time(until, "--until", now_ms) + DAY_MS - 1),
+    }
 
 
 def _export(ctx: typer.Context, kind: ReportKind, out: Path, **query: str) -> None:

@@ -27,7 +27,7 @@ from intertie.billing.metering.observation import (
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import max_hourly_nanos
 from intertie.model.money import NANOS, Money
-from intertie.model.names import NAME_LABEL, USER_LABEL
+from intertie.model.names import HOME_LABEL, NAME_LABEL, USER_LABEL
 from intertie.model.spec import Budget
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Run, Task
@@ -441,9 +441,20 @@ class ReservationLedger:
     # --- reservations ----------------------------------------------------------------------------
 
     def open(
-        self, task: Task, grant: Grant, sha256: str, hourly_nanos: int, now: Now, *, placements: int
+        self,
+        task: Task,
+        grant: Grant,
+        sha256: str,
+        hourly_nanos: int,
+        now: Now,
+        *,
+        placements: int,
+        home: str,
     ) -> None:
-        """Reserve the first period of a new grant, for a run with up to `placements` placements."""
+        """Reserve the first period of a new grant, for a run with up to `placements` placements.
+
+        `home` is the project's current home, or "". Reports keep it after the home has changed.
+        """
         reservation = RunTimeReservation(
             task=task.id,
             epoch=task.epoch,
@@ -458,7 +469,12 @@ class ReservationLedger:
             root=_root_of(task),
             hourly_nanos=hourly_nanos,
             limited=bool(grant.budget_ms),
-            labels={**spec_of(task).labels, USER_LABEL: task.user, NAME_LABEL: spec_of(task).name},
+            labels={
+                **spec_of(task).labels,
+                USER_LABEL: task.user,
+                NAME_LABEL: spec_of(task).name,
+                HOME_LABEL: home,
+            },
         )
         self._write(reservation)
         for name in reservation.accounts:

@@ -8,6 +8,7 @@ from decimal import Decimal
 from federation.domain.regions.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
+from federation.server.billing.reports.homes import check_days, home_rows, sums_for
 from federation.server.billing.reports.reconcile import Reconciler
 from federation.server.billing.reports.settlement import credit_rows, read_payback, read_period
 from federation.server.billing.reports.usage import (
@@ -22,13 +23,15 @@ from intertie.api.metering.v1 import report_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.reports import focus, settlement
+from intertie.billing.reports.homes import BY_HOME
 from intertie.billing.reports.table import Columns, Page, Row, columns_of
 from intertie.billing.reports.usage import PAYBACK, SUM_COLUMNS
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model import money
-from intertie.model.days import month_after
+from intertie.model.days import day_of, month_after
 from intertie.model.names import LABEL_KEY
+from intertie.model.units import DAY_MS
 from serverlib.rpc.call import Context, caller
 
 PAGE_CHARACTERS = 250_000
@@ -72,7 +75,11 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         }.get(request.kind)
         if report is None:
             raise invalid("kind", "must be given")
-        if caller().role not in (Role.BILLING, Role.ADMIN, _ALSO_READ_BY.get(request.kind)):
+        if request.kind == pb.REPORT_KIND_USAGE and request.group_by == "home":
+            report = self._homes  # Every role may read its own part.
+        elif request.since or request.until:
+            raise invalid("since", "applies only to usage by home", remedy="Use --month.")
+        elif caller().role not in (Role.BILLING, Role.ADMIN, _ALSO_READ_BY.get(request.kind)):
             raise _denied("this report")
         month = request.month or month_of(self._clock.now().utc_ms)
         if not _MONTH.fullmatch(month):
@@ -104,7 +111,9 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         by = request.group_by or "project"
         is_label = by.startswith("label:") and LABEL_KEY.fullmatch(by.partition(":")[2])
         if by not in ("project", "task", "region", *GROUP_LABELS) and not is_label:
-            remedy = "Use project, user, name, task, region, day or label:KEY, such as label:team."
+            remedy = (
+                "Use project, user, name, task, region, day, home or label:KEY, such as label:team."
+            )
             raise invalid("group_by", f"cannot group by {by[:80]!r}", remedy=remedy)
         columns = columns_of(text=f"month payer {by} currency", decimal=SUM_COLUMNS)
         pages = _pages(columns, usage_rows(self._store, self._scope(request.payer, month), by))
@@ -117,6 +126,23 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         else:
             async for page in pages:
                 yield page
+
+    async def _homes(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
+        if request.payer:
+            raise invalid("payer", "does not apply to usage by home", remedy="Omit it.")
+        if request.since and request.month:
+            raise invalid("month", "cannot be combined with since", remedy="Omit one of them.")
+        if request.until and not request.since:
+            raise invalid("since", "is required with until")
+        since = f"{month}-01"
+        until = f"{month_after(month)}-01"
+        if request.since:
+            since = request.since
+            until = request.until or day_of(self._clock.now().utc_ms + DAY_MS)
+        check_days(since, until)
+        async with self._billing.snapshot():  # It subtracts one query from another.
+            rows = await home_rows(self._store, sums_for(caller(), self._tasks.core), since, until)
+        yield Page(BY_HOME, rows)
 
     async def _focus(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         scope, terms = self._scope(request.payer, month), await self._store.terms(month)

@@ -23,7 +23,7 @@ REPORT_KIND_PAYBACK: ReportKind
 REPORT_KIND_RECONCILE: ReportKind
 
 class ReadReportRequest(_message.Message):
-    __slots__ = ("kind", "month", "group_by", "payer", "region", "hardware_cost", "monthly_cost")
+    __slots__ = ("kind", "month", "group_by", "payer", "region", "hardware_cost", "monthly_cost", "since", "until")
     KIND_FIELD_NUMBER: _ClassVar[int]
     MONTH_FIELD_NUMBER: _ClassVar[int]
     GROUP_BY_FIELD_NUMBER: _ClassVar[int]
@@ -31,6 +31,8 @@ class ReadReportRequest(_message.Message):
     REGION_FIELD_NUMBER: _ClassVar[int]
     HARDWARE_COST_FIELD_NUMBER: _ClassVar[int]
     MONTHLY_COST_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_FIELD_NUMBER: _ClassVar[int]
     kind: ReportKind
     month: str
     group_by: str
@@ -38,7 +40,9 @@ class ReadReportRequest(_message.Message):
     region: str
     hardware_cost: str
     monthly_cost: str
-    def __init__(self, kind: _Optional[_Union[ReportKind, str]] = ..., month: _Optional[str] = ..., group_by: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., hardware_cost: _Optional[str] = ..., monthly_cost: _Optional[str] = ...) -> None: ...
+    since: str
+    until: str
+    def __init__(self, kind: _Optional[_Union[ReportKind, str]] = ..., month: _Optional[str] = ..., group_by: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., hardware_cost: _Optional[str] = ..., monthly_cost: _Optional[str] = ..., since: _Optional[str] = ..., until: _Optional[str] = ...) -> None: ...
 
 class ReadReportResponse(_message.Message):
     __slots__ = ("columns", "rows", "notice")
