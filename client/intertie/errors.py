@@ -319,10 +319,18 @@ class IntertieError(Exception):
         self.metadata = dict(metadata or {})
         self.retry_after_ms = retry_after_ms
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """A multiprocessing pool hangs if it cannot unpickle the error of a worker."""
+        return _unpickled, (type(self), self.args), vars(self)
+
     @property
     def entry(self) -> CatalogueEntry:
         """The catalogue entry of this error's reason."""
         return CATALOGUE[self.reason]
+
+
+def _unpickled(cls: type[IntertieError], args: tuple[object, ...]) -> IntertieError:
+    return cls.__new__(cls, *args)
 
 
 def _bounded(text: str) -> str:

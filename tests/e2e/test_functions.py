@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from intertie.model.states import TaskState
 from tests.support.cluster import RealCluster, User
 from tests.support.functions import SCRIPTS, run_script
@@ -26,3 +28,8 @@ async def test_a_script_calls_functions_and_another_process_fetches_a_result(
     states = [task.state for task in await user.wait_all(workers, 60)]
     assert set(states) <= {TaskState.SUCCEEDED, TaskState.CANCELLED}
     assert 2 <= states.count(TaskState.SUCCEEDED) <= 3, "the spawned call, and one or two workers"
+
+
+@pytest.mark.heavy
+def test_forked_children_neither_crash_nor_hang(cluster: RealCluster) -> None:
+    run_script(cluster, SCRIPTS / "forks.py", timeout_s=60)

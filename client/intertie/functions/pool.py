@@ -19,6 +19,7 @@ from intertie.functions.tasks import Output
 from intertie.functions.workers import LostError, Worker
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import config_path
+from intertie.transport.forks import claim_grpc, is_forked
 
 T = TypeVar("T")
 
@@ -36,7 +37,11 @@ class _Background:
         self.pools: set[WorkerPool] = set()
         self._clients: dict[object, Client] = {}
         threading.Thread(target=self.loop.run_forever, name="intertie", daemon=True).start()
-        atexit.register(lambda: self.run(self._close()).result())
+        atexit.register(self._on_exit)
+
+    def _on_exit(self) -> None:
+        if not is_forked():  # A child lacks the thread, and the workers are its parent's.
+            self.run(self._close()).result()
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop)
@@ -56,6 +61,7 @@ _first_background, _lock = functools.cache(_Background), threading.Lock()
 
 def background() -> _Background:
     """Return the background thread of this process. The first call starts it."""
+    claim_grpc()
     with _lock:
         return _first_background()
 
@@ -100,6 +106,7 @@ class WorkerPool:
 
     def submit(self, call: QueuedCall) -> None:
         """Queue a call."""
+        claim_grpc()
         self._queue.append(call)
         self._notify()
 

@@ -10,6 +10,7 @@ from typing import Any, Self
 from intertie.functions import protocol
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.protocol import STREAM_WINDOW_BYTES, Frame, frame, take_frames
+from intertie.transport.forks import claim_grpc
 
 _ACKNOWLEDGE_S = 1.0
 
@@ -143,6 +144,7 @@ class RemoteGenerator(Generator[Any, None, Any]):
             raise StopAsyncIteration from None
 
     def _ensure_started(self) -> None:
+        claim_grpc()
         if self._start is not None:
             self._start()
             self._start = None

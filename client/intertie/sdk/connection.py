@@ -35,6 +35,7 @@ from intertie.sdk.membership.renewal import CertificateRenewer
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.connection_errors import OUTAGE_S, FailureKind
+from intertie.transport.forks import claim_grpc, is_forked
 from intertie.transport.gateways import Gateways, Metadata, Target
 from intertie.transport.rpc_errors import FAILURE_KEY, preserve_status, shorten_connection_error
 
@@ -301,6 +302,8 @@ class Connection:
 
     async def close(self) -> None:
         """Cancel all calls and close the channels."""
+        if is_forked():  # The parent still uses the sockets.
+            return
         await self._renewal.close()
         await self._channels.close()
 
@@ -346,6 +349,7 @@ class Connection:
 
     async def _open(self, stub_class: StubFactory) -> tuple[Any, Metadata]:
         """Return a stub and the metadata for one call."""
+        claim_grpc()
         await self._renewal.refresh_if_expired()
         if self._target is not None:
             return await self.gateways.open(self._target, stub_class)

@@ -5,6 +5,8 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Generator
 from typing import Any, TypeVar
 
+from intertie.transport.forks import claim_grpc, is_forked
+
 T = TypeVar("T")
 
 
@@ -12,6 +14,7 @@ class LoopThread:
     """Runs coroutines and asynchronous iterators for other threads, until `stop` is called."""
 
     def __init__(self, name: str) -> None:
+        claim_grpc()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
@@ -23,6 +26,9 @@ class LoopThread:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Wait for the result of a coroutine. Ctrl-C cancels it."""
+        if is_forked():
+            coroutine.close()  # Otherwise Python also warns that it was never awaited.
+        claim_grpc()
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
             return future.result()

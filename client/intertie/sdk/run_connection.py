@@ -15,6 +15,7 @@ from intertie.model.run_identity import USER_VARIABLE
 from intertie.sdk.connection import Connection, StubFactory
 from intertie.transport.channel import MAX_RESPONSE_BYTES, ChannelOptions
 from intertie.transport.channels import Channels
+from intertie.transport.forks import claim_grpc, is_forked
 from intertie.transport.gateways import Gateways, Metadata, Stub, Target
 from intertie.transport.metadata import GATEWAY_KEY
 from intertie.transport.rpc_errors import error_from_rpc
@@ -69,6 +70,7 @@ class _SocketChannels(Channels):
             ("grpc.max_receive_message_length", MAX_RESPONSE_BYTES),
             ("grpc.max_reconnect_backoff_ms", ChannelOptions().max_backoff_ms),
         ]
+        claim_grpc()
         self._channel = self._channel or grpc.aio.insecure_channel(self._address, options)
         return self._channel
 
@@ -76,7 +78,7 @@ class _SocketChannels(Channels):
         return error_from_rpc(failure)
 
     async def close(self) -> None:
-        if self._channel is not None:
+        if self._channel is not None and not is_forked():
             await self._channel.close()
 
 

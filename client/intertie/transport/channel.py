@@ -11,6 +11,7 @@ import grpc.aio
 from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
 from intertie.transport.client import DEFAULT_DEADLINE_S, ClientDefaults
+from intertie.transport.forks import claim_grpc
 from intertie.transport.proxy import proxy_for
 
 MAX_RESPONSE_BYTES = 64 << 20
@@ -73,6 +74,7 @@ def channel_arguments(
     target: str, server_name: str, options: ChannelOptions = ChannelOptions()
 ) -> list[tuple[str, str | int]]:
     """Return the gRPC arguments of a channel. See `open_channel`."""
+    claim_grpc()  # Every channel to a server needs these arguments first.
     proxy = proxy_for(target)
     return [
         ("grpc.http_proxy", proxy.url) if proxy else ("grpc.enable_http_proxy", 0),
