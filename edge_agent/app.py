@@ -168,7 +168,7 @@ class Application:
         self._blobs: RegionBlobs | None = None
         self._preparer: Preparer | None = None
         self._chunk_cache = ChunkCache(self.directories.cache, settings.cache_bytes)
-        self.directory_cache.free_disk = self._chunk_cache.trim
+        self.directory_cache.chunks = self._chunk_cache
         simulation = Simulation(
             devices=settings.fake_gpus, node=settings.node, state_dir=settings.state_dir
         )

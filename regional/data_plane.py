@@ -92,7 +92,7 @@ class DataPlane:
             self.references,
             config.retention.max_bytes,
             config.retention.max_copy_bytes,
-            self._review.redundant,
+            self._review.droppable,
             self._review.announce_drop,
         )
         self.direct = direct

@@ -37,6 +37,7 @@ import msgspec
 
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.cache_merge import link_tree
+from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, Directories
 from edge_agent.run_files.preparation import PREPARED_SHARE, Preparation
 from edge_agent.run_files.privileges import strip_privileges
@@ -156,8 +157,8 @@ class DirectoryCache:
         """The most that the cache could hold, given the disk's free space."""
         self.reserve_bytes = 0
         """The free space that a new entry of a known size must leave."""
-        self.free_disk: Callable[[int], Awaitable[None]] | None = None
-        """Evicts what is cheaper to replace than directories, until so many bytes are free."""
+        self.chunks: ChunkCache | None = None
+        """It shares the disk and is evicted first, because chunks are cheaper to replace."""
         self.preparations: dict[str, Preparation] = {}
         """The active preparations, by task."""
         self._entries: dict[str, _Entry] = {}
@@ -478,8 +479,9 @@ class DirectoryCache:
             missing += self.reserve_bytes
         if preparation := self._preparation_of(command):
             missing += preparation.reserved_bytes()
-        if missing and self.free_disk is not None:
-            await self.free_disk(missing)
+        self._check_can_fit(draft, missing, is_preparation=preparation is not None)
+        if missing and self.chunks is not None:
+            await self.chunks.trim(missing)
         while True:
             used = self.used_bytes()
             excess = max(used - self.max_bytes, missing - shutil.disk_usage(self.root).free)
@@ -501,6 +503,25 @@ class DirectoryCache:
                 removals += self._remove([entry])
         if missing:
             await _wait_for(removals)
+
+    def _check_can_fit(self, draft: _Entry, missing: int, *, is_preparation: bool) -> None:
+        """Raise CACHE_FULL before anything is evicted or cancelled, if that would not be enough."""
+        used = self.used_bytes()
+        free = shutil.disk_usage(self.root).free + (self.chunks.used_bytes if self.chunks else 0)
+        excess = max(used - self.max_bytes, missing - free)
+        if excess <= 0:
+            return
+        if is_preparation:
+            kept = self._pinned().union(self._writers, self._protected())
+        else:
+            kept = self._pinned(except_by={each.directory for each in self.preparations.values()})
+            for entry, (command, _) in self._writers.items():
+                if self._preparation_of(command) is None:
+                    kept.add(entry)
+        evictable = used - _total_bytes(kept)
+        if excess > evictable:
+            _, spec = self._writers[draft]
+            raise _cache_full(spec.field, draft.record.size, excess - evictable)
 
     def _protected(self) -> Iterable[_Entry]:
         """Yield the newest entries of real runs, which no preparation may evict."""

@@ -311,8 +311,9 @@ class Stager:
         incoming = Path(run.directories.incoming)
         await asyncio.to_thread(remove_tree, str(incoming))  # Another snapshot was damaged.
         await asyncio.to_thread(incoming.mkdir, PRIVATE)
-        await self._cache.trim(free_bytes=size)
-        max_bytes = await asyncio.to_thread(_space_for, run, restored, size, len(ranks))
+        cached = self._cache.used_bytes
+        max_bytes = await asyncio.to_thread(_space_for, run, restored, size, len(ranks), cached)
+        await self._cache.trim(free_bytes=min(size, max_bytes))
         # Directories get their modes later, because files cannot leave a read-only one.
         entries = [changed(f, mtime_ns=0) if f.directory else f for f in plan.files]
         try:
@@ -384,7 +385,9 @@ def _blobs_to_restore(
     return sizes
 
 
-def _space_for(run: StagingContext, restored: Restored, size: int, ranks: int) -> int:
+def _space_for(
+    run: StagingContext, restored: Restored, size: int, ranks: int, evictable_bytes: int
+) -> int:
     """Return the most bytes that a restore of about `size` bytes may write. Blocks.
 
     Raises:
@@ -393,7 +396,7 @@ def _space_for(run: StagingContext, restored: Restored, size: int, ranks: int) -
     """
     borrowed = min(restored.borrowed_bytes, run.command.disk * ranks)
     needed = min(size, borrowed + run.command.disk)
-    if (free := shutil.disk_usage(run.directories.root).free) < needed:
+    if (free := shutil.disk_usage(run.directories.root).free + evictable_bytes) < needed:
         message = (
             f"checkpoint: the node's disk has {format_size(free)} free, and the files need "
             f"{format_size(needed)}."

@@ -119,25 +119,39 @@ class DataReview:
                 count += await self._references.drop(reference, _is_droppable)
         return count
 
-    async def redundant(self, copies: Sequence[Reference]) -> list[Reference]:
-        """Return the copies of snapshots whose tasks have their checkpoint in another region."""
-        copies = [each for each in copies if each.name.startswith(SNAPSHOT) and each.run]
-        with suppress(IntertieError):
-            statuses = zip(copies, await self._statuses(copies), strict=True)
-            return [copy for copy, status in statuses if status.is_elsewhere]
-        return []
+    async def droppable(self, references: Sequence[Reference]) -> list[Reference]:
+        """Return those of some copies and last disks that may be dropped for space.
 
-    async def announce_drop(self, disk: Reference) -> bool:
-        """Give a task the event that its last disk is dropped. Return False to keep it."""
-        if disk.project == self._region:
-            return True
+        These are copies of snapshots that another region has, and disks from which no task can
+        resume. While the federation does not answer, only the disks of native tasks qualify.
+        """
+        disks = [each for each in references if each.storage_class is StorageClass.LAST_DISK]
+        copies = [each for each in references if each.storage_class is StorageClass.COPY]
+        copies = [each for each in copies if each.name.startswith(SNAPSHOT) and each.run]
+        of_runs = [each for each in disks if each.name.startswith(OF_RUN)]
+        try:
+            copy_statuses = zip(copies, await self._statuses(copies), strict=True)
+            disk_statuses = zip(of_runs, await self._statuses(of_runs), strict=True)
+        except IntertieError:
+            return [each for each in disks if each.project == self._region]
+        # If a run's success came too late, its task may yet resume from its disk.
+        needed = {
+            disk.key
+            for disk, status in disk_statuses
+            if status.is_live and not status.is_superseded
+        }
+        redundant = [copy for copy, status in copy_statuses if status.is_elsewhere]
+        return redundant + [disk for disk in disks if disk.key not in needed]
+
+    async def announce_drop(self, disks: Sequence[Reference]) -> bool:
+        """Give tasks the event that their last disk is dropped. Return False to keep the disks."""
+        stored = [
+            StoredRun(task=task_of(disk), run=disk.run, drops_last_disk=True)
+            for disk in disks
+            if disk.project != self._region
+        ]
         with suppress(IntertieError):
-            if disk.name.startswith(OF_RUN):
-                (status,) = await self._statuses([disk])
-                if status.is_live and not status.is_superseded:
-                    return False  # Its success was too late, so the task may yet resume from it.
-            stored = StoredRun(task=task_of(disk), run=disk.run, drops_last_disk=True)
-            return bool(await self._check_runs([stored]))
+            return not stored or bool(await self._check_runs(stored))
         return False
 
     async def _statuses(self, references: Sequence[Reference]) -> list[StoredRunStatus]:

@@ -228,6 +228,10 @@ class References:
         blobs = await self._blob_rows(project, digests)
         return {sha256: blob.size for sha256, blob in blobs.items() if wanted & blob.counts.keys()}
 
+    async def counted_blobs_of(self, reference: Reference) -> dict[str, StoredBlob]:
+        """Return the size and the number of references of each blob of a reference, by digest."""
+        return await self._blob_rows(reference.project, await self.blobs_of(reference))
+
     # --- writing ---------------------------------------------------------------------------------
 
     async def add(self, reference: Reference, sizes: Mapping[str, int]) -> None:

@@ -1,19 +1,27 @@
 """Reserve space in a blob store before anything is written to it.
 
 A tree gets all of its space or none. If too little is free, caches go first, then spare data, then
-copies that another region also has, then the last disks of runs. Otherwise the writer gets an error
-that says why it must wait.
+copies that another region also has, then the last disks of runs. If all that would not be enough,
+nothing is dropped, and the writer gets an error that says why it must wait.
 """
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.units import format_size
-from serverlib.blobs.references import Reference, References, StorageClass
+from serverlib.blobs.references import (
+    BATCH,
+    MIN_BLOB_BYTES,
+    Reference,
+    References,
+    StorageClass,
+    StoredBlob,
+)
 from serverlib.blobs.store import in_thread
 
 IDLE_MS = 60_000
@@ -39,6 +47,30 @@ class _Reservation:
     used_ms: int
 
 
+class _DropPlan:
+    """Adds up what dropping some references would free. A blob goes only with its last one."""
+
+    def __init__(self) -> None:
+        self.freed_bytes = 0
+        self._candidates: list[Reference] = []
+        self._holders = defaultdict[tuple[str, str], set[str]](set)
+        self._useful: set[str] = set()
+
+    def add(self, reference: Reference, blobs: Mapping[str, StoredBlob]) -> None:
+        self._candidates.append(reference)
+        key = reference.key
+        for sha256, blob in blobs.items():
+            holders = self._holders[reference.project, sha256]
+            if key not in holders and len(holders) + 1 == sum(blob.counts.values()):
+                self.freed_bytes += max(blob.size, MIN_BLOB_BYTES)
+                self._useful.update(holders, [key])
+            holders.add(key)
+
+    def victims(self) -> list[Reference]:
+        """Return the references that hold a blob which would go."""
+        return [each for each in self._candidates if each.key in self._useful]
+
+
 class StoreSpace:
     """The free space of one store. Reservations are in memory; after a restart, each write asks.
 
@@ -46,8 +78,8 @@ class StoreSpace:
         references: What the store holds.
         max_bytes: The most that it may hold, or 0 for no limit but that of its disk.
         max_copy_bytes: The most that it holds for other regions, or None for any idle space.
-        redundant: Returns those of some copies whose data another region has now.
-        announce: Notifies the user before a last disk is dropped. If it returns False, all stay.
+        droppable: Returns those of some copies, or of some last disks, that no task depends on.
+        announce: Notifies the users before last disks are dropped. If it returns False, all stay.
     """
 
     def __init__(
@@ -55,16 +87,18 @@ class StoreSpace:
         references: References,
         max_bytes: int = 0,
         max_copy_bytes: int | None = None,
-        redundant: Callable[[Sequence[Reference]], Awaitable[list[Reference]]] | None = None,
-        announce: Callable[[Reference], Awaitable[bool]] | None = None,
+        droppable: Callable[[Sequence[Reference]], Awaitable[list[Reference]]] | None = None,
+        announce: Callable[[Sequence[Reference]], Awaitable[bool]] | None = None,
     ) -> None:
         self.references = references
         self._max_bytes = max_bytes or 1 << 62
         self._max_copy_bytes = max_copy_bytes
-        self._redundant = redundant
+        self._droppable = droppable
         self._announce = announce
         self._reservations: dict[str, _Reservation] = {}
         self._dropping = asyncio.Lock()
+        self._claimed_bytes = 0
+        """The size of the write for which data is being dropped. Others must not take its space."""
         self._reserving = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._refused_ms: dict[str, int] = {}
         """When each lease that still waits for space was last refused."""
@@ -131,20 +165,22 @@ class StoreSpace:
 
     async def _make_space(self, project: str, size: int, *, is_copy: bool) -> None:
         """Nothing is awaited after the last check, so two writers cannot get the same space."""
-        droppable = _DROP_ORDER[:2] if is_copy else _DROP_ORDER
+        classes = _DROP_ORDER[:2] if is_copy else _DROP_ORDER
         await self._check_limits(project, size, is_copy=is_copy)
-        if (await self.measure(size))[1] >= size:
+        if is_copy and self._exceeds_copy_limit(size, StorageClass.SPARE):
+            await self._plan(size, classes)
+            await self._drop_spare_for_copy(size)
+        if (await self.measure(size))[1] >= size + self._claimed_bytes:
             return
         async with self._dropping:
             await self.references.collect()
-            if (await self.measure(size))[1] + self.used(droppable) >= size:
-
-                async def fits() -> bool:
-                    return (await self.measure(size))[1] >= size
-
-                await self._drop_until(fits, droppable)
-        if (free := (await self.measure(size))[1]) < size:
-            raise _full(size, f"{format_size(max(free, 0))} are free")
+            try:
+                while victims := await self._plan(size, classes):
+                    self._claimed_bytes = size
+                    if not await self._drop(victims):
+                        raise await self._refusal(size)
+            finally:
+                self._claimed_bytes = 0
 
     async def _check_limits(self, project: str, size: int, *, is_copy: bool) -> None:
         capacity, _ = await self.measure()
@@ -159,35 +195,71 @@ class StoreSpace:
         if kept + (size if size > SMALL_BYTES else 0) > limit:
             has = f"project {project} has {format_size(kept)}"
             raise _full(size, f"{has} of the {format_size(limit)} that one project may use")
-        if not is_copy or (max_bytes := self._max_copy_bytes) is None:
-            return
+        if is_copy and self._exceeds_copy_limit(size):
+            limit = self._max_copy_bytes or 0
+            raise _full(size, f"`retention.max_copy_bytes` is {format_size(limit)}")
+
+    def _exceeds_copy_limit(self, size: int, *also_counted: StorageClass) -> bool:
         needed = size + sum(each.left_bytes for each in self._active() if each.is_copy)
-        if self.used([StorageClass.COPY]) + needed > max_bytes:
-            raise _full(size, f"`retention.max_copy_bytes` is {format_size(max_bytes)}")
+        used = self.used([StorageClass.COPY, *also_counted])
+        return self._max_copy_bytes is not None and used + needed > self._max_copy_bytes
 
-        async def fits() -> bool:
-            return self.used([StorageClass.COPY, StorageClass.SPARE]) + needed <= max_bytes
+    async def _drop_spare_for_copy(self, size: int) -> None:
+        async with aclosing(self._candidates([StorageClass.SPARE])) as candidates:
+            async for reference in candidates:
+                if not self._exceeds_copy_limit(size, StorageClass.SPARE):
+                    return
+                await self._drop([reference])
 
-        await self._drop_until(fits, [StorageClass.SPARE])
+    async def _plan(self, size: int, classes: Sequence[StorageClass]) -> list[Reference]:
+        """Return what must go before `size` bytes fit. Raises as `reserve` if they cannot."""
+        missing = size - (await self.measure(size))[1]
+        if missing <= 0:
+            return []
+        if await self._might_free(missing, classes):
+            plan = _DropPlan()
+            async with aclosing(self._candidates(classes)) as candidates:
+                async for reference in candidates:
+                    plan.add(reference, await self.references.counted_blobs_of(reference))
+                    if (await self.measure(size))[1] + plan.freed_bytes >= size:
+                        return plan.victims()
+        raise await self._refusal(size)
 
-    async def _drop_until(
-        self, fits: Callable[[], Awaitable[bool]], classes: Sequence[StorageClass]
-    ) -> None:
-        for storage_class in classes:
+    async def _might_free(self, missing: int, classes: Sequence[StorageClass]) -> bool:
+        """Estimate without reading the rows of blobs, because a waiting writer asks often."""
+        if self.used(classes) < missing:
+            return False
+        missing -= self.used(set(classes) - {StorageClass.COPY})
+        if missing > 0:
+            missing -= sum([each.size async for each in self._candidates([StorageClass.COPY])])
+        return missing <= 0
+
+    async def _candidates(self, classes: Sequence[StorageClass]) -> AsyncGenerator[Reference, None]:
+        for storage_class in classes if self.references.may_collect() else ():
+            needs_review = storage_class in (StorageClass.COPY, StorageClass.LAST_DISK)
             async for page in self.references.of_class(storage_class):
-                if storage_class is StorageClass.COPY:
-                    page = await self._redundant(page) if self._redundant else []
+                if needs_review:
+                    page = await self._droppable(page) if self._droppable and page else []
                 for reference in page:
-                    if await fits() or not self.references.may_collect():
-                        return
-                    is_disk = storage_class is StorageClass.LAST_DISK
-                    if is_disk and self._announce and not await self._announce(reference):
-                        return
-                    if await self.references.drop(reference, reference.__eq__):
-                        _log.info(
-                            "dropped for space", project=reference.project, what=reference.path
-                        )
-                        await self.references.collect(reference.project)
+                    yield reference
+
+    async def _drop(self, victims: Sequence[Reference]) -> bool:
+        """Drop the references that have not changed meanwhile. Return whether any went."""
+        disks = [each for each in victims if each.storage_class is StorageClass.LAST_DISK]
+        for start in range(0, len(disks), BATCH):
+            if self._announce and not await self._announce(disks[start : start + BATCH]):
+                return False
+        has_dropped = False
+        for each in victims:
+            if self.references.may_collect() and await self.references.drop(each, each.__eq__):
+                _log.info("dropped for space", project=each.project, what=each.path)
+                await self.references.collect(each.project)
+                has_dropped = True
+        return has_dropped
+
+    async def _refusal(self, size: int) -> IntertieError:
+        _, free = await self.measure(size)
+        return _full(size, f"{format_size(max(free, 0))} are free")
 
     def used(self, classes: Iterable[StorageClass] = StorageClass) -> int:
         """Return the bytes that all projects store in some classes."""

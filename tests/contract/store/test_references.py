@@ -215,6 +215,32 @@ async def test_pressure_drops_caches_then_spare_data_then_redundant_copies_then_
         assert (left, is_reserved) == (set(names[dropped:]), fits)
 
 
+@pytest.mark.parametrize(
+    "obstacle", ["sole copy", "needed disk", "shared", "no event", "copy limit"]
+)
+async def test_nothing_is_dropped_for_a_write_that_is_refused(
+    tmp_path: Path, obstacle: str
+) -> None:
+    async def droppable(references: Sequence[Reference]) -> list[Reference]:
+        return [each for each in references if each.name not in ("sole copy", "needed disk")]
+
+    async def announce(_: Sequence[Reference]) -> bool:
+        return obstacle != "no event"
+
+    table = await open_table(tmp_path)
+    large = StorageClass.COPY if obstacle == "sole copy" else StorageClass.LAST_DISK
+    stored = [("results", StorageClass.RESULT, 750), (obstacle, large, 170)]
+    stored += [("disk", StorageClass.LAST_DISK, 20), ("spare", StorageClass.SPARE, 10)]
+    if obstacle == "shared":
+        stored.append(("needed disk", large, 170))
+    for name, storage_class, mib in stored:
+        await table.put(table.new("ada", "t", name, storage_class), {digest(bytes(mib)): mib * MIB})
+    space = StoreSpace(table, 1000 * MIB, 110 * MIB, droppable, announce)
+    with pytest.raises(IntertieError, match="are free"):
+        await space.reserve(table.new("bob", "t", "x"), 105 * MIB, is_copy=obstacle == "copy limit")
+    assert len(await table.below("ada", "t/")) == len(stored)
+
+
 async def test_a_reservation_excludes_others_until_it_is_idle(tmp_path: Path) -> None:
     clock = FakeClock()
     table = await open_table(tmp_path, clock)

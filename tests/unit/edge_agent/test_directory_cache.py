@@ -14,6 +14,7 @@ import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files import tree_scan
+from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directories import LOGS, Directories
 from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
 from edge_agent.run_files.steps import StagingContext
@@ -356,3 +357,17 @@ async def test_damaged_entry_is_replaced_once(node: Node, damage: Callable[[Path
     assert first.exists()  # Its run still uses it.
     node.restart("boot-1")
     assert (await node.get(node.run(), "x"), node.builds) == (second, 2)
+
+
+async def test_nothing_is_evicted_for_an_entry_that_cannot_fit(node: Node) -> None:
+    async def build(draft: Path) -> None:
+        await node.cache.reserve(draft, MIB, missing=1 << 60)
+
+    run = node.run()
+    chunks = node.cache.chunks = ChunkCache(node.directories.cache, MIB)
+    chunks.put(ChunkOwner(TASK), "0" * 64, b"data")
+    await chunks.trim()
+    with pytest.raises(IntertieError) as refused:
+        await node.cache.get(run, LAYER, build)
+    assert refused.value.reason is Reason.CACHE_FULL
+    assert chunks.used_bytes
