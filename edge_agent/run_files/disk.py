@@ -14,6 +14,7 @@ from edge_agent.run_files.disk_rules import exceptions, recorded_upload
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.snapshot_tree import SnapshotReader, prefix_of, snapshot_places
 from edge_agent.supervisor.container.layers import follow, is_whiteout, names_in, status_of
+from edge_agent.supervisor.machine import linux
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_SNAPSHOT_FILES, DiskNotes
 from intertie.model.spec import FileRef
@@ -41,6 +42,7 @@ class _Walk:
     problems: list[str]
     entries_left: int
     is_exception: Callable[[str, str], bool]
+    mount_points: set[str] = field(default_factory=set)
     hole_bytes: int = 0
     has_other_users: bool = False
     deleted: list[str] = field(default_factory=list)
@@ -74,6 +76,16 @@ class TaskDisk:
         )
         return is_declared or has_entries(self.directories.checkpoint)
 
+    def mount_points(self) -> set[str]:
+        """Return where the host has mounted something. Those files are not the task's."""
+        root = self.reader.root.resolve()
+        points = [portable_name(point) for point in linux.mounts()]
+        found = set[str]()
+        for prefix, place in self.reader.places.items():
+            top = portable_name(f"{root}/") + "".join(place)
+            found.update(prefix + each.removeprefix(top) for each in points if each.startswith(top))
+        return found
+
     def walk(self, problems: list[str]) -> Iterator[DiskEntry]:
         """Yield all entries, the shallow ones first. Add to `problems` what cannot be stored.
 
@@ -86,6 +98,7 @@ class TaskDisk:
             walk = _Walk(problems, MAX_HOME_ENTRIES, lambda _prefix, _path: False)
         else:
             walk = _Walk(problems, MAX_SNAPSHOT_FILES, exceptions(self._command, self._work))
+        walk.mount_points = self.mount_points()
         os.lstat(self.directories.checkpoint)  # A disk that is gone must not look empty.
         pending = [(prefix, "") for prefix in self.reader.places]
         for prefix, directory in pending:
@@ -117,6 +130,9 @@ class TaskDisk:
             walk.entries_left -= len(names)
             self._note_hidden(walk, prefix + directory, fd)
             for path, name in names:
+                if prefix + path in walk.mount_points:
+                    _report(walk, f"{path!r} is a mount point")
+                    continue
                 entry = None
                 with _skipping(walk, path):
                     status = os.lstat(name, dir_fd=fd)

@@ -3,16 +3,12 @@
 Removal blocks on the disk, so it runs in a dedicated thread.
 """
 
-# ruff: noqa: PTH101, PTH102, PTH104, PTH108, PTH112, PTH114, PTH208 - a Path costs more than the call
+# ruff: noqa: PTH101, PTH102, PTH104, PTH112, PTH208 - a Path costs more than the call
 
 import os
 import queue
-import shutil
-import subprocess
 import threading
 from collections.abc import Iterable
-from contextlib import suppress
-from itertools import islice
 
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.directories import (
@@ -23,11 +19,10 @@ from edge_agent.run_files.directories import (
     RunDirectories,
 )
 from edge_agent.supervisor.machine import project_quota
-from edge_agent.supervisor.machine.walk import WalkError, walk
 from intertie.base.logs import logger
+from intertie.base.removal import delete_tree
 from intertie.model.agent_session import StartRun
 
-_SMALL_TREE_STEPS = 200
 ROOT_MODE = 0o750
 """Mode of a tree's root directory, which belongs to the run's group. Other tasks cannot enter it,
 regardless of the modes that the task sets on its own directories.
@@ -114,32 +109,8 @@ def _build_tree(root: str) -> str:
 
 
 def remove_tree(path: str) -> None:
-    """Remove a directory recursively, and log an error if that fails. Blocks.
-
-    `rm` removes large trees, because Python needs a descriptor for each level of depth.
-    """
-    if os.path.islink(path):  # A task may have put it there, and `chmod` would follow it.
-        os.unlink(path)
-    with suppress(OSError, WalkError):
-        if len(list(islice(walk(path), _SMALL_TREE_STEPS))) < _SMALL_TREE_STEPS:
-            shutil.rmtree(path)
-    remove, errors = ["rm", "-rf"], b""
-    # An agent that is not root cannot empty a directory that a task made read-only.
-    for command in (remove, ["chmod", "-R", "u+rwX"], remove):
-        if os.path.lexists(path):
-            errors = _run([*command, "--", path])
-    if os.path.lexists(path):
-        _log.error("cannot remove a directory", path=path, why=errors.decode(errors="replace"))
-
-
-def _run(command: list[str]) -> bytes:
-    """Run a command, and return the end of its errors. They can name millions of long paths."""
-    errors = b""
+    """Remove a tree as `delete_tree` does, and log an error if something stays. Blocks."""
     try:
-        with subprocess.Popen(command, stderr=subprocess.PIPE) as process:
-            assert process.stderr is not None, "it is a pipe"
-            while data := process.stderr.read(1 << 16):
-                errors = (errors + data)[-200:]
+        delete_tree(path)
     except OSError as exc:
-        return str(exc).encode()
-    return errors
+        _log.error("cannot remove a directory", path=path, why=str(exc)[:500])

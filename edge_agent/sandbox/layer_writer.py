@@ -19,6 +19,7 @@ from edge_agent.supervisor.container import layers
 from edge_agent.supervisor.container.id_ranges import BLOCK_SIZE
 from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
+from intertie.base.removal import delete_tree
 
 WHITEOUT = ".wh."
 """The prefix of an entry that removes a name. A new layer starts with a whiteout of just this name,
@@ -126,7 +127,7 @@ class LayerWriter:
         try:
             os.unlink(path)
         except IsADirectoryError:
-            shutil.rmtree(path)
+            delete_tree(path)
         except FileNotFoundError:
             pass
         return path

@@ -7,7 +7,6 @@ import argparse
 import asyncio
 import os
 import sys
-import tempfile
 from pathlib import Path
 
 import msgspec
@@ -25,6 +24,7 @@ from edge_agent.selftest.trials import TrialSettings
 from edge_agent.selftest.yielding import yield_problems
 from edge_agent.site_network.monitor import SavedSite
 from edge_agent.site_network.probes import probe_sources
+from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.debug import SessionKind
@@ -61,7 +61,7 @@ def main() -> None:
     settings = changed(settings, is_full=options.full)
     if parent is not None and not (parent.is_dir() and os.access(parent, os.W_OK)):
         sys.exit(f"this user cannot write to {parent}; use the agent's user, or another --dir.")
-    with tempfile.TemporaryDirectory(prefix="intertie-", dir=parent) as directory:
+    with temporary_directory(parent) as directory:
         Path(directory).chmod(TRAVERSABLE)
         simulation = None
         if fake_gpus:

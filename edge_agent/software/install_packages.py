@@ -13,6 +13,7 @@ not look at them by itself, and would download PyTorch again on top of a PyTorch
 from __future__ import annotations
 
 import compileall
+import errno
 import hashlib
 import json
 import multiprocessing
@@ -123,6 +124,20 @@ def _keep_generated(before: dict[str, int], target: Path) -> None:
                 copy.chmod(copy.stat().st_mode | 0o644)
 
 
+def _delete_tree(path: Path) -> None:
+    """Fail at a mount, like `intertie.base.removal`, which this script cannot import."""
+    try:
+        path.rmdir()
+    except NotADirectoryError:
+        path.unlink()
+    except OSError as exc:
+        if exc.errno != errno.ENOTEMPTY:
+            raise
+        for child in list(path.iterdir()):
+            _delete_tree(child)
+        path.rmdir()
+
+
 def _remove_stale_builds(cache: Path, toolchain: str) -> None:
     """Remove what uv would wrongly reuse, because all tasks and images have the same paths."""
     patterns = ["sdists-*/path", "sdists-*/editable", "interpreter-*", "builds-*"]
@@ -131,7 +146,7 @@ def _remove_stale_builds(cache: Path, toolchain: str) -> None:
         patterns += ["toolchain-*", "sdists-*", "git-*/checkouts"]
     for pattern in patterns:
         for path in list(cache.glob(pattern)):
-            shutil.rmtree(path)
+            _delete_tree(path)
     marker.mkdir(parents=True, exist_ok=True)
 
 
@@ -178,7 +193,7 @@ def _build_environment(request: dict[str, Any], site: Path, layer: Path) -> None
     _inherit(inherited, site)
     _run_commands(request)
     for marker in list(site.glob(f"*.dist-info/{_PLACEHOLDER}")):
-        shutil.rmtree(marker.parent)
+        _delete_tree(marker.parent)
     path = f"{request['layer_in_run']}/{site.relative_to(sys.prefix)}"
     lines = [_ADD_LAYER.format(work=str(Path.cwd()), path=path)]
     lines += [f"import site; site.addsitedir({each!r})" for each in inherited]

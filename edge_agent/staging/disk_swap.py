@@ -48,6 +48,7 @@ class DiskSwap:
         self._init = init
         mounts = Path(f"/proc/{init}/mountinfo").read_bytes() if init else b""
         self._overlays = {os.makedev(*map(int, each)) for each in _OWN_OVERLAY.findall(mounts)}
+        self._mount_points = self._disk.mount_points()
         self._copies: dict[int, str] = {}
 
     def apply(self) -> None:
@@ -108,6 +109,8 @@ class DiskSwap:
 
         The upper directory of a mounted overlay must be changed through that mount.
         """
+        if is_within(path.rpartition("/")[0], self._mount_points):
+            raise OSError(errno.EXDEV, "it is in a mount that cannot be restored", path)
         in_image = prefix_of(path) == WORK_PREFIX and self._work.in_image is not None
         is_mounted = self._init is not None and (in_image or self._work.lower_layers(path)[0])
         root, below = self._disk.reader.root, self._on_host(path)

@@ -8,9 +8,9 @@ counts only while this command holds its lock (tools/bundle/intertie.sh).
 import hashlib
 import json
 import os
-import shutil
 import signal
 import subprocess
+from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 from typing import Annotated
@@ -18,6 +18,7 @@ from typing import Annotated
 import typer
 
 from intertie.base.programs import bundle_directory
+from intertie.base.removal import delete_tree
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -76,7 +77,8 @@ def _unpack(archive: Path, versions: Path) -> Path:
     """Add the archive's version if it is complete and runs here, and return its directory."""
     verify_checksum(archive)
     scratch = versions / ".unfinished"
-    shutil.rmtree(scratch, ignore_errors=True)
+    with suppress(OSError):
+        delete_tree(scratch)
     scratch.mkdir(mode=0o700)
     try:
         print_notice(f"Unpacking {archive}.")
@@ -93,7 +95,8 @@ def _unpack(archive: Path, versions: Path) -> Path:
         _run("is installed, but damaged", version / "bin" / "intertie", "--help")
         return version
     finally:
-        shutil.rmtree(scratch, ignore_errors=True)
+        with suppress(OSError):
+            delete_tree(scratch)
 
 
 def verify_checksum(archive: Path) -> None:

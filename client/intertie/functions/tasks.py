@@ -6,9 +6,9 @@ import sys
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from intertie.base.background import wait_first
+from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.functions.options import FunctionOptions
@@ -32,7 +32,7 @@ async def submit(client: Client, options: FunctionOptions, batch: bytes, **role:
     """Submit a worker; `role` is for `worker.main`. Fail if no region could ever run it."""
     role |= {"timeout_s": options.timeout_s, "pickle": options.results == "pickle"}
     run = changed(options.spec.run, command=("python3", PROGRAM, json.dumps(role)))
-    with TemporaryDirectory() as directory:
+    with temporary_directory() as directory:
         files = {name: Path(directory, name) for name in (PROGRAM, CALLS_FILE)}
         files[PROGRAM].write_bytes(worker_program())
         files[CALLS_FILE].write_bytes(batch)
@@ -77,7 +77,7 @@ async def read_answers(
     async for file in client.list_outputs(name):
         is_file = not (file.symlink or file.directory)
         if file.path == RESULTS_FILE and is_file and file.size <= max_bytes:
-            with TemporaryDirectory() as directory, suppress(ValueError):
+            with temporary_directory() as directory, suppress(ValueError):
                 path = await client.download_output(name, file, Path(directory))
                 return take_frames(bytearray(path.read_bytes()), calls)
     return []

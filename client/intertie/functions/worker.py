@@ -8,7 +8,6 @@ import json
 import math
 import os
 import pickle
-import shutil
 import signal
 import socket
 import subprocess
@@ -144,7 +143,9 @@ class _Worker:
             path = Path(name)
             path.unlink(missing_ok=True)
             # Cached bytecode is validated only by the size, and the time in whole seconds.
-            shutil.rmtree(path.with_name("__pycache__"), ignore_errors=True)
+            with suppress(OSError):
+                for bytecode in list(path.parent.glob("__pycache__/*.pyc")):
+                    bytecode.unlink(missing_ok=True)
             if file is not None:
                 content, mode = file
                 path.parent.mkdir(parents=True, exist_ok=True)

@@ -7,7 +7,6 @@ not root cannot enter a network namespace without permanently entering its user 
 
 import asyncio
 import os
-import shutil
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -19,6 +18,7 @@ from edge_agent.domain.settings import AgentSettings
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.base.programs import program
+from intertie.base.removal import delete_tree
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory, TlsCredentials
 from intertie.model.agent_session import StartRun
@@ -101,7 +101,8 @@ class NodeProxy:
         self._task = self._listener = None
 
     async def _run(self, listener: socket.socket, identity: IdentityDirectory) -> None:
-        shutil.rmtree(self._directory.parent, ignore_errors=True)
+        with suppress(OSError):
+            delete_tree(self._directory.parent)
         inbound = HAProxy(self._directory, listener=listener)
         try:
             while True:
@@ -131,7 +132,8 @@ class NodeProxy:
         for name in self._bridges.keys() - replicas.keys():
             await self._bridges[name].stop()
             del self._bridges[name]
-            shutil.rmtree(self._directory / name, ignore_errors=True)
+            with suppress(OSError):
+                delete_tree(self._directory / name)
         servers = {}
         for name, (pid, service) in replicas.items():
             await self._ensure_bridge(name, pid, service)

@@ -17,6 +17,7 @@ from importlib import metadata
 from pathlib import Path
 
 from intertie.base.programs import bundle_directory
+from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error, invalid
 from intertie.identity.files import write_private
@@ -53,7 +54,7 @@ def publish(directory: Path, url: str, archives: Sequence[Path]) -> str:
     version = Path(sys.prefix, "bin").resolve().parent
     target = directory / version.name
     for old in set(directory.iterdir()) - {target}:
-        shutil.rmtree(old)
+        delete_tree(old)
     target.mkdir(exist_ok=True)
     _add_files(target, version, archives)
     files = "\n".join(path.read_text() for path in sorted(target.glob("*.sha256")))

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from intertie.base.removal import delete_tree
 from intertie.errors import Reason, error, invalid
 from intertie.identity.files import PRIVATE, make_private_directory
 from intertie.transport.versions import software
@@ -72,7 +73,7 @@ def save(
         file = work / "backup.tar"
         on_step(f"archiving {len(manifest.files)} files")
         _write_tar(file, manifest, work / "files")
-        shutil.rmtree(work / "files")
+        delete_tree(work / "files")
         if recipients:
             on_step(f"encrypting {size_of(file)}")
             encrypt(file, work / "backup.age", recipients)
@@ -150,7 +151,8 @@ def _copy_keys(directory: Path, target: Path) -> None:
         with suppress(FileNotFoundError):
             if read(directory) == read(target):
                 return
-        shutil.rmtree(target, ignore_errors=True)
+        with suppress(OSError):
+            delete_tree(target)
 
 
 def _write_tar(path: Path, manifest: BackupManifest, root: Path) -> None:

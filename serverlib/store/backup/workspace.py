@@ -1,12 +1,12 @@
 """A private temporary directory that a later process removes if this one is killed."""
 
 import os
-import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from intertie.base.removal import delete_tree
 from intertie.errors import IntertieError
 from serverlib.store.lock import StateDirLock
 
@@ -20,11 +20,12 @@ def workspace(parent: Path) -> Iterator[Path]:
         with suppress(IntertieError, OSError):  # It is in use, or has just been removed.
             if other.lstat().st_uid == os.geteuid():  # Another user's could hold any link.
                 StateDirLock(other).release()
-                shutil.rmtree(other)
+                delete_tree(other)
     directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
     lock = StateDirLock(directory)
     try:
         yield directory
     finally:
-        shutil.rmtree(directory, ignore_errors=True)
+        with suppress(OSError):
+            delete_tree(directory)
         lock.release()

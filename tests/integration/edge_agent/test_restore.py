@@ -161,3 +161,30 @@ async def test_only_occupied_space_counts(site: Site, agent: Agent) -> None:
     message = (await site.region.ended(small)).evidence[Evidence.STAGING_USER]
     assert "--set resources.disk=1GiB" in message
     await finish(site, job(site, "test -s save", checkpoint=saved, disk=3 << 20))
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount")
+async def test_a_restore_deletes_nothing_in_a_mount(site: Site, tmp_path: Path) -> None:
+    agent = site.agent(sandbox__mode="off")
+    process = agent.spawn(("unshare", "--mount"))
+    await site.region.attached("n1")
+    _, saved = await finish(site, job(site, "echo 1 > save"))
+    setup = "mkdir mnt; until [ -e mnt/kept ]; do sleep 0.05; done"
+    resumed = asyncio.create_task(finish(site, job(site, "cat mnt/kept", setup, checkpoint=saved)))
+    (target,) = await eventually(lambda: list(agent.state.glob("runs/*/*/mnt")))
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/kept").write_text("foreign")
+    for path in (tmp_path / "data", tmp_path / "data/kept"):
+        os.chown(path, target.stat().st_uid, -1)
+    mount = await asyncio.create_subprocess_exec(
+        "nsenter",
+        f"--target={process.pid}",
+        "--mount",
+        "mount",
+        "--bind",
+        tmp_path / "data",
+        target,
+    )
+    assert await mount.wait() == 0
+    assert (await resumed)[0] == "foreign"

@@ -2,7 +2,6 @@
 
 import hashlib
 import os
-import shutil
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -12,6 +11,7 @@ from typing import Any
 from intertie.api.federation.v1 import credential_service_pb2 as pb
 from intertie.api.federation.v1.credential_service_pb2_grpc import CredentialServiceStub
 from intertie.base.clock import SystemClock
+from intertie.base.removal import delete_tree
 from intertie.base.values import Value
 from intertie.errors import invalid
 from intertie.identity.authority import new_key
@@ -139,4 +139,5 @@ def _write_cache(cache: Path, client: LoginClient, issued: IssuedCertificate) ->
     Contexts(staged / "context.toml").with_context(context, use=True).save()
     with suppress(OSError):  # another process was faster
         staged.rename(cache)
-    shutil.rmtree(staged, ignore_errors=True)
+    with suppress(OSError):
+        delete_tree(staged)

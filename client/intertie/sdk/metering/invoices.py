@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from functools import cache
 from itertools import islice, zip_longest
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from msgspec import to_builtins
 
 from intertie.base.clock import SystemClock
+from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
 from intertie.billing.charges.closing import (
     describe_refused,
@@ -120,7 +120,7 @@ class InvoiceVerifier:
         ]
         if errors:
             return InvoiceVerdict(errors)
-        with TemporaryDirectory(prefix="intertie-verify-") as temporary:
+        with temporary_directory() as temporary:
             store = await ChargeStore.open(SqliteConnection(f"{temporary}/charges.sqlite"))
             try:
                 if invoice.previous is not None:
