@@ -17,6 +17,7 @@ from edge_agent.domain.frameworks import END_MARKERS
 from edge_agent.domain.snapshot import ChangedFile
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.disk import DiskEntry, TaskDisk
+from edge_agent.run_files.file_times import TICK_MS, has_reliable_times
 from edge_agent.run_files.writers import FileWriters
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.interfaces import NS_PER_MS, Clock
@@ -30,8 +31,6 @@ MAX_FOLLOWED = 10_000
 """Beyond this many written files, a scan no longer describes those that a snapshot has."""
 _MAX_HOME_CPU_S = 600
 _BATCH = 2_000
-_TICK_MS = 20
-"""File times advance in ticks of up to 10 ms."""
 _HEAD_BYTES = 4096
 _ARCHIVES = (".ckpt", ".keras", ".npz", ".pt", ".pth", ".pth.tar", ".safetensors", ".zip")
 _ZIP_START = b"PK\x03\x04"
@@ -54,6 +53,8 @@ class DiskScan:
     Attributes:
         at_ms: When the scan began (UTC). `at_ns` is the same instant on the boot clock.
         files: The entries that the program has written, by path.
+        tracked: The entries that a capture must watch. These are `files`, unless the file system's
+            times are unreliable. Then every file is here, and is volatile.
         finished: The directories that have the last file of a framework's save.
         digest: Changes with any entry, except for writes to a volatile file.
         newest_ns: The latest change time.
@@ -65,6 +66,7 @@ class DiskScan:
     at_ms: float
     at_ns: int
     files: dict[str, ChangedFile] = field(default_factory=dict)
+    tracked: dict[str, ChangedFile] = field(default_factory=dict)
     finished: set[str] = field(default_factory=set)
     batches: list[bytes] = field(default_factory=list)
     digest: bytes = b""
@@ -79,7 +81,7 @@ class DiskScan:
         """Yield the entries for the packer, which then reads volatile files every time."""
         for batch in self.batches:
             for listed in _decode_batch(zlib.decompress(batch)):
-                file = self.files.get(listed.entry.path)
+                file = self.tracked.get(listed.entry.path)
                 yield listed._replace(version="") if file and file.is_volatile else listed
 
 
@@ -108,7 +110,7 @@ class DiskScanner:
     def on_stored(self, scan: DiskScan) -> None:
         """Note that a snapshot has the files of a scan."""
         if len(scan.files) > MAX_FOLLOWED:
-            self._since_ns = scan.newest_ns - _TICK_MS * NS_PER_MS
+            self._since_ns = scan.newest_ns - TICK_MS * NS_PER_MS
 
     def scan(self, *, is_urgent: bool = False) -> DiskScan:
         """Scan the disk. An urgent scan takes no breaks. Raises as `TaskDisk.walk`."""
@@ -131,6 +133,9 @@ class DiskScanner:
 
     def _entries(self, scan: DiskScan, pace: Pace) -> Iterator[Listed]:
         writers = FileWriters(self._disk.reader)
+        trusts_times = has_reliable_times(self._disk.reader.root.parent)
+        if trusts_times:
+            scan.tracked = scan.files
         for found in self._disk.walk(scan.problems):
             pace()
             entry, status = found.entry, found.status
@@ -140,6 +145,12 @@ class DiskScanner:
             is_followed = before is not None and (before.is_volatile or before.is_overwritten)
             if is_followed or status.st_ctime_ns >= self._since_ns:
                 scan.files[entry.path] = _examine(found, before, scan.at_ms, writers, pace)
+            if not trusts_times:
+                unwritten = ChangedFile(
+                    entry=entry, inode=status.st_ino, ctime_ns=status.st_ctime_ns
+                )
+                file = scan.files.get(entry.path, unwritten)
+                scan.tracked[entry.path] = changed(file, is_fresh=True)
             if found.name in END_MARKERS:
                 scan.finished.add(entry.path.rpartition("/")[0])
             size = 0
@@ -173,7 +184,7 @@ def _examine(
                 is_zip=was_zip or head.startswith(_ZIP_START),
                 loses_attributes=_loses_attributes(fd, status.st_mode),
                 is_open=writers.is_open(fd, found.name),
-                is_fresh=file.changed_ms > at_ms - _TICK_MS,
+                is_fresh=file.changed_ms > at_ms - TICK_MS,
                 is_text=not head or (b"\n" in head and b"\0" not in head),
                 is_truncated=entry.hardlink in ("", entry.path)
                 and (was_zip or _is_truncated(fd, entry, head, pace)),

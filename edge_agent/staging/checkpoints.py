@@ -390,7 +390,7 @@ class Snapshotter:
     def _has_changed(self, scan: DiskScan) -> bool:
         if self._stored_digest is None and not (scan.files or self._disk.is_home):
             self._stored_digest = scan.digest  # The run has started with these files.
-        is_volatile = any(file.is_volatile for file in scan.files.values())
+        is_volatile = any(file.is_volatile for file in scan.tracked.values())
         return self._disk.has_checkpoint() and (is_volatile or scan.digest != self._stored_digest)
 
     async def _take(
@@ -549,7 +549,7 @@ class Snapshotter:
     def _is_not_as_started(self, scan: DiskScan, request: TakeSnapshot) -> bool:
         """A deletion at the top of a directory changes no entry, only the digest."""
         has_history = self._disk.is_home or request.offered or self._command.checkpoint
-        return bool(has_history or scan.files or self._stored_digest not in (None, scan.digest))
+        return bool(has_history or scan.tracked or self._stored_digest not in (None, scan.digest))
 
     def _with_notice(self, end: RunEnding) -> RunEnding:
         """Add the stop time from the supervisor's notice file, which the task may have replaced."""

@@ -77,7 +77,7 @@ class DiskCapture:
         """
         self.paused_ms = 0
         self.attempts += 1
-        files = first.files.values()
+        files = first.tracked.values()
         volatile_bytes = sum(file.entry.size for file in files if file.is_volatile)
         idle_ms = first.at_ms - first.newest_ns / NS_PER_MS
         is_busy = idle_ms < _IDLE_MS + 10_000 * first.cpu_s or volatile_bytes > CHUNK_BYTES
@@ -124,7 +124,9 @@ class DiskCapture:
     ) -> list[FileRef]:
         """Pin what the upload will read, and return the resting files to copy during the freeze."""
         plan = plan_tree(scan.listing(), memo)
-        written = [scan.files[entry.path] for entry in plan.unpacked() if entry.path in scan.files]
+        written = [
+            scan.tracked[entry.path] for entry in plan.unpacked() if entry.path in scan.tracked
+        ]
         now, postponed = list[FileRef](), list[FileRef]()
         for file in sorted(written, key=lambda file: -file.ctime_ns):  # New files may go soon.
             if will_freeze and file.is_volatile:
@@ -136,7 +138,7 @@ class DiskCapture:
             else:
                 now.append(file.entry)
         _pin(pins, scan, now)
-        _pin(pins, scan, (entry for entry in plan.unpacked() if entry.path not in scan.files))
+        _pin(pins, scan, (entry for entry in plan.unpacked() if entry.path not in scan.tracked))
         return postponed
 
     def _scan_and_pin(self, first: DiskScan, pins: PinnedFiles) -> DiskScan:
@@ -173,8 +175,8 @@ async def in_thread_to_end(work: Callable[P, T], *args: P.args, **kwargs: P.kwar
 
 def _differences(first: DiskScan, second: DiskScan) -> Iterable[FileRef]:
     """Yield the entries whose content may not be what it was at the first scan."""
-    for path, file in second.files.items():
-        before = first.files.get(path)
+    for path, file in second.tracked.items():
+        before = first.tracked.get(path)
         if before is None or before.is_volatile or file.is_volatile or not file.is_same(before):
             yield file.entry
 
@@ -184,6 +186,6 @@ def _pin(pins: PinnedFiles, scan: DiskScan, entries: Iterable[FileRef]) -> None:
     with ParentCache(pins.root) as parents:
         for entry in entries:
             if entry.size and entry.hardlink not in linked:
-                pins.pin(parents, entry, scan.files.get(entry.path), writers)
+                pins.pin(parents, entry, scan.tracked.get(entry.path), writers)
             if entry.hardlink:
                 linked.add(entry.hardlink)

@@ -1,5 +1,6 @@
 """Checkpoint snapshots of real tasks, while they run and after they stop."""
 
+import os
 import sqlite3
 from contextlib import closing
 from itertools import pairwise
@@ -277,3 +278,36 @@ async def test_a_reclaim_waits_for_the_end_of_a_save_but_not_past_its_deadline(
         agent.directory(command).joinpath("scratch", "end").touch()
     await site.region.ended(command)
     assert site.region.record(command).offers[-1].is_torn != ends_in_time
+
+
+MAPPED = """
+import mmap, os, time
+os.chdir(os.environ["INTERTIE_CHECKPOINT_DIR"])
+open("array", "wb").write(bytes(9 << 20))
+for step in range(1, 250):
+    with open("array", "r+b") as file, mmap.mmap(file.fileno(), 0) as array:
+        array[0] += 1
+    os.mkdir(str(step))
+    open(f"{step}/done", "w").close()
+    time.sleep(0.3)
+"""
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount")
+async def test_writes_through_a_mapping_are_saved_on_tmpfs(site: Site) -> None:
+    agent = site.agent()
+    agent.state.mkdir(exist_ok=True)
+    mount = 'mount -t tmpfs -o mode=755,size=50G none "$0"; exec "$@"'
+    (agent.state / "runs").mkdir()
+    agent.spawn(("unshare", "--mount", "sh", "-ec", mount, str(agent.state / "runs")))
+    await site.region.attached("n1")
+    command = site.python(MAPPED, checkpoint_interval_ms=100, checkpoint_settle_ms=100)
+    site.region.send("n1", command)
+    await site.region.committed(command, 4)
+    site.region.stop_run("n1", command)
+    await site.region.ended(command)
+    for offer in site.region.record(command).offers[2:]:
+        files = await read_tree(site.region.blobs.get, offer.manifest)
+        steps = sum(path.endswith("done") for path in files)
+        assert files["array"][0] in (steps, steps + 1)
