@@ -23,9 +23,13 @@ _MAX_CONFIGURATION_BYTES = 1 << 20
 _KILLED_CODE = 128 + 9
 """How a shell reports SIGKILL."""
 _TEMPORARY = re.compile(
-    r"(^|[._-])(te?mp|part(ial)?|incomplete)([._-]|\d|$)|^\.?tmp", re.IGNORECASE
+    r"^\.?tmp|[._-]tmp(\.[a-z]+)*$|\.tmp|\.(temp|part|partial|incomplete)(\.[a-z]+)*$",
+    re.IGNORECASE,
 )
-"""A program renames such a file when it is complete, and does not load it before."""
+"""A program renames such a file when it is complete, and does not load it before.
+
+`temp` and `part` count only as extensions, because they also name temperatures and shards.
+"""
 
 
 class SnapshotStep(Enum):

@@ -47,6 +47,11 @@ def test_appends_leave_a_moment_quiet_and_a_save_does_not() -> None:
     [
         ("last.pt!", 1, True),
         ("last.pt last.pt.tmp!", 0, False),
+        ("last.pt.part! last_tmp.pt! .tmpAb3x! last.pt.tmp.123! last.temp.pt!", 0, False),
+        ("run_temp0.5.pt!", 0, True),
+        ("temp_0.7.ckpt!", 0, True),
+        ("part-0001.npz!", 0, True),
+        ("model.part1.safetensors!", 0, True),
         ("model_1.pt optimizer_1.pt model_2.pt", 0, False),
         ("1/text 1/image 2/text", 0, False),
         ("checkpoint-5/training_args.bin", 0, True),
