@@ -132,3 +132,16 @@ def test_a_download_does_not_resume_into_a_link(
     with writer.resume(file("a")) as content:
         content.write(b"peer")
     assert (checkout / ".git/config").read_text() == "mine"
+
+
+@pytest.mark.parametrize("names", [("A.png", "a.png"), ("X/a", "x/a"), ("\xe9", "e\u0301")])
+async def test_names_that_a_disk_cannot_tell_apart_are_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: tuple[str, str]
+) -> None:
+    entries = [file(name) for name in names]
+    await download_tree(tmp_path / "linux", entries, peer)
+    assert len(list((tmp_path / "linux").iterdir())) == 2
+    monkeypatch.setattr("intertie.tree.collisions._are_one_file", lambda *_: True)
+    with pytest.raises(IntertieError, match="as one name"):
+        await download_tree(tmp_path / "mac", entries, peer, force=True)
+    assert not list((tmp_path / "mac").iterdir())

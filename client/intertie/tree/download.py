@@ -20,6 +20,7 @@ from intertie.model.manifest import tree_errors
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
+from intertie.tree.collisions import NameCollisions
 from intertie.tree.paths import local_name
 from intertie.tree.writer import PARTIAL_FILES, TreeWriter, write_sparse
 
@@ -76,6 +77,7 @@ async def download_tree(
         writer = TreeWriter(root, safe)
         check_download_size(sum(entry.size for entry in writer.files), max_bytes)
         root.mkdir(parents=True, exist_ok=True)
+        await asyncio.to_thread(_check_collisions, root, entries)
         with writer.parents() as parents:
             for entry in writer.files:
                 if entry.size > CHUNK_BYTES:
@@ -98,6 +100,18 @@ async def download_tree(
             remedy="Choose a writable directory with enough free space.",
         ) from failure
     return _warnings(root, entries)
+
+
+def _check_collisions(root: Path, entries: Sequence[FileRef]) -> None:
+    collisions = NameCollisions(root)
+    for entry in entries:
+        if other := collisions.add(local_name(entry.path)):
+            raise error(
+                Reason.ALREADY_EXISTS,
+                f"Nothing was written to {root}: its file system treats {other!r} and "
+                f"{entry.path!r} as one name.",
+                remedy="Download to a case-sensitive disk, or select one of them with --path.",
+            )
 
 
 def check_download_size(size: int, max_bytes: float) -> None:

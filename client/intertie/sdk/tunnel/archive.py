@@ -17,6 +17,7 @@ from typing import IO, cast
 
 from intertie.base.clock import SystemIds
 from intertie.model.debug import TUNNEL_CHUNK_BYTES
+from intertie.tree.collisions import NameCollisions
 from intertie.tree.download import REPOSITORIES, REPOSITORY_WARNING, is_in_use
 
 _MAX_HEADER_BYTES = 32 << 10
@@ -177,6 +178,7 @@ def unpack(
     """
     source = _Input(receive)
     hidden = _HiddenPaths(target, result, force)
+    collisions = NameCollisions(target)
     result.total = int(b"".join(iter(lambda: source.read(1), b"\n"))[:18])
     try:
         with tarfile.TarFile(fileobj=cast(IO[bytes], source)) as archive:
@@ -185,7 +187,11 @@ def unpack(
                 vars(archive)["members"].clear()  # It would keep every header.
                 source.limit = source.tell() + member.size
                 root = root or member.name
-                if hidden.admit(_local_path(member.name, root, target), member.linkname):
+                path = _local_path(member.name, root, target)
+                if other := collisions.add(str(path.relative_to(target))):
+                    problem = f"This file system cannot tell the name from {other!r}"
+                    raise OSError(errno.EEXIST, problem, str(path))
+                if hidden.admit(path, member.linkname):
                     _extract(member, source, root, target, result)
                 elif member.isreg():
                     for _ in source.chunks(member.size):
