@@ -17,6 +17,7 @@ from edge_agent.supervisor.container.layers import follow, is_whiteout, names_in
 from edge_agent.supervisor.machine import linux
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_SNAPSHOT_FILES, DiskNotes
+from intertie.model.secrets import secret_names
 from intertie.model.spec import FileRef
 from intertie.model.texts import relative_path_error
 from intertie.model.workspaces import MAX_HOME_ENTRIES
@@ -58,6 +59,7 @@ class TaskDisk:
         self._work = work
         self.directories = work.directories
         self.is_home = command.workspace is not None
+        self.withholds_credentials = not self.is_home and bool(secret_names(command.execution))
         self.notes = DiskNotes()
         """Those of the last complete walk."""
         places = snapshot_places(work.place) | {work.upload_prefix: ("work/", "")}

@@ -18,6 +18,7 @@ from edge_agent.domain.snapshot import ChangedFile
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.disk import DiskEntry, TaskDisk
 from edge_agent.run_files.file_times import TICK_MS, has_reliable_times
+from edge_agent.run_files.tool_credentials import has_tool_credential
 from edge_agent.run_files.writers import FileWriters
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.interfaces import NS_PER_MS, Clock
@@ -124,7 +125,6 @@ class DiskScanner:
                 data = msgspec.msgpack.encode(batch)
                 digest.update(data)
                 scan.batches.append(zlib.compress(data, level=1))
-            scan.notes = self._disk.notes
             digest.update(msgspec.msgpack.encode(scan.notes.deleted))
             scan.digest = digest.digest()
             scan.cpu_s = cpu.used_s
@@ -133,6 +133,7 @@ class DiskScanner:
 
     def _entries(self, scan: DiskScan, pace: Pace) -> Iterator[Listed]:
         writers = FileWriters(self._disk.reader)
+        withheld = []
         trusts_times = has_reliable_times(self._disk.reader.root.parent)
         if trusts_times:
             scan.tracked = scan.files
@@ -140,6 +141,9 @@ class DiskScanner:
             pace()
             entry, status = found.entry, found.status
             if status.st_ctime_ns < self._started_ns and entry.path in self._borrowed:
+                continue
+            if self._disk.withholds_credentials and has_tool_credential(found):
+                withheld.append(entry.path)
                 continue
             before = self._files.get(entry.path)
             is_followed = before is not None and (before.is_volatile or before.is_overwritten)
@@ -160,6 +164,7 @@ class DiskScanner:
             scan.disk_bytes += max(1, -(-size // ENTRY_BYTES)) * ENTRY_BYTES
             scan.newest_ns = max(scan.newest_ns, status.st_ctime_ns)
             yield Listed(entry, str(status.st_ino), status.st_ctime_ns)
+        scan.notes = changed(self._disk.notes, withheld=tuple(withheld))
 
 
 def _examine(

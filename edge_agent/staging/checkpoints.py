@@ -538,11 +538,8 @@ class Snapshotter:
             self._uploader.keep_cached(())
         if is_restorable and is_torn:
             warnings.append(f"the run ended while it was writing {quoted(self.policy.unfinished)}")
-        if is_restorable and scan.problems:
-            warnings.append(f"not saved: {abbreviated(scan.problems)}")
-        stripped = [path for path, file in scan.files.items() if file.loses_attributes]
-        if is_restorable and stripped:
-            warnings.append(f"saved without extended attributes or set-ID bits: {quoted(stripped)}")
+        if is_restorable:
+            warnings += _omissions(scan)
         is_offered = saved.manifest == request.offered and not (in_gang or self._disk.is_home)
         return None if is_offered else saved, warnings
 
@@ -615,3 +612,18 @@ class Snapshotter:
         if isinstance(error, RefusedError) and not self._disk.is_home:
             return f"{error} (checkpoint.ignore leaves files out)"
         return str(error) or type(error).__name__
+
+
+def _omissions(scan: DiskScan) -> list[str]:
+    """Return a warning for each kind of thing that the snapshot of a scan lacks."""
+    warnings = []
+    if scan.problems:
+        warnings.append(f"not saved: {abbreviated(scan.problems)}")
+    if scan.notes.withheld:
+        warnings.append(
+            f"not saved, to protect a credential: {quoted(scan.notes.withheld)} "
+            "(a resumed run has such a file only if run.setup creates it)"
+        )
+    if stripped := [path for path, file in scan.files.items() if file.loses_attributes]:
+        warnings.append(f"saved without extended attributes or set-ID bits: {quoted(stripped)}")
+    return warnings

@@ -146,6 +146,7 @@ def plan_restore(
     # A new rank has no work directory to get back, and neither has a task that starts from a home.
     if not owned or ranks[0].disk.is_home:
         kept.add(WORK_PREFIX.removesuffix("/"))
+    kept.update(ranks[0].disk.withheld)
     uploaded_ns = {fingerprint(entry): entry.mtime_ns or 2**63 for entry in upload}
     known = {entry.path for entry in (*own_disk, *upload)}
     plan = RestorePlan(

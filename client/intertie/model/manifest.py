@@ -63,12 +63,14 @@ class DiskNotes(Value, frozen=True, kw_only=True):
         upload: A short digest of each entry that the task's user had uploaded.
         has_other_users: Whether other users of the image than the task's own had files.
         is_home: Whether it is a workspace's home, which has no work directory.
+        withheld: Files that were left out because they hold a credential. The setup's are used.
     """
 
     deleted: tuple[str, ...] = ()
     upload: tuple[str, ...] = ()
     has_other_users: bool = False
     is_home: bool = False
+    withheld: tuple[str, ...] = ()
 
 
 class Manifest(Value, frozen=True, kw_only=True):
