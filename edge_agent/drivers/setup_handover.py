@@ -15,6 +15,7 @@ from pathlib import Path
 
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.run import NodeRun
+from edge_agent.domain.snapshot import quoted
 from edge_agent.drivers import translate
 from edge_agent.drivers.container import work_directory
 from edge_agent.drivers.supervisor_session import SupervisorSession
@@ -88,7 +89,14 @@ class SetupHandover:
                 )
                 init = init_pid(directories.sandbox) if work.overlays else None
                 before = _deleted_files(paused)
-                DiskSwap(command, work, init).apply()
+                swap = DiskSwap(command, work, init)
+                if rebuilt := swap.rebuilt_binaries():
+                    script += _print(
+                        f"warning: the snapshot has replaced {quoted(rebuilt)} of run.setup with "
+                        "an earlier build, which may be for other hardware; to keep the new "
+                        "build, list it in checkpoint.ignore"
+                    )
+                swap.apply()
                 for name in sorted(_deleted_files(paused) - before):
                     script += _print(
                         f"warning: a process of run.setup has {name!a} open, which the snapshot "

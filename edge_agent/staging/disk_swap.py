@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from edge_agent.run_files.directories import INSIDE, PRIVATE
-from edge_agent.run_files.disk import TaskDisk
+from edge_agent.run_files.disk import DiskEntry, TaskDisk
 from edge_agent.run_files.disk_rules import started_ns
 from edge_agent.run_files.results import WorkDirectory, mark_staged, mark_time
 from edge_agent.run_files.snapshot_tree import prefix_of
@@ -31,6 +31,9 @@ from intertie.tree.paths import local_name, open_parent, portable_name
 from intertie.tree.writer import restore_order, write_sparse
 
 _COPY_BYTES = 1 << 20
+_ELF_START = b"\x7fELF"
+_ELF_HEAD_BYTES = 64 << 10
+"""This much of a binary includes its machine type and its build ID."""
 _OWN_OVERLAY = re.compile(rb"^\d+ \d+ (\d+):(\d+) .* - overlay .*,upperdir=\d+,", re.MULTILINE)
 """A line of mountinfo (proc(5)). The launcher names the layers of its overlays by numbers."""
 _MOUNT_POINT = (errno.EBUSY, errno.EXDEV)
@@ -76,6 +79,23 @@ class DiskSwap:
         self._set_times(plan)
         mark_time(self._directories.started)
         remove_tree(self._directories.incoming)
+
+    def rebuilt_binaries(self) -> list[str]:
+        """Return the programs and libraries that `apply` will replace with another build."""
+        paths = []
+        for found in self._disk.walk([]):
+            with suppress(OSError):  # The snapshot does not have it.
+                if self._is_rebuilt(found):
+                    paths.append(found.entry.path)
+        return paths
+
+    def _is_rebuilt(self, found: DiskEntry) -> bool:
+        is_candidate = found.entry.mode & stat.S_IXUSR or found.name.endswith((".so", ".cubin"))
+        if not (found.entry.is_file and is_candidate):
+            return False
+        fresh = _size_and_head(found.parent, found.name)
+        with open_parent(Path(self._directories.incoming), found.entry.path) as (parent, name):
+            return fresh[1].startswith(_ELF_START) and fresh != _size_and_head(parent, name)
 
     def _create_work_directory(self) -> None:
         """Before the container starts, its writable layer does not exist."""
@@ -212,6 +232,14 @@ class DiskSwap:
         restore_order(root, [self._on_host(f.path) for f in plan.files if f.path in uploaded])
         mark_staged(self._directories)
         restore_order(root, [self._on_host(f.path) for f in plan.files if f.path not in uploaded])
+
+
+def _size_and_head(parent: int, name: str) -> tuple[int, bytes]:
+    fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
+    try:
+        return os.fstat(fd).st_size, os.pread(fd, _ELF_HEAD_BYTES, 0)
+    finally:
+        os.close(fd)
 
 
 def remove_borrowed(command: StartRun, disk: TaskDisk) -> None:

@@ -188,3 +188,17 @@ async def test_a_restore_deletes_nothing_in_a_mount(site: Site, tmp_path: Path) 
     )
     assert await mount.wait() == 0
     assert (await resumed)[0] == "foreign"
+
+
+@pytest.mark.heavy
+async def test_replacing_a_new_build_causes_a_warning(site: Site, agent: Agent) -> None:
+    setup = "cp /bin/sh same; cp /bin/{} built"
+    _, saved = await finish(site, job(site, "touch save", setup.format("false")))
+    command = job(site, "! ./built", setup.format("true"), checkpoint=saved)
+    await finish(site, command)
+    assert b"replaced 'built' of run.setup" in await site.output(command, "stderr")
+    command = job(
+        site, "./built", setup.format("true"), checkpoint=saved, checkpoint_ignore=("built",)
+    )
+    await finish(site, command)
+    assert not await site.output(command, "stderr")
