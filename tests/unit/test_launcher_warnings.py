@@ -65,3 +65,23 @@ def test_a_launcher_is_configured_only_as_the_command_of_a_gang(script: str) -> 
         assert launch_options(run, 1) is None
         assert not launcher_warnings(TaskSpec(run=run, gang=gang), None)
     assert launcher_warnings(TaskSpec(run=RunSpec(command=("sh", "-c", script)), gang=gang), None)
+
+
+@pytest.mark.parametrize(
+    ("command", "source", "warns"),
+    [
+        ("python src/train.py", "os.environ.get('WORLD_SIZE', 1)", True),
+        ("python3 -u -m src.train", "Trainer(args=TrainingArguments())", True),
+        ("torchrun src/train.py", "os.environ['WORLD_SIZE']", False),
+        ("RANK=$NODE_RANK WORLD_SIZE=2 python src/train.py", "os.environ['WORLD_SIZE']", False),
+        ("python src/train.py", "L.Trainer(num_nodes=2); os.environ['LOCAL_RANK']", False),
+        ("python src/train.py", "print(1)", False),
+    ],
+)
+def test_plain_python_that_expects_a_launcher_gets_a_warning(
+    tmp_path: Path, command: str, source: str, warns: bool
+) -> None:
+    (tmp_path / "src").mkdir()
+    (tmp_path / "src/train.py").write_text(source)
+    spec = TaskSpec(run=RunSpec(command=(command,), shell=True), gang=Gang(nodes=2))
+    assert len(launcher_warnings(spec, tmp_path)) == warns

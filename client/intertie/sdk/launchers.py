@@ -34,8 +34,14 @@ _PREFIX = re.compile(
     r"|(.*/)?python[\d.]*|uv|poetry|pixi|hatch|run"
 )
 """Words that can precede the name of the program that a command runs."""
+_NEEDS_LAUNCHER = re.compile(
+    r"""["'](WORLD_SIZE|RANK|LOCAL_RANK)["']|init_process_group|\b(Accelerator|TrainingArguments)\b"""
+    r"|\b(from|import) trl\b"
+)
+_KNOWS_GANG = re.compile(r"NODE_RANK|INTERTIE_(NODES|HOST)|num_nodes|\bWORLD_SIZE=")
+"""A program that finds the other nodes by itself, as Lightning does, needs no launcher."""
 _OPERATORS = ";&|\n"
-_MAX_SCRIPT_BYTES = 64 << 10
+_MAX_SCRIPT_BYTES = 256 << 10
 _MAX_DEPTH = 3
 
 _log = logging.getLogger("intertie.launchers")
@@ -65,13 +71,26 @@ def launcher_warnings(spec: TaskSpec, base: Path | None) -> tuple[str, ...]:
         if nodes < 2 or launch_options(run, nodes) is not None:
             continue
         script = " ".join(run.command) if run.shell else shlex.join([*run.entrypoint, *run.command])
-        for name, *arguments in _commands(script, directory, _MAX_DEPTH):
-            if remedy := _remedy(name, arguments):
+        commands = list(_commands(script, directory, _MAX_DEPTH))
+        names = [PurePosixPath(words[0]).name for words in commands]
+        has_launcher = any(name in _LAUNCHERS for name in names) or "WORLD_SIZE" in run.env
+        for name, (path, *arguments) in zip(names, commands, strict=True):
+            remedy = _remedy(name, arguments)
+            if not has_launcher and _needs_launcher(path, script, directory):
+                remedy = "Start it with `torchrun` instead of `python`, or each node trains alone"
+            if remedy:
                 warnings.append(
                     f"run.command: `{_LAUNCHERS.get(name, name)}` will not span the "
                     f"{nodes} nodes of the gang. {remedy} (docs/tasks/gangs.md)."
                 )
     return tuple(dict.fromkeys(warnings))
+
+
+def _needs_launcher(program: str, command: str, directory: Path | None) -> bool:
+    """Return whether a local Python file or module expects the variables that torchrun sets."""
+    file = program if program.endswith(".py") else f"{program.replace('.', '/')}.py"
+    source = _read_script(directory, file)
+    return bool(_NEEDS_LAUNCHER.search(source)) and not _KNOWS_GANG.search(f"{command}\n{source}")
 
 
 def _remedy(name: str, arguments: Sequence[str]) -> str:
@@ -102,14 +121,14 @@ def _remedy(name: str, arguments: Sequence[str]) -> str:
 
 
 def _commands(script: str, directory: Path | None, depth: int) -> Iterator[list[str]]:
-    """Yield the program name and arguments of each command, also those of scripts that it runs."""
+    """Yield the program and arguments of each command, also those of scripts that it runs."""
     for words in _split(script):
         while words and (not words[0] or _PREFIX.fullmatch(words[0])):
             del words[0]
         if not words:
             continue
         name = PurePosixPath(words[0]).name
-        yield [name, *words[1:]]
+        yield words
         if depth and (name in _SHELLS or name.endswith(".sh")):
             for word in words:
                 inner = word if re.search(r"\s", word) else _read_script(directory, word)
