@@ -146,3 +146,24 @@ async def test_a_program_that_cannot_load_its_save_is_shown_the_previous_one(
     assert "--previous-checkpoint" in await cli(cluster, "task", "show", task.id)
     resumed = await user.create(changed(spec, resume_from=f"{task.id}@2:previous"))
     assert await output(user, resumed) == ["1"]
+
+
+@pytest.mark.heavy
+async def test_a_token_in_a_git_remote_is_in_no_snapshot_and_git_works_after_a_resume(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    setup = "git init -q repo; git -C repo remote add origin https://$TOKEN@example.com/repo"
+    script = f"""
+    cd repo; [ $INTERTIE_RUN = 2 ] && git ls-files && exec git remote
+    touch save; git add save
+    {WAIT}"""
+    spec = user.spec(script, checkpoint=CheckpointSpec())
+    spec = changed(spec, run=changed(spec.run, setup=setup))
+    task = await user.create(await user.client.attach_secrets(spec, {"TOKEN": "canary-token"}))
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    assert await output(user, task) == ["save", "origin"]
+    assert "credential: 'repo/.git/config'" in (await user.wait(task)).message
+    await cli(cluster, "task", "checkpoint", task.id, "--run", "1", "--download", tmp_path)
+    assert (tmp_path / "work/repo/save").exists()
+    assert not (tmp_path / "work/repo/.git/config").exists()

@@ -35,7 +35,7 @@ _PREFIX = re.compile(
 )
 """Words that can precede the name of the program that a command runs."""
 _NEEDS_LAUNCHER = re.compile(
-    r"""["'](WORLD_SIZE|RANK|LOCAL_RANK)["']|init_process_group|\b(Accelerator|TrainingArguments)\b"""
+    r"""["'](WORLD_SIZE|RANK|LOCAL_RANK)["']|init_process_group|(Accelerator|TrainingArguments)\b"""
     r"|\b(from|import) trl\b"
 )
 _KNOWS_GANG = re.compile(r"NODE_RANK|INTERTIE_(NODES|HOST)|num_nodes|\bWORLD_SIZE=")
