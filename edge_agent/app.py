@@ -856,6 +856,7 @@ class Application:
             supervisor_incarnation=self.supervisor.incarnation,
             address=self._advertised_address,
             service_port=self._proxy.port,
+            has_home_lease=True,
             machine=machine_id(self.supervisor.journal),
         )
 

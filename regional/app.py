@@ -41,6 +41,7 @@ from regional.adapters.health import health_audit_entry
 from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
 from regional.adapters.metrics import RegionMetrics
+from regional.adapters.planned_stop import extend_home_leases
 from regional.adapters.providers.runner import ProviderRunner
 from regional.adapters.retention import prune_log
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
@@ -197,6 +198,8 @@ class Application(BaseApplication):
 
     async def stop(self) -> None:
         """Stop serving, finish the current commit and close the store. Idempotent."""
+        if self._commit_loop is not None and self._commit_loop.is_loaded and self.port:
+            await extend_home_leases(self._commit_loop)
         self.nodes.close_all(error(Reason.SHUTTING_DOWN, "The scheduler is stopping."))
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)

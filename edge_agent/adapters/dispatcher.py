@@ -23,6 +23,7 @@ from edge_agent.domain.events import (
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    ShortenDeadlines,
     SnapshotBlocked,
     Stage,
     StagingAdvanced,
@@ -131,6 +132,8 @@ class EffectDispatcher:
                 self._driver.schedule_stop(effect)
             case LimitUploads():
                 self._remote.limit(effect.key, FINISH_MS)
+            case ShortenDeadlines():
+                self._driver.shorten_deadlines(effect)
             case ExtendDeadline():
                 self._driver.extend_deadline(effect)
             case MeasureUsage():

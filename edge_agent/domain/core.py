@@ -12,6 +12,7 @@ from edge_agent.domain.commands import CommandHandler
 from edge_agent.domain.events import (
     Collected,
     ConditionChanged,
+    DeadlinesShortened,
     DeviceMemoryExceeded,
     DiskReserveUsed,
     Effect,
@@ -62,6 +63,7 @@ from intertie.model.agent_session import (
     AgentWelcome,
     CancelPreparation,
     CheckpointVerdict,
+    ExtendHomeLease,
     FromRegionToAgent,
     LaunchRun,
     PrepareRun,
@@ -193,6 +195,9 @@ class AgentCore:
                 self._processes.on_start_rejected(event)
             case StopTargetMissing():
                 self._processes.on_stop_target_missing(event.key)
+            case DeadlinesShortened():
+                if event.session == self.outbox.session:
+                    self.outbox.send_lease_status(is_extended=False)
             case UsageMeasured():
                 self._processes.on_usage(event)
             case DeviceMemoryExceeded():
@@ -245,11 +250,16 @@ class AgentCore:
                     self._processes.on_lease_extended()
                 if sent_ns is not None:
                     self.lease.extend_long_lease(message.long_lease_ms)
+                    self.lease.renew_home_lease(message)
                     self._processes.on_long_lease_extended()
+                    if message.ends_extension:
+                        self._processes.end_extension(self.outbox.session)
                 if self.lease.extend_pilot_lease(message.pilot_lease_ms):
                     self._processes.on_pilot_lease_extended()
                 for run in self.store.runs.values():
                     self._processes.try_start(run)
+            case ExtendHomeLease():
+                self._on_extension(message)
             case StartRun():
                 self._commands.on_start(message)
             case LaunchRun():
@@ -279,6 +289,14 @@ class AgentCore:
                 raise AssertionError(f"the session adapter must handle {type(message).__name__}")
             case _:
                 assert_never(message)
+
+    def _on_extension(self, message: ExtendHomeLease) -> None:
+        if not self.lease.has_recent_ack(self._step.now.boot_ns):
+            return  # There is no heartbeat to count from yet. The region repeats the message.
+        self.lease.on_extension(message.lease_ms)
+        for run in self.store.runs.values():
+            self._processes.apply_extension(run)
+        self.outbox.send_lease_status(is_extended=True)
 
     def _on_tick(self) -> None:
         for kind, key in self._timers.pop_due(self._step.now.boot_ns):

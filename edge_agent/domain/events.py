@@ -134,6 +134,12 @@ class StartRejected(Value, frozen=True, kw_only=True):
     evidence: Mapping[Evidence, str] = field(default_factory=dict)
 
 
+class DeadlinesShortened(Value, frozen=True):
+    """The supervisor has applied the `ShortenDeadlines` of a session with the region."""
+
+    session: int
+
+
 class StopTargetMissing(Value, frozen=True):
     """A stop request failed because the supervisor has no such run."""
 
@@ -330,6 +336,7 @@ Event = (
     | ProcessUpdated
     | StartRejected
     | StopTargetMissing
+    | DeadlinesShortened
     | UsageMeasured
     | DeviceMemoryExceeded
     | InternalErrorRaised
@@ -429,6 +436,13 @@ class ExtendDeadline(Value, frozen=True):
     runs: tuple[tuple[str, int], ...] | None = None
 
 
+class ShortenDeadlines(Value, frozen=True):
+    """Lower the deadlines of runs, by task and number. Success results in `DeadlinesShortened`."""
+
+    session: int
+    deadlines_ns: Mapping[tuple[str, int], int]
+
+
 class MeasureUsage(Value, frozen=True):
     """Measure the usage of a run. Results in `UsageMeasured`, or in no event if it fails."""
 
@@ -488,6 +502,7 @@ ExternalEffect = (
     | StartProcess
     | StopProcess
     | ExtendDeadline
+    | ShortenDeadlines
     | ScheduleProcessStop
     | MeasureUsage
     | TakeSnapshot

@@ -7,13 +7,14 @@ region counts from the time when it received it, which is later, so the node alw
 lease in a start command also counts from the last acknowledged heartbeat. There is no lease before
 the first acknowledgement.
 
-Each acknowledgement also has a long lease, for resumable runs.
+Each acknowledgement also has a long lease, for resumable runs. For runs at home it has a second
+pair of leases, which do not depend on the federation, and which a planned stop extends (ADR 53).
 """
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from intertie.errors import Reason, error
-from intertie.model.agent_session import StartRun
+from intertie.model.agent_session import AgentLease, StartRun
 
 MAX_UNANSWERED = 64
 RECENT_HEARTBEATS = 3
@@ -66,6 +67,10 @@ class Lease:
         self._recent_until_ns = 0
         self.stop_at_ns = 0
         self._long_stop_at_ns = 0
+        self._home_stop_at_ns = 0
+        self._long_home_stop_at_ns = 0
+        self.extended_stop_at_ns = 0
+        """The end of an extension that the latest session has granted, or 0."""
         self.pilot_stop_at_ns = 0
         """When the other runs of a pilot must stop. It is never before `stop_at_ns`."""
 
@@ -76,6 +81,7 @@ class Lease:
     def on_session_opened(self, heartbeat_ms: int) -> None:
         """Require a new acknowledgement: the region may have fenced runs between sessions."""
         self._recent_ns = RECENT_HEARTBEATS * heartbeat_ms * NS_PER_MS
+        self.extended_stop_at_ns = 0
         self._recent_until_ns = 0
 
     def on_heartbeat_sent(self, seq: int, sent_ns: int) -> None:
@@ -114,16 +120,36 @@ class Lease:
         """Apply the long lease of the acknowledgement that `on_heartbeat_ack` has just accepted."""
         self._long_stop_at_ns = max(self._long_stop_at_ns, self._stop_after(lease_ms))
 
-    def deadline_ns(self, long_lease_ms: int) -> int:
-        """Return when a `move` run must stop, if it may use this much of the long lease."""
-        return max(self.stop_at_ns, min(self._long_stop_at_ns, self._stop_after(long_lease_ms)))
+    def renew_home_lease(self, lease: AgentLease) -> None:
+        """Like `extend_long_lease`, for the two leases of runs at home."""
+        short_ns = self._stop_after(lease.home_lease_ms)
+        long_ns = self._stop_after(lease.long_home_lease_ms)
+        self._home_stop_at_ns = max(self._home_stop_at_ns, short_ns)
+        self._long_home_stop_at_ns = max(self._long_home_stop_at_ns, long_ns)
+
+    def on_extension(self, lease_ms: int) -> None:
+        """Apply the extension of a planned stop."""
+        self.extended_stop_at_ns = self._stop_after(lease_ms)
+
+    def deadline_ns(self, command: StartRun) -> int:
+        """Return when a `move` run must stop, without any extension."""
+        short_ns, long_ns = self.stop_at_ns, self._long_stop_at_ns
+        if command.has_home_lease:
+            short_ns = max(short_ns, self._home_stop_at_ns)
+            long_ns = max(long_ns, self._long_home_stop_at_ns)
+        return max(short_ns, min(long_ns, self._stop_after(command.long_lease_ms)))
 
     def is_ending(self, command: StartRun, at_ns: int) -> bool:
         """Return whether a run's stop signal is due, or only a few heartbeats away."""
         save_ns = command.save_ms * NS_PER_MS
-        signal_ns = self.deadline_ns(command.long_lease_ms) - save_ns
+        deadline_ns = self.deadline_ns(command)
+        has_lease = self.stop_at_ns > 0
+        if command.has_home_lease:
+            deadline_ns = max(deadline_ns, self.extended_stop_at_ns)
+            has_lease = deadline_ns > 0
+        signal_ns = deadline_ns - save_ns
         is_close = signal_ns - at_ns <= min(self._recent_ns, save_ns)
-        return save_ns > 0 and self.stop_at_ns > 0 and is_close
+        return save_ns > 0 and has_lease and is_close
 
     def on_start_command(self, lease_ms: int) -> bool:
         """Apply the lease in a start command. Return True if it extended the lease."""
@@ -138,8 +164,10 @@ class Lease:
         """Return whether a recent heartbeat of this session was acknowledged, with any lease."""
         return now_ns < self._recent_until_ns
 
-    def is_valid(self, now_ns: int) -> bool:
+    def is_valid(self, now_ns: int, *, at_home: bool = False) -> bool:
         """Return whether a `move` run may start."""
+        if at_home and now_ns < self._home_stop_at_ns:
+            return True
         return now_ns < self.stop_at_ns
 
     def _stop_after(self, lease_ms: int) -> int:

@@ -15,7 +15,7 @@ from edge_agent.domain.state import SAMPLE, SHARD, Step
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import RECORD_MINUTES
-from intertie.model.agent_session import AckUsage, FromAgent, UsageSample
+from intertie.model.agent_session import AckUsage, FromAgent, HomeLeaseStatus, UsageSample
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import StagingProgress
 from intertie.model.states import RunState
@@ -66,6 +66,10 @@ class AgentOutbox:
         self.session = 0
         self._awaiting_reply.clear()
         self.next_ns = None
+
+    def send_lease_status(self, *, is_extended: bool) -> None:
+        """Acknowledge the start or the end of an extension. The region repeats its requests."""
+        self._send(HomeLeaseStatus(is_extended=is_extended))
 
     def send_rejection(self, key: RunKey, evidence: Mapping[Evidence, str]) -> None:
         """Report a run that is not stored here as ended, with an empty final sample. Not resent."""

@@ -12,6 +12,7 @@ from edge_agent.domain.events import (
     ObservedProcess,
     ProcessEnd,
     RunKey,
+    ShortenDeadlines,
     StartProcess,
     StartRejected,
     SupervisorUp,
@@ -137,10 +138,11 @@ class ProcessReconciler:
             # An operator may have seen no process and force-fenced the run in the meantime.
             return
         ready = run.phase is Phase.STARTING and run.key not in self._requested and self._is_up
-        if not ready or (run.is_move and not self._lease.is_valid(now_ns)):
-            return
         command = self._store.commands[run.key]
-        deadline_ns = self._lease.deadline_ns(command.long_lease_ms) if run.is_move else None
+        has_lease = self._lease.is_valid(now_ns, at_home=command.has_home_lease)
+        if not ready or (run.is_move and not has_lease):
+            return
+        deadline_ns = self._lease.deadline_ns(command) if run.is_move else None
         if self._lease.is_ending(command, now_ns):
             return  # It would be asked to stop at once.
         if self._is_pilot and not run.is_move:
@@ -160,15 +162,40 @@ class ProcessReconciler:
             self.try_start(run)
 
     def on_long_lease_extended(self) -> None:
-        """Extend the deadline of the live runs that have a long lease."""
+        """Extend the deadline of the live runs that have a long lease or a home lease."""
         by_deadline: dict[int, list[tuple[str, int]]] = {}
         for run in self._store.runs.values():
-            lease_ms = self._store.commands[run.key].long_lease_ms
-            deadline_ns = self._lease.deadline_ns(lease_ms)
-            if lease_ms and run.is_live and deadline_ns > self._lease.stop_at_ns:
+            command = self._store.commands[run.key]
+            deadline_ns = self._lease.deadline_ns(command)
+            has_own_lease = command.long_lease_ms or command.has_home_lease
+            if has_own_lease and run.is_live and deadline_ns > self._lease.stop_at_ns:
                 by_deadline.setdefault(deadline_ns, []).append((run.key.task, run.n))
         for deadline_ns, runs in by_deadline.items():
             self._step.emit(ExtendDeadline(deadline_ns, tuple(runs)))
+
+    def apply_extension(self, run: NodeRun) -> None:
+        """Give a run at home the extended deadline, if this session has granted one.
+
+        A start request never has that deadline, because it could be delayed until the extension
+        has been given up.
+        """
+        deadline_ns = self._lease.extended_stop_at_ns
+        if deadline_ns and run.is_live and self._store.commands[run.key].has_home_lease:
+            self._step.emit(ExtendDeadline(deadline_ns, ((run.key.task, run.n),)))
+
+    def end_extension(self, session: int) -> None:
+        """Ask the supervisor to enforce the ordinary leases again. The region repeats its request.
+
+        An orphan may have the extended deadline too, so it must first be adopted or stopped.
+        """
+        if self._lease.extended_stop_at_ns or not self._is_up or self._orphans.inventory:
+            return
+        deadlines_ns = {
+            (run.key.task, run.n): self._lease.deadline_ns(command)
+            for run in self._store.runs.values()
+            if run.is_live and (command := self._store.commands[run.key]).has_home_lease
+        }
+        self._step.emit(ShortenDeadlines(session, deadlines_ns))
 
     def on_pilot_lease_extended(self) -> None:
         """Extend the deadline of the live runs that are not `move` runs."""
@@ -209,6 +236,7 @@ class ProcessReconciler:
         if process.end is not None:
             self._end(run, process.end)
         elif process.running:
+            self.apply_extension(run)
             self._lifecycle.mark_running(run)
             self._timers.add(usage.next_cut_ns(run), TimerKind.SAMPLE, run.key)
         if process.unkillable and process.end is None:

@@ -10,6 +10,7 @@ from edge_agent.domain.events import (
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    ShortenDeadlines,
     StartProcess,
     StopProcess,
 )
@@ -46,6 +47,10 @@ class TaskDriver(Protocol):
 
     def schedule_stop(self, request: ScheduleProcessStop) -> None:
         """Set or withdraw a later preemption. It is enforced even if the agent dies."""
+
+    def shorten_deadlines(self, request: ShortenDeadlines) -> None:
+        """Lower the deadlines of runs. Post `DeadlinesShortened` only once they are enforced."""
+        ...
 
     def extend_deadline(self, request: ExtendDeadline) -> None:
         """Extend the deadline of all `move` runs. It is enforced even if the agent dies."""

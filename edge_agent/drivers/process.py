@@ -6,12 +6,14 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from edge_agent.domain.events import (
+    DeadlinesShortened,
     EventSink,
     ExtendDeadline,
     MeasureUsage,
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    ShortenDeadlines,
     StartProcess,
     StartRejected,
     StopProcess,
@@ -139,6 +141,10 @@ class ProcessDriver(TaskDriver):
         """Send the new deadline to the supervisor, which enforces it."""
         self._supervisor.submit(partial(self._extend_deadline, request))
 
+    def shorten_deadlines(self, request: ShortenDeadlines) -> None:
+        """Send the earlier deadlines to the supervisor, and report its confirmation."""
+        self._supervisor.submit(partial(self._shorten_deadlines, request))
+
     def destroy(self, request: PurgeRun) -> None:
         """Delete the supervisor's record of an ended run."""
         self._supervisor.submit(partial(self._destroy, request))
@@ -192,6 +198,13 @@ class ProcessDriver(TaskDriver):
         await client.request(
             "extend", deadline_boot_ns=request.deadline_ns, boot_id=hello.boot_id, runs=runs
         )
+
+    async def _shorten_deadlines(self, request: ShortenDeadlines, client: SupervisorClient) -> None:
+        deadlines = {translate.run_name(*run): ns for run, ns in request.deadlines_ns.items()}
+        # A supervisor of 0.5 refuses this, so the region keeps counting on the extension.
+        if deadlines:
+            await client.request("shorten", deadlines_boot_ns=deadlines)
+        self._post(DeadlinesShortened(request.session))
 
     async def _destroy(self, request: PurgeRun, client: SupervisorClient) -> None:
         await client.request("purge", **translate.run_fields(request.key, request.n))

@@ -29,6 +29,7 @@ OPS: Final = (
     "hello",
     "start",
     "extend",
+    "shorten",
     "stop",
     "schedule",
     "list",

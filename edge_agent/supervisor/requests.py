@@ -5,6 +5,7 @@ from edge_agent.supervisor.domain.events import (
     Extend,
     PlacementKey,
     Purge,
+    Shorten,
     StartRequested,
     StopRequested,
     StopScheduled,
@@ -35,8 +36,10 @@ def parse_start(body: Body, tag: int, mark: str) -> tuple[StartRequested, StartS
     return StartRequested(AdmittedSpec.of(spec, mark), tag), spec
 
 
-def parse_change(op: str, body: Body, tag: int) -> Extend | StopRequested | StopScheduled | Purge:
-    """Parse a stop, schedule, purge or extend request."""
+def parse_change(
+    op: str, body: Body, tag: int
+) -> Extend | Shorten | StopRequested | StopScheduled | Purge:
+    """Parse a stop, schedule, purge, shorten or extend request."""
     if op == "stop":
         return StopRequested(read_stop(body), tag)
     if op == "schedule":
@@ -44,6 +47,8 @@ def parse_change(op: str, body: Body, tag: int) -> Extend | StopRequested | Stop
         return StopScheduled(read_key(body), term_at, read_int(body, "kill_boot_ns"), tag)
     if op == "purge":
         return Purge(read_key(body), tag)
+    if op == "shorten":
+        return Shorten(_deadlines(body), tag)
     assert op == "extend", op
     return Extend(
         deadline_boot_ns=read_int(body, "deadline_boot_ns", minimum=1),
@@ -51,6 +56,13 @@ def parse_change(op: str, body: Body, tag: int) -> Extend | StopRequested | Stop
         runs=_runs(body),
         tag=tag,
     )
+
+
+def _deadlines(body: Body) -> dict[str, int]:
+    by_name = body.get("deadlines_boot_ns")
+    if not isinstance(by_name, dict):
+        raise ProtocolError(INVALID_ARGUMENT, "expected a time for each run", "deadlines_boot_ns")
+    return {read_run({"run": name}): read_int(by_name, name, minimum=1) for name in by_name}
 
 
 def _runs(body: Body) -> frozenset[str] | None:

@@ -96,6 +96,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             queue=self.queue,
             preparation=self.preparation,
             at_home=run.at_home,
+            default_on_disconnect=run.default_on_disconnect,
             reclaimable=run.reclaimable,
         )
 

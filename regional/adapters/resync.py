@@ -58,6 +58,9 @@ async def _describe_run(store: Store, head: RegionRun) -> ResyncRun | None:
     return ResyncRun(
         update=within_limits(redacted_update(ranks)),
         variant=head.request.variant,
+        at_home=head.request.at_home,
+        reclaimable=head.request.reclaimable,
+        default_on_disconnect=head.request.default_on_disconnect,
         grant=signed.grant,
         grant_index=signed.index,
         proof=signed.proof,

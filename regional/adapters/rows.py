@@ -11,6 +11,7 @@ from regional.domain.core import RegionCore
 from regional.domain.forecasts import SeriesHistory
 from regional.domain.health.score import HealthRecord
 from regional.domain.health.store import Quarantined
+from regional.domain.nodes.extensions import LeaseExtension
 from regional.domain.nodes.leases import LeaseDuration
 from regional.domain.nodes.pool import NodeRecord
 from regional.domain.nodes.removal import Removed
@@ -19,6 +20,7 @@ from regional.domain.restore.status import AwaitedNode, RestoreMarker
 from regional.domain.rows import (
     AWAITED,
     DONE,
+    EXTENDED,
     GRANT,
     HEALTH,
     HIGH_WATER,
@@ -70,6 +72,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     PILOT: decoder(PilotRecord),
     PROVIDER: decoder(ProviderRecord),
     LEASED: decoder(LeaseDuration),
+    EXTENDED: decoder(LeaseExtension),
 }
 
 

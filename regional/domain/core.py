@@ -19,6 +19,7 @@ from intertie.model.agent_session import (
     AgentRunUpdate,
     CheckpointOffer,
     Heartbeat,
+    HomeLeaseStatus,
     PreparationUpdate,
     UsageSample,
 )
@@ -98,6 +99,7 @@ from regional.domain.events import (
     RestoreDetected,
     ReturnReclaim,
     SchedulerChanged,
+    SchedulerStopping,
     SetLending,
     SiteCacheChanged,
     StorageChanged,
@@ -113,6 +115,7 @@ from regional.domain.nodes.circuit_breaker import NodeCircuitBreaker
 from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.controller import NodeController
 from regional.domain.nodes.drains import NodeDrains
+from regional.domain.nodes.extensions import LeaseExtension, LeaseExtensions
 from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.force_fence import ForceFence
 from regional.domain.nodes.leases import LeaseDuration, NodeLeases
@@ -254,7 +257,8 @@ class RegionCore:
         controller = self._controller
         completion = self._completion
         fencing = self._fencing
-        leases = self._leases = NodeLeases(timing, effects, pool)
+        self._extensions = LeaseExtensions(timing, effects, pool)
+        leases = self._leases = NodeLeases(timing, effects, pool, self._extensions)
         self.breaker = NodeCircuitBreaker(
             timing, effects, pool, leases, recheck_nodes=lambda: self.monitor.recheck()
         )
@@ -448,6 +452,8 @@ class RegionCore:
                 self._progress.on_link_traffic(event)
             case LinkChanged():
                 self._reconciler.on_link_changed(event)
+            case SchedulerStopping():
+                self._extensions.on_stopping(event)
             case RestoreDetected():
                 self._restorer.on_restore_detected(event)
             case LogReplayed():
@@ -559,6 +565,8 @@ class RegionCore:
                 self.health.on_heartbeat()
                 self._bill_overhead(node)
                 self._drains.on_heartbeat(node)
+            case HomeLeaseStatus():
+                self._extensions.on_status(node.id, message)
             case DeviceReport():
                 self.health.on_device_report(node, message)
             case AgentRunUpdate():
@@ -660,6 +668,8 @@ class RegionCore:
                 self.pilot_controller.load(value)
             case LeaseDuration():
                 self._leases.load(value)
+            case LeaseExtension():
+                self._extensions.load(value)
             case Removed():
                 self.removal.load(value)
             case Quarantined() | HealthRecord():
@@ -705,6 +715,7 @@ class RegionCore:
         self._controller.send_deferred_starts()
 
     def _on_node_removed(self, node_id: str) -> None:
+        self._extensions.clear(node_id)
         self.monitor.update_timer()
         self._in_doubt.clear_node(node_id)
         if node_id in self.pool.pilots:

@@ -92,6 +92,12 @@ class RenewalSent(Value, frozen=True, kw_only=True):
     sent_ns: int
 
 
+class SchedulerStopping(Value, frozen=True, kw_only=True):
+    """A planned stop has begun. The reply lists the nodes whose runs at home would still pause."""
+
+    correlation_id: int
+
+
 class RestoreDetected(Value, frozen=True, kw_only=True):
     """The store was restored from a backup. `size` is as in `RestoreMarker`."""
 
@@ -363,6 +369,7 @@ RegionEvent = (
     | Assigned
     | AssignRefused
     | RenewalSent
+    | SchedulerStopping
     | RestoreDetected
     | LogReplayed
     | NoFederation

@@ -14,6 +14,7 @@ from intertie.model.federation_session import FromRegion, HighWater, LeaseGrant,
 from intertie.model.pool import Summary
 from intertie.model.report_limits import within_limits
 from intertie.model.states import Outcome
+from intertie.model.token import Epoch
 from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer, ToFederation
 from regional.domain.events import FederationConnected, FederationDisconnected, RenewalSent
 from regional.domain.restore.status import RestoreStatus
@@ -68,6 +69,7 @@ class FederationSession:
         self._renewals_sent_ns: dict[int, int] = {}
         self._lease_expiry_ns = 0
         self._granted_ms = 0
+        self._seen_alive: set[tuple[str, Epoch]] = set()
         self._last_outage_ns: tuple[int, int] | None = None
         self._summary_revision = 0
         self._summary_due_ns = 0
@@ -166,11 +168,29 @@ class FederationSession:
 
     def _max_save_ms(self, long_lease_ms: int) -> int:
         """Saving gets a quarter of what the long lease adds. The rest is for outages."""
-        renewed_ms = self._granted_ms * 5 // 6  # What is left of our own lease at each renewal.
-        return max(0, min(long_lease_ms, renewed_ms) - self.timing.agent_lease_ms) // 4
+        if self._granted_ms:  # A run at home can start before the first grant.
+            renewed_ms = self._granted_ms * 5 // 6  # What is left of our lease at each renewal.
+            long_lease_ms = min(long_lease_ms, renewed_ms)
+        return max(0, long_lease_ms - self.timing.agent_lease_ms) // 4
 
     def may_start(self, run: RegionRun) -> bool:
         """Return whether a run may start a process now.
+
+        A run at home needs no current lease. But it may have been fenced while the scheduler was
+        off, so since its start the scheduler must have had a lease, or have seen the run alive.
+        """
+        if not run.is_autonomous:
+            return self.has_lease_for(run)
+        is_wanted = self._granted_ms > 0 or (run.task, run.token.epoch) in self._seen_alive
+        return is_wanted and run.token.epoch.generation >= self.min_generation
+
+    def on_run_alive(self, run: RegionRun) -> None:
+        """Note that a run has outlived the previous scheduler, so nobody has found it dead."""
+        if run.is_autonomous and not self._granted_ms:
+            self._seen_alive.add((run.task, run.token.epoch))
+
+    def has_lease_for(self, run: RegionRun) -> bool:
+        """Return whether the region's lease allows a run to start now.
 
         A guest run needs a valid lease to start, even if it needs none to keep running. While the
         region was disconnected, an operator may have force-fenced the run because it had no

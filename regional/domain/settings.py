@@ -81,6 +81,8 @@ class Timing(Value, frozen=True, kw_only=True):
 
     agent_lease_ms: int = 30_000
     long_lease_ms: int = 480_000
+    planned_stop_lease_ms: int = 25 * 3_600_000
+    """A day, and time to start again. It has no key, because a restored region must know it."""
     kill_ms: int = 10_000
     delta_ms: int = 1_000
     drift: float = 1e-3

@@ -13,9 +13,11 @@ from intertie.model.agent_session import (
     CancelPreparation,
     CheckpointOffer,
     CheckpointVerdict,
+    ExtendHomeLease,
     FromAgent,
     FromRegionToAgent,
     Heartbeat,
+    HomeLeaseStatus,
     LaunchRun,
     PreparationUpdate,
     PrepareRun,
@@ -37,6 +39,7 @@ FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
     {
         "hello": AgentHello,
         "heartbeat": Heartbeat,
+        "home_lease_status": HomeLeaseStatus,
         "run_update": AgentRunUpdate,
         "usage_sample": UsageSample,
         "checkpoint_offer": CheckpointOffer,
@@ -51,6 +54,7 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
     {
         "welcome": AgentWelcome,
         "lease": AgentLease,
+        "extend_home_lease": ExtendHomeLease,
         "start_run": StartRun,
         "stop_run": StopRun,
         "ack_run": AckRun,

@@ -61,6 +61,7 @@ class AgentHello(Value, frozen=True, kw_only=True):
     service_port: int = 0
     telemetry: NodeTelemetry | None = None
     pilot: PilotStatus | None = None
+    has_home_lease: bool = False
 
 
 class Heartbeat(Value, frozen=True, kw_only=True):
@@ -70,6 +71,12 @@ class Heartbeat(Value, frozen=True, kw_only=True):
     telemetry: NodeTelemetry | None = None
     cached: Mapping[str, int] = field(default_factory=dict)
     has_cached: bool = False
+
+
+class HomeLeaseStatus(Value, frozen=True, kw_only=True):
+    """Acknowledges ExtendHomeLease, or reports that the supervisor has given it up."""
+
+    is_extended: bool
 
 
 class AgentRunUpdate(Value, frozen=True, kw_only=True):
@@ -209,7 +216,16 @@ class AgentLease(Value, frozen=True, kw_only=True):
     pilot_lease_ms: int = 0
     long_lease_ms: int = 0
     """The lease of the runs that have a `StartRun.long_lease_ms`."""
-    """The region's UTC time when it handled the heartbeat."""
+    home_lease_ms: int = 0
+    long_home_lease_ms: int = 0
+    """The same two leases for runs at home. They do not depend on the federation."""
+    ends_extension: bool = False
+
+
+class ExtendHomeLease(Value, frozen=True, kw_only=True):
+    """Extends the home lease before a planned stop, from the last acknowledged heartbeat."""
+
+    lease_ms: int
 
 
 class StartRun(Value, frozen=True, kw_only=True):
@@ -239,6 +255,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     is_move: bool
     lease_ms: int
     long_lease_ms: int = 0
+    has_home_lease: bool = False
     save_ms: int = 0
     checkpoint_interval_ms: int
     checkpoint: CheckpointRef | None
@@ -369,6 +386,7 @@ class AgentRead(Value, frozen=True, kw_only=True):
 FromAgent = (
     AgentHello
     | Heartbeat
+    | HomeLeaseStatus
     | DeviceReport
     | AgentRunUpdate
     | UsageSample
@@ -380,6 +398,7 @@ FromAgent = (
 FromRegionToAgent = (
     AgentWelcome
     | AgentLease
+    | ExtendHomeLease
     | StartRun
     | LaunchRun
     | PrepareRun

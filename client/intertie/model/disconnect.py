@@ -14,11 +14,24 @@ def is_resumable(spec: TaskSpec) -> bool:
     return spec.tolerance.interruptible or spec.checkpoint is not None
 
 
-def disconnect_policy(spec: TaskSpec) -> OnDisconnect:
-    """Return the `tolerance.on_disconnect` that applies to a spec from `with_defaults`."""
+def disconnect_policy(spec: TaskSpec, default: OnDisconnect | None = None) -> OnDisconnect:
+    """Return the `tolerance.on_disconnect` that applies to a spec from `with_defaults`.
+
+    `default` is the project's, for a run at home.
+    """
     if spec.tolerance.on_disconnect is not None:
         return spec.tolerance.on_disconnect
+    if default is not None:
+        return default
     return OnDisconnect.MOVE if is_resumable(spec) else OnDisconnect.STAY
+
+
+def is_autonomous(spec: TaskSpec, *, at_home: bool) -> bool:
+    """Return whether a run's region continues and restarts it without the federation (ADR 53).
+
+    The expiry of the region's lease says nothing about such a run, so only a fence can move it.
+    """
+    return at_home and spec.tolerance.on_disconnect is not OnDisconnect.MOVE
 
 
 def waits_for_destination(spec: TaskSpec) -> bool:

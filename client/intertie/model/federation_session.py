@@ -15,7 +15,7 @@ from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
-from intertie.model.states import FailureClass, Outcome, Party, RunState
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState
 from intertie.model.task import (
     CheckpointOrigin,
     CheckpointRef,
@@ -212,6 +212,9 @@ class ResyncRun(Value, frozen=True, kw_only=True):
 
     update: RunUpdate
     variant: int = -1
+    at_home: bool = False
+    reclaimable: bool = False
+    default_on_disconnect: OnDisconnect | None = None
     grant: bytes = b""
     grant_index: int = 0
     proof: tuple[bytes, ...] = ()
@@ -384,6 +387,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     """The number of a preparation. If it is set, the run is only prepared, and has no grant."""
     at_home: bool = False
     reclaimable: bool | None = None
+    default_on_disconnect: OnDisconnect | None = None
 
 
 class Assign(Value, frozen=True, kw_only=True):

@@ -21,6 +21,7 @@ from intertie.model.spec import (
 from intertie.model.states import (
     TASK_FINAL,
     FailureClass,
+    OnDisconnect,
     Outcome,
     Party,
     RunState,
@@ -280,6 +281,8 @@ class Run(Value, frozen=True, kw_only=True):
     """Its newest files, if they are from an unfinished save and so are not restored."""
     at_home: bool = False
     """Whether the region was the project's home at the time of the assignment."""
+    default_on_disconnect: OnDisconnect | None = None
+    """The project's default at that time, if the run is at home."""
     reclaimable: bool = False
     """Whether it is a guest that the region may stop for the work of a home project."""
 

@@ -68,6 +68,13 @@ class Extend(NamedTuple):
     tag: int
 
 
+class Shorten(NamedTuple):
+    """Request to lower the deadlines of runs, by name. A run without a deadline gets none."""
+
+    deadlines_boot_ns: dict[str, int]
+    tag: int
+
+
 class StopRequested(NamedTuple):
     """Request to stop a run."""
 
@@ -199,6 +206,7 @@ class TimerDue(NamedTuple):
 Event = (
     StartRequested
     | Extend
+    | Shorten
     | StopScheduled
     | StopRequested
     | Purge

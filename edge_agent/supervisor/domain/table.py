@@ -35,6 +35,7 @@ from edge_agent.supervisor.domain.events import (
     Release,
     Save,
     SendReply,
+    Shorten,
     Shutdown,
     Spawn,
     Spawned,
@@ -103,6 +104,7 @@ class RunTable:
         self._handlers: dict[type, Callable[[Any, int], None]] = {
             StartRequested: self._on_start,
             Extend: self._on_extend,
+            Shorten: self._on_shorten,
             StopRequested: self._on_stop,
             StopScheduled: self._on_stop_scheduled,
             Purge: self._on_purge,
@@ -230,6 +232,15 @@ class RunTable:
                 self._emit(Save(key, durable=False))
             extended += 1
         self._emit(SendReply(event.tag, {"extended": extended}))
+
+    def _on_shorten(self, event: Shorten, _now: int) -> None:
+        for key in sorted(self._live):
+            run = self.runs[key]
+            deadline = event.deadlines_boot_ns.get(key.run)
+            if deadline is not None and run.deadline_at is not None and deadline < run.deadline_at:
+                self._put(run._replace(deadline_at=deadline))
+                self._emit(Save(key, durable=False))
+        self._emit(SendReply(event.tag, {}))
 
     def _on_stop(self, event: StopRequested, now: int) -> None:
         request = event.request

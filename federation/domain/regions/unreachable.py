@@ -5,6 +5,8 @@ After `unknown_after_ms` their tasks become UNKNOWN. What follows depends on `on
     stay        nothing, until the region reconnects or the run is fenced
     move        reschedule, once `move_after` has passed and every lease of the region has expired
 
+A run at home counts as `stay` here, unless its task sets `move` itself (ADR 53).
+
 The circuit breaker can delay a move. A move can also wait for a destination
 (`federation.domain.tasks.destinations`).
 """
@@ -20,7 +22,8 @@ from federation.domain.tasks.lifecycle import is_movable
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
-from intertie.model.disconnect import disconnect_policy
+from intertie.model.disconnect import disconnect_policy, is_autonomous
+from intertie.model.project import Project
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
@@ -126,7 +129,7 @@ class UnreachableRegions:
         if task.state in _ACTIVE:
             after = lifecycle.mark_unreachable(task, self._seen_ms(task.region), now.utc_ms)
             message = f"{task.region} is unreachable"
-            if disconnect_policy(lifecycle.spec_of(task)) is OnDisconnect.STAY:
+            if not is_movable(task):
                 message += f". The task waits for it. {fence_advice(task)}."
             self._tasks.update(task, after, "UNREACHABLE", message)
             task = after
@@ -162,12 +165,27 @@ def reschedule_at_ns(task: Task, fleet: Fleet, now_ns: int) -> int:
     return max(requested_ns, fleet.lease_expiry_ns(task.region))
 
 
-def describe_policy(spec: TaskSpec, timing: Timing) -> str:
-    """Say, for a plan, what happens to a task whose node or region is unreachable."""
+def describe_policy(spec: TaskSpec, timing: Timing, home: Project | None = None) -> str:
+    """Say, for a plan, what happens to a task whose node or region is unreachable.
+
+    `home` is the task's project, if that has a home which agrees.
+    """
     policy = disconnect_policy(spec)
     after = format_millis(max(timing.lease_ms, spec.tolerance.move_after or 0))
     actions = {
         OnDisconnect.STAY: "the task waits for it",
         OnDisconnect.MOVE: f"the task moves within about {after}",
     }
-    return f"If its node or region is unreachable, {actions[policy]} (on_disconnect: {policy})."
+    rule = f"its node or region is unreachable, {actions[policy]} (on_disconnect: {policy})."
+    if home is None or not is_autonomous(spec, at_home=True):
+        return f"If {rule}"
+    at_home = "It leaves an unreachable node or home only after `intertie task fence`."
+    if disconnect_policy(spec, home.on_disconnect) is OnDisconnect.MOVE:
+        at_home = (
+            "A lost node is replaced, but the task leaves an unreachable home only after "
+            "`intertie task fence`."
+        )
+    return (
+        f"At home in {home.home}, the task continues without the federation. {at_home} "
+        f"Elsewhere, if {rule}"
+    )

@@ -95,6 +95,9 @@ class FederationResync:
             region=region,
             jurisdiction=self._registry.records[region].jurisdiction,
             variant=reported.variant,
+            at_home=reported.at_home,
+            reclaimable=reported.reclaimable,
+            default_on_disconnect=reported.default_on_disconnect,
             assigned_ms=grant.assigned_ms,
             grant_sha256=grant_sha256(reported.grant),
         )

@@ -5,7 +5,7 @@ before its first inventory, each region is asked for all its runs; `federation_r
 them. Until every region has answered:
 
 - A task from the backup is not assigned, because it may be running or finished anywhere. A task
-  with `on_disconnect: move` waits for unreachable regions only until their leases have expired.
+  that sets `on_disconnect: move` waits for unreachable regions only until their leases expire.
 - No run of an earlier generation may start, because it may already have a successor.
 """
 
@@ -21,10 +21,10 @@ from federation.domain.tasks.queue import NEVER, DelayedTask
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.values import changed
-from intertie.model.disconnect import disconnect_policy
+from intertie.model.disconnect import is_autonomous
 from intertie.model.federation_session import RegionHello, ResyncRequest, RunUpdate
 from intertie.model.names import TaskName, order_of_id
-from intertie.model.states import OnDisconnect, Outcome, Party, RegionState, TaskState, WaitReason
+from intertie.model.states import Outcome, Party, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.token import Epoch
 
@@ -163,7 +163,8 @@ class ResyncTracker:
         return self._pending_cache
 
     def _blocked_until_ns(self, task: Task) -> int:
-        is_stay = disconnect_policy(spec_of(task)) is OnDisconnect.STAY
-        if is_stay or any(map(self._fleet.session_of, self._pending_regions())):
+        # Any project can have got a home since the backup, where no lease stops the run.
+        may_continue = is_autonomous(spec_of(task), at_home=True)
+        if may_continue or any(map(self._fleet.session_of, self._pending_regions())):
             return NEVER  # A connected region keeps renewing its lease during the resync.
         return max(map(self._fleet.lease_expiry_ns, self._pending_regions()))

@@ -178,6 +178,8 @@ class Assigner:
         at_home = is_named and task.project in terms.home_projects
         reclaimable = terms.reclaims_for_home and not at_home
         run = changed(task.runs[-1], at_home=at_home, reclaimable=reclaimable)
+        if at_home:
+            run = changed(run, default_on_disconnect=self._projects.get(task.project).on_disconnect)
         return changed(task, runs=(*task.runs[:-1], run))
 
     def _sized_spec(self, task: Task, region: str, variant: int) -> TaskSpec:

@@ -286,7 +286,8 @@ class Explainer:
 
 
 def _with_fence_advice(task: Task, wait: Wait) -> Wait:
-    if not is_run_unreachable(task) or wait.next_ms:
+    # After a planned stop of its home, the lease of a lost node can last for a day.
+    if not is_run_unreachable(task) or (wait.next_ms and not task.runs[-1].at_home):
         return wait
     return changed(wait, next=f"{wait.next}. {fence_advice(task)}")
 

@@ -6,7 +6,7 @@ task's last run is its current run, which determines its state and region.
 
 from federation.domain.tasks import held_tasks
 from intertie.base.values import changed
-from intertie.model.disconnect import disconnect_policy
+from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.failure import Attestation, Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import MAX_EXCLUDED
@@ -58,7 +58,14 @@ def spec_of(task: Task) -> TaskSpec:
 
 
 def is_movable(task: Task) -> bool:
-    """Return whether the task has `on_disconnect: move`, so its run stops with its lease."""
+    """Return whether the task's latest run stops when the lease of its region expires."""
+    return bool(task.runs) and stops_with_region_lease(task, task.runs[-1])
+
+
+def stops_with_region_lease(task: Task, run: Run) -> bool:
+    """Return whether a run stops when the lease of its region expires."""
+    if is_autonomous(spec_of(task), at_home=run.at_home):
+        return False
     return disconnect_policy(spec_of(task)) is OnDisconnect.MOVE
 
 

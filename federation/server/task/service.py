@@ -283,10 +283,18 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 *checkpoint_warnings(spec),
                 *plan.warnings,
             ),
-            on_disconnect=describe_policy(spec, self._tasks.core.timing),
+            on_disconnect=self._describe_disconnect(spec, project),
         )
         plan = self._with_recipients(plan, project, spec)
         return plan_to_pb(self._with_read_warnings(plan, spec))
+
+    def _describe_disconnect(self, spec: TaskSpec, name: str) -> str:
+        core = self._tasks.core
+        project = core.projects.get(name)
+        member = core.fleet.members.get(project.home)
+        terms = member.summary.lending if member and member.summary else None
+        has_home = terms is not None and name in terms.home_projects
+        return describe_policy(spec, core.timing, project if has_home else None)
 
     async def ExplainTask(self, request: pb.ExplainTaskRequest, context: Context) -> task_pb2.Plan:
         task = await self._tasks.get(TaskName.parse(request.name))

@@ -252,6 +252,7 @@ class Assignments:
                 uncounted_runs=assignment.uncounted_runs,
                 queue=assignment.queue,
                 at_home=assignment.at_home,
+                default_on_disconnect=assignment.default_on_disconnect,
                 reclaimable=bool(assignment.reclaimable),
             ),
             checkpoint=assignment.checkpoint,

@@ -9,6 +9,7 @@ from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer, RejectNode
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
 from regional.domain.health.controller import HealthController
+from regional.domain.nodes.extensions import abandoned_runs
 from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.pool import NodePool, PoolNode
@@ -109,11 +110,7 @@ class NodeController:
             self.pool.update_load(node, heartbeat.telemetry)
         if heartbeat.has_cached:
             self.pool.locality.update(node.id, heartbeat.cached)
-        abandoned = [
-            run
-            for run in node.allocation.unfenced.values()
-            if (run.has_lease or not run.has_started) and not run.placement.unkillable
-        ]
+        abandoned = abandoned_runs(node)
         for run in abandoned:
             stop_orphan(node.id, run.task, run.token, run.state)
         if not abandoned:
@@ -125,5 +122,8 @@ class NodeController:
                 lease_ms=lease_ms,
                 pilot_lease_ms=pilot_ms,
                 long_lease_ms=self.run_controller.long_lease_ms(),
+                home_lease_ms=self.timing.agent_lease_ms,
+                long_home_lease_ms=self.timing.long_lease_ms,
+                ends_extension=self.leases.extensions.on_renewal(node.id),
             )
             self.pool.send(node.id, lease)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.extensions import LeaseExtensions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import LEASED, SHARD
 from regional.domain.runs.run import RegionRun
@@ -31,6 +32,7 @@ class NodeLeases:
     timing: Timing
     effects: EffectBuffer
     pool: NodePool
+    extensions: LeaseExtensions
 
     def __post_init__(self) -> None:
         self._before_restart = self._stored = LeaseDuration(longest_ms=0)
@@ -47,7 +49,8 @@ class NodeLeases:
         """Return the time (boot_ns) by which a node has stopped a run that has any lease."""
         long_ms = run.long_lease_ms(self.timing.long_lease_ms)
         old_ms = run.long_lease_ms(self._before_restart.long_lease_ms)
-        return max(self.expiry_ns(node_id), self._expiry_ns(node_id, long_ms, old_ms))
+        extended_ns = self.extensions.expiry_ns(node_id) if run.has_home_lease else 0
+        return max(self.expiry_ns(node_id), self._expiry_ns(node_id, long_ms, old_ms), extended_ns)
 
     def store_duration(self) -> None:
         """Store the configured durations. A shorter one is stored only once old leases expired."""

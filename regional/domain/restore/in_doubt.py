@@ -51,6 +51,7 @@ class InDoubtRuns:
             if (allocation.is_known or allocation.is_in_use) and not self.is_removed(node_id):
                 self.status.awaited_nodes.add(node_id)
                 self.effects.emit(Write(SHARD, AWAITED, node_id, AwaitedNode(node=node_id)))
+                self.leases.extensions.record(node_id)  # The backup lacks later planned stops.
         for run in list(self.runs.values()):
             if self.status.awaited_nodes and not run.native and not run.restore.is_end_logged:
                 sub = max(run.token.sub, run.restore.max_lost_sub) + run.attempts.retries_left + 1

@@ -66,6 +66,7 @@ def start_command(
         devices=run.placement.devices,
         device_share=run.placement.share if run.resources.sharing else 0,
         is_move=run.is_move,
+        has_home_lease=run.has_home_lease,
         lease_ms=lease_ms,
         checkpoint_interval_ms=interval_ms,
         checkpoint_settle_ms=checkpoint.settle or min(CHECKPOINT_SETTLE_MS, interval_ms // 2),

@@ -98,7 +98,7 @@ class RunCompletion:
             self._mark_unkillable(run)
             return
         now, ranks = self.effects.now, self.runs.ranks(run)
-        had_outage = self.session.had_outage_at(min(update.ended_ms, now.utc_ms))
+        had_outage = self._lacked_federation(run, min(update.ended_ms, now.utc_ms))
         cause = classify(update, run.stop, federation_was_down=had_outage)
         cause = with_idle_time(cause, run)
         cause = with_deadline(cause, run)
@@ -151,6 +151,12 @@ class RunCompletion:
         if kill_failed(update):
             self.fencing.add_unfenced(run.with_placement(unkillable=True))
         self.pool.send(run.node, AckRun(task=run.task, token=run.token))
+
+    def _lacked_federation(self, run: RegionRun, at_ms: int) -> bool:
+        """Return whether an outage of the federation can have ended a rank's lease at a time."""
+        if run.has_home_lease and self.pool.nodes[run.node].hello.has_home_lease:
+            return False
+        return self.session.had_outage_at(at_ms)
 
     def mark_lost(self, run: RegionRun, message: str, *, node_is_dead: bool = False) -> RegionRun:
         """Requeue a rank whose placement is lost, or end it as LOST if it cannot be retried.

@@ -150,7 +150,7 @@ class OverheadMeter:
         if ProgressStep.WAITING_FOR_INPUT in steps:
             return True
         is_peer_down = any(rank.node in self.pool.unreachable for rank in self.runs.ranks(run))
-        return is_peer_down or not self.session.may_start(run)
+        return is_peer_down or not self.session.has_lease_for(run)
 
     def _record(self, run: RegionRun, timer: _Timer, node: PoolNode) -> None:
         """Write usage records under the token `EPOCH.0`, whose intervals no node numbers."""

@@ -13,7 +13,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from intertie.base.values import Value, changed, field
 from intertie.billing.metering.intervals import RunTime
 from intertie.model.agent_session import CheckpointOffer
-from intertie.model.disconnect import disconnect_policy, is_resumable, waits_for_destination
+from intertie.model.disconnect import (
+    disconnect_policy,
+    is_autonomous,
+    is_resumable,
+    waits_for_destination,
+)
 from intertie.model.failure import Attestation, Diagnosis, Failure
 from intertie.model.names import order_of_id
 from intertie.model.pilots import is_pilot
@@ -117,6 +122,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """The policy's notice at that time. A node uses it while the region is unreachable."""
     at_home: bool = False
     """Whether the region was the project's home when the run was admitted."""
+    default_on_disconnect: OnDisconnect | None = None
+    """The project's default at that time, if the run is at home."""
     reclaimable: bool = False
     """Whether it is a guest that has accepted to be stopped for the work of a home project."""
 
@@ -404,7 +411,18 @@ class RegionRun(Value, frozen=True, kw_only=True):
     @property
     def is_move(self) -> bool:
         """Whether its node stops the run when the lease expires (`on_disconnect: move`)."""
-        return not self.native and disconnect_policy(self.spec) is OnDisconnect.MOVE
+        policy = disconnect_policy(self.spec, self.request.default_on_disconnect)
+        return not self.native and policy is OnDisconnect.MOVE
+
+    @property
+    def is_autonomous(self) -> bool:
+        """Whether it is at home, and the federation replaces it only after a fence."""
+        return is_autonomous(self.spec, at_home=self.request.at_home)
+
+    @property
+    def has_home_lease(self) -> bool:
+        """Whether its lease is independent of the region's own, and a planned stop extends it."""
+        return self.is_autonomous and self.is_move and not is_pilot(self.node)
 
     def long_lease_ms(self, granted_ms: int) -> int:
         """Return how much of its node's long lease the run may use, or 0 for none.

@@ -66,6 +66,7 @@ class Job(Value, frozen=True, kw_only=True):
     checkpoint_ms: int = 0
     has_checkpoint: bool = False
     is_move: bool = False
+    is_autonomous: bool = False
     revision: str = ""
     generation: int = 1
 
@@ -185,6 +186,7 @@ def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
         checkpoint_ms=spec.checkpoint.interval if spec.checkpoint else 0,
         has_checkpoint=run.checkpoint is not None,
         is_move=run.is_move,
+        is_autonomous=run.is_autonomous,
         revision=array_id_of(run.task) if spec.service else "",
         generation=run.token.epoch.generation,
     )

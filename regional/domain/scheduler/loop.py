@@ -133,7 +133,8 @@ class SchedulingLoop:
         run, session = self.runs.get(job.key), self.session
         if run is None:  # It exists only in a what-if.
             return True
-        if run.is_move and session.lease_left_ms() <= self.timing.kill_ms + session.save_ms(run):
+        needs_lease = run.is_move and not run.is_autonomous
+        if needs_lease and session.lease_left_ms() <= self.timing.kill_ms + session.save_ms(run):
             return False
         return not self.restore.is_held(run) and session.may_start(run)
 

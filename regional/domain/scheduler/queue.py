@@ -31,6 +31,7 @@ class JobClass(Value, frozen=True, cache_hash=True):
     resources: ResourceRequest
     excluded: tuple[str, ...]
     is_move: bool
+    is_autonomous: bool
     project: str
     principal: str
     generation: int
@@ -87,6 +88,7 @@ class RunQueue:
             job.resources,
             job.excluded,
             job.is_move,
+            job.is_autonomous,
             job.project,
             job.info.principal,
             job.generation,

@@ -34,7 +34,7 @@ MUTANTS = (
         (
             Cut(
                 "edge_agent.domain.processes:ProcessReconciler.try_start",
-                "if not ready or (run.is_move and not self._lease.is_valid(now_ns)):",
+                "if not ready or (run.is_move and not has_lease):",
                 "if not ready:",
             ),
         ),

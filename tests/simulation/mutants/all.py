@@ -1,6 +1,14 @@
 """The list of all mutants."""
 
-from tests.simulation.mutants import agent, federation, isolation, projects, region, replicas
+from tests.simulation.mutants import (
+    agent,
+    federation,
+    home_leases,
+    isolation,
+    projects,
+    region,
+    replicas,
+)
 
 MUTANTS = (
     *federation.MUTANTS,
@@ -8,5 +16,6 @@ MUTANTS = (
     *agent.MUTANTS,
     *replicas.MUTANTS,
     *projects.MUTANTS,
+    *home_leases.MUTANTS,
     *isolation.MUTANTS,
 )

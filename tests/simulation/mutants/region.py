@@ -22,7 +22,7 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                "regional.domain.session:FederationSession.may_start",
+                "regional.domain.session:FederationSession.has_lease_for",
                 "self.lease_left_ms() > 0",
                 "True",
             ),

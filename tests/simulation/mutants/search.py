@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from tests.simulation.mutants import isolation, projects
+from tests.simulation.mutants import home_leases, isolation, projects
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
 from tests.simulation.mutants.rewriting import Mutant, mutated
 from tests.simulator.checkers.base import Violation
@@ -17,7 +17,8 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
     # If the tests rely on the seed, it must violate the invariant that they assert.
     expected = (detection.invariant,) if detection and not detection.scenario else mutant.invariants
     # A new feature leaves the base plans as they are, so their recorded seeds stay valid.
-    generate = generate_plan if mutant in projects.MUTANTS else generate_base_plan
+    needs_projects = mutant in (*projects.MUTANTS, *home_leases.MUTANTS)
+    generate = generate_plan if needs_projects else generate_base_plan
     if mutant in isolation.MUTANTS:
         generate = generate_faulty_plan
     with mutated(mutant):

@@ -1,6 +1,7 @@
 """The list of all checkers."""
 
 from tests.simulator.checkers.base import Checker
+from tests.simulator.checkers.home_leases import HomeLeaseChecker
 from tests.simulator.checkers.internal_errors import InternalErrorChecker
 from tests.simulator.checkers.isolation import IsolationChecker
 from tests.simulator.checkers.leases import LeaseChecker
@@ -39,6 +40,7 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         LostTaskChecker(federation),
         DuplicateRunChecker(kill_ms),
         LeaseChecker(),
+        HomeLeaseChecker(),
         TokenChecker(federation),
         ShardOwnershipChecker(),
         CapacityChecker(),

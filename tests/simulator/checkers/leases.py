@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from types import NoneType
 from typing import Any
 
-from intertie.model.agent_session import AgentLease
+from intertie.model.agent_session import AgentLease, ExtendHomeLease
 from intertie.model.federation_session import LeaseGrant, LeaseRenew
 from regional.domain.runs.run import RegionRun
 from tests.simulator.checkers.base import Checker
@@ -45,6 +45,7 @@ class LeaseChecker(Checker):
             LeaseRenew: self._on_renewal,
             LeaseGrant: self._on_grant,
             AgentLease: self._on_node_lease,
+            ExtendHomeLease: self._on_node_lease,
             ShardAccessed: self._on_shard_access,
             Committed: self._on_commit,
             StoreRestored: lambda entry: self._on_commit(entry.as_commit),
@@ -88,6 +89,8 @@ class LeaseChecker(Checker):
             self._last_owned_ms[entry.process.partition("/")[0]] = entry.at_ms
 
     def _on_process(self, entry: ProcessEvent) -> None:
+        if entry.has_home_lease:
+            return  # `HomeLeaseChecker` checks its right to that lease, and its deadline.
         late_ms = entry.until_ms - self._lease_end_ms.get(entry.region, 0)
         if entry.kind in ("start", "end") and entry.is_move and entry.until_ms and late_ms > 0:
             text = f"{entry.task} may run on {entry.node} {late_ms} ms longer than the lease"

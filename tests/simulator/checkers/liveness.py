@@ -175,7 +175,11 @@ class LivenessChecker(Checker):
         is_reachable = task.region in healed.regions and nodes <= healed.nodes
         if not is_reachable and self._has_no_destination(task, healed):
             return
-        is_move = disconnect_policy(self._spec(task)) is OnDisconnect.MOVE
+        spec = self._spec(task)
+        needs_fence = run.at_home and spec.tolerance.on_disconnect is not OnDisconnect.MOVE
+        if needs_fence and task.region not in healed.regions:
+            return
+        is_move = disconnect_policy(spec, run.default_on_disconnect) is OnDisconnect.MOVE
         if is_reachable or (is_move and task.state is not TaskState.CANCELLING):
             text = f"{task.id} is {task.state} at {task.region} ({run.state} on {run.node or '-'})"
             self.fail("L2", at_ms, text)

@@ -104,6 +104,7 @@ class ProcessEvent(Value, frozen=True, kw_only=True):
     task: str
     token: Token
     is_move: bool = False
+    has_home_lease: bool = False
     until_ms: int = 0
     cpu: int = 0
     memory: int = 0

@@ -16,6 +16,7 @@
     reclaim suzhou within=5s           Reclaim resources for the pool's owner.
     give_back suzhou                   End the reclaims of a region.
     trust suzhou berlin                Set the trusted regions of the project.
+    home suzhou default=stay           Make a region the project's home. The default is optional.
     drain suzhou                       Drain a region.
     region cordon suzhou               Change a region: cordon, open, remove, admit, drain, leave.
     quarantine suzhou-1                Quarantine a node.
@@ -240,6 +241,14 @@ class ScenarioRunner:
         self._admin_request(
             lambda id_: SetProjectTrust(correlation_id=id_, id=PROJECT, trust=trust, stop_runs=True)
         )
+
+    def _do_home(self, positional: list[str], options: Options) -> None:
+        default = OnDisconnect(options["default"]) if "default" in options else None
+        for kind in ("name_home", "accept_home"):
+            self._client_request(
+                ClientRequest(kind=kind, at_ms=0, region=positional[0], on_disconnect=default)
+            )
+        self._advance(2_000)  # The region's next summary announces it.
 
     def _do_quarantine(self, positional: list[str], _: Options) -> None:
         (node,) = positional

@@ -25,6 +25,7 @@ from edge_agent.domain.events import (
     RegionUp,
     RunKey,
     ScheduleProcessStop,
+    ShortenDeadlines,
     SnapshotTaken,
     Stage,
     Staged,
@@ -185,6 +186,7 @@ class AgentService:
             )
             + core.orphans.inventory,
             supervisor_incarnation=self.supervisor.incarnation,
+            has_home_lease=True,
             pilot=PilotStatus() if is_pilot(self.host.name) else None,
         )
 
@@ -253,6 +255,7 @@ class AgentService:
                 | StopProcess()
                 | MeasureUsage()
                 | ExtendDeadline()
+                | ShortenDeadlines()
                 | ScheduleProcessStop()
             ):
                 self.supervisor.request(effect)

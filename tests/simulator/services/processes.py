@@ -166,6 +166,7 @@ class Kernel:
                 task=command.task,
                 token=command.token,
                 is_move=command.is_move,
+                has_home_lease=command.has_home_lease,
                 rank=command.rank,
                 until_ms=0 if deadline_ns is None else self._host.clock.true_ns(deadline_ns) // MS,
                 cpu=command.cpu,

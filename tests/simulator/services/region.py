@@ -60,6 +60,7 @@ from regional.domain.events import (
     NodeDisconnected,
     NodeMessage,
     RenewalSent,
+    SchedulerStopping,
 )
 from regional.domain.restore.replay import LogReplay
 from regional.domain.rows import (
@@ -84,6 +85,7 @@ from tests.simulator.services.messages import VerifiedAssignment
 
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 1_000
 RENEWALS = 6
+STOP_TIMEOUT_MS = 2_000
 MAX_MISSED_HEARTBEATS = 3
 RESYNC_PAGE_SIZE = 3
 """Runs per resync page. It is small so that many events happen between pages."""
@@ -201,6 +203,18 @@ class RegionService:
     def on_stop(self) -> None:
         """Close all sessions."""
         self._close_sessions()
+
+    def stop_gracefully(self) -> None:
+        """Extend the home leases and exit, as `regional.adapters.planned_stop` does."""
+        self.host.call_later(STOP_TIMEOUT_MS, self.host.crash)
+        self._extend_home_leases()
+
+    def _extend_home_leases(self) -> None:
+        def on_response(unconfirmed: object) -> None:
+            self.host.call_later(200, self._extend_home_leases if unconfirmed else self.host.crash)
+
+        if self.host.runtime.core is not None:
+            self.host.request(lambda id_: SchedulerStopping(correlation_id=id_), on_response)
 
     def _close_sessions(self) -> None:
         if self._stream is not None:
@@ -355,7 +369,12 @@ class RegionService:
             ]
             runs.append(
                 ResyncRun(
-                    update=build_update(ranks), variant=head.request.variant, grant=row.value.grant
+                    update=build_update(ranks),
+                    variant=head.request.variant,
+                    at_home=head.request.at_home,
+                    reclaimable=head.request.reclaimable,
+                    default_on_disconnect=head.request.default_on_disconnect,
+                    grant=row.value.grant,
                 )
             )
         return ResyncPage(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")

@@ -8,6 +8,7 @@ are converted to agent events by `edge_agent.drivers.translate`.
 from collections import deque
 
 from edge_agent.domain.events import (
+    DeadlinesShortened,
     ExtendDeadline,
     MeasureUsage,
     ObservedProcess,
@@ -15,6 +16,7 @@ from edge_agent.domain.events import (
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    ShortenDeadlines,
     StartProcess,
     StopProcess,
     StopTargetMissing,
@@ -41,6 +43,7 @@ from edge_agent.supervisor.domain.events import (
     Reject,
     Save,
     SendReply,
+    Shorten,
     Spawn,
     Spawned,
     StartRequested,
@@ -72,7 +75,13 @@ DISK_LIMIT_BYTES = MEMORY_BYTES = 1 << 20
 """The disk limit and the peak memory of every run."""
 
 Request = (
-    StartProcess | StopProcess | ScheduleProcessStop | ExtendDeadline | MeasureUsage | PurgeRun
+    StartProcess
+    | StopProcess
+    | ScheduleProcessStop
+    | ExtendDeadline
+    | ShortenDeadlines
+    | MeasureUsage
+    | PurgeRun
 )
 
 
@@ -163,6 +172,10 @@ class Supervisor:
                 names = (translate.run_name(*run) for run in request.runs or ())
                 runs = frozenset(names) or None
                 self._handle(Extend(request.deadline_ns, self._table.boot_id, runs, tag=0))
+            case ShortenDeadlines():
+                by_name = {translate.run_name(*run): ns for run, ns in request.deadlines_ns.items()}
+                self._handle(Shorten(by_name, tag=0))
+                self._send(DeadlinesShortened(request.session))
             case PurgeRun():
                 self._handle(Purge(_table_key(request.key, request.n), tag=0))
                 process = self.kernel.processes.get(request.key)

@@ -15,6 +15,7 @@ from federation.domain.events import (
     PublishTariff,
     RetryTask,
     SetProject,
+    SetProjectHome,
 )
 from federation.domain.events import FenceRun as FenceTask
 from federation.domain.rows import DONE, LIVE, PROJECT, REQUESTS, SPEC
@@ -23,7 +24,7 @@ from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import InfrastructureError
 from intertie.model.dependencies import upstreams_of
 from intertie.model.grid import GridData, GridPoint
-from intertie.model.lending import Quantity
+from intertie.model.lending import Lending, Quantity
 from intertie.model.money import Money
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.retry import RetryLimits
@@ -38,6 +39,7 @@ from regional.domain.events import (
     FenceRun,
     QuarantineNode,
     RemoveNode,
+    SetLending,
 )
 from regional.domain.rows import REQUESTS as REGION_REQUESTS
 from serverlib.runtime.effects import Replayed
@@ -63,6 +65,7 @@ class Clients:
         """Number of requests to the federation that are still being retried."""
         self._cluster = cluster
         self._project_changes: dict[str, list[ClientRequest]] = {}
+        self._home_projects: dict[str, set[str]] = {}
         self._submissions: dict[str, ClientRequest] = {}
         """The request that created each acknowledged task."""
         for number, request in enumerate(cluster.plan.requests):
@@ -88,6 +91,10 @@ class Clients:
                 queue.append(request)
                 if len(queue) == 1:
                     self._send_project_changes(queue)
+            case "name_home":
+                self._name_home(request)
+            case "accept_home" | "refuse_home":
+                self._change_home_projects(name, request)
             case "tariff":
                 self._publish_tariff(request)
             case "grid":
@@ -251,6 +258,32 @@ class Clients:
                 self._send_project_changes(queue)
 
         self._retry(FEDERATION, make_event, on_response, None)
+
+    def _name_home(self, request: ClientRequest) -> None:
+        def make_event(correlation_id: int) -> SetProjectHome:
+            return SetProjectHome(
+                correlation_id=correlation_id,
+                id=request.project,
+                home=request.region,
+                on_disconnect=request.on_disconnect,
+            )
+
+        self._retry(FEDERATION, make_event, _ignore_response, None)
+
+    def _change_home_projects(self, name: str, request: ClientRequest) -> None:
+        projects = self._home_projects.setdefault(request.region, set())
+        if request.kind == "accept_home":
+            projects.add(request.project)
+        else:
+            projects.discard(request.project)
+
+        def make_event(correlation_id: int) -> object:
+            policy = Lending(
+                home_projects=tuple(sorted(projects)), protect_guests=request.protect_guests
+            )
+            return _factory(SetLending, name, policy=policy, revision=-1)(correlation_id)
+
+        self._operator_request(request.region, name, make_event)
 
     def _publish_tariff(self, request: ClientRequest) -> None:
         def make_event(correlation_id: int) -> PublishTariff:

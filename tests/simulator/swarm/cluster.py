@@ -40,6 +40,7 @@ FEDERATION_TIMING = FederationTiming(
 REGION_TIMING = RegionTiming(
     agent_lease_ms=AGENT_LEASE_MS,
     long_lease_ms=14_000,
+    planned_stop_lease_ms=40_000,
     kill_ms=KILL_MS,
     delta_ms=DELTA_MS,
     unknown_after_ms=3_000,

@@ -101,6 +101,31 @@ def _crash(cluster: Cluster, fault: Fault) -> Undo:
     return undo
 
 
+def _planned_stop(cluster: Cluster, fault: Fault) -> Undo:
+    """Stop a region as SIGTERM does, and start it when the fault ends."""
+    host = cluster.hosts[fault.target]
+    start_count = host.start_count
+    if host.is_up:
+        host.call(cluster.regions[fault.target].stop_gracefully)
+
+    def undo() -> None:
+        if host.start_count == start_count:
+            host.crash()  # It may still be waiting for a node.
+        if not host.is_up:
+            host.start()
+
+    return undo
+
+
+def _home_node_partition(cluster: Cluster, fault: Fault) -> Undo:
+    """Cut a region off from one of its nodes that has a process with a home lease."""
+    for name, machine in cluster.machines.items():
+        running = machine.supervisor.kernel.running
+        if machine.region == fault.target and any(p.command.has_home_lease for p in running):
+            return _partition(cluster, replace(fault, other=name))
+    return _no_op
+
+
 def _pause(cluster: Cluster, fault: Fault) -> Undo:
     host = cluster.hosts[fault.target]
     host.freeze()
@@ -258,6 +283,8 @@ ALL_KINDS = {
     **KINDS,
     **{kind: _replica_fault(kind) for kind in REPLICA_FAULTS},
     "faulty_node": _faulty_node,
+    "planned_stop": _planned_stop,
+    "home_node_partition": _home_node_partition,
     "leader_pause": _leader_pause,
     "stale_leader": _stale_leader,
     "federation_restore": federation_restore,

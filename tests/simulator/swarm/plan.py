@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from intertie.model.project import ProjectSettings
 from intertie.model.spec import TaskSpec
+from intertie.model.states import OnDisconnect
 from tests.simulator.services.workload import Workload
 
 PROJECT = "vision"
@@ -71,6 +72,8 @@ class ClientRequest:
     - "submit": any `n` above 0 selects a task to depend on. With `ms`, the task saves checkpoints
       and its first run takes that long.
     - "tariff", "grid": `n` is in euros per core-hour, or in grams of CO2e per kWh.
+    - "name_home" is the side of a project's manager. "accept_home" and "refuse_home" are the
+      side of the region's operator.
     """
 
     kind: str
@@ -82,6 +85,8 @@ class ClientRequest:
     ms: int = 0
     project: str = PROJECT
     settings: ProjectSettings = field(default_factory=ProjectSettings)
+    on_disconnect: OnDisconnect | None = None
+    protect_guests: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

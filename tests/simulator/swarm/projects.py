@@ -1,6 +1,6 @@
 """Divides a plan among three projects, and adds the features that they use.
 
-Each feature has its own random stream, and none changes the plan's faults.
+Each feature has its own random stream, and only the homes add faults.
 """
 
 import random
@@ -33,6 +33,7 @@ from intertie.model.states import OnDisconnect
 from intertie.model.units import DAY_MS, HOUR_MS, MIB
 from intertie.model.validate import resource_requests
 from intertie.model.validate.defaults import with_defaults
+from tests.simulator.swarm.homes import add_homes
 from tests.simulator.swarm.plan import DEVICE_MODELS, PROJECTS, ClientRequest, Plan
 
 WEIGHTS = DataItem(name="weights", uri="s3://bucket/weights")
@@ -291,5 +292,6 @@ _FEATURES: dict[str, tuple[float, Callable[[random.Random, Plan], Plan]]] = {
     "monthly budget": (0.2, _monthly_budget),
     "default policy": (0.4, _default_policy),
     "slow staging": (0.2, add_slow_staging),
+    "homes": (0.45, add_homes),
 }
 """The probability of each feature. The order matters: a workspace may have no variants."""

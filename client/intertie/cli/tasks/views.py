@@ -16,15 +16,25 @@ from intertie.formats.text import (
 )
 from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
-from intertie.model.disconnect import disconnect_policy
+from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.outputs import TaskOutput
 from intertie.model.snapshot_choice import snapshot_notices
-from intertie.model.states import TaskState
+from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.model.variants import variant_name
 from intertie.sdk.protojson import json_of
 
 _ACTIVE_STATES = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
+
+
+def _on_disconnect(task: Task) -> str:
+    if task.spec is None:
+        return ""
+    run = task.run
+    if run is None or not is_autonomous(task.spec, at_home=run.at_home):
+        return disconnect_policy(task.spec)
+    policy = disconnect_policy(task.spec, run.default_on_disconnect)
+    return f"move within {run.region}" if policy is OnDisconnect.MOVE else policy
 
 
 def state_reason(task: Task) -> str:
@@ -182,7 +192,7 @@ TASK: View[Task] = View(
         Column("exit code", lambda task: format_number(task.exit_code)),
         Column("attempts", lambda task: str(task.attempts)),
         Column("free attempts", lambda task: format_number(task.free_attempts or None)),
-        Column("on disconnect", lambda task: disconnect_policy(task.spec) if task.spec else ""),
+        Column("on disconnect", _on_disconnect),
         Column("excluded", lambda task: ", ".join(task.excluded)),
         Column("failed", _failed),
         Column("remedy", lambda task: task.held.remedy if task.held else ""),

@@ -13,7 +13,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.billing.funds import Funds, Hold
 from federation.domain.tasks.billing.quotas import QuotaTracker, device_millis_of
 from federation.domain.tasks.descendants import allows_submit, check_submitters
-from federation.domain.tasks.lifecycle import is_movable, spec_of
+from federation.domain.tasks.lifecycle import spec_of, stops_with_region_lease
 from federation.domain.timing import MAX_GRANT_MS, Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value, changed
@@ -262,7 +262,10 @@ class ReservationLedger:
                 continue
             if run.may_be_alive:
                 fenced = FencedDevices(
-                    task.project, device_millis_of(task, run), task.user, is_movable(task)
+                    task.project,
+                    device_millis_of(task, run),
+                    task.user,
+                    stops_with_region_lease(task, run),
                 )
                 self._remove(reservation)
                 self._write(changed(reservation, fenced=reservation.fenced or fenced))

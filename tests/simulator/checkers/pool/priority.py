@@ -69,6 +69,8 @@ def _overtakes(run: RegionRun, other: RegionRun) -> bool:
         return False
     if run.placement.backfill_for:  # `other` may not have been allowed to use a reservation.
         return False
+    if run.is_autonomous and not (other.is_autonomous or other.native):
+        return False  # `other` may be waiting for the federation.
     if other.is_move and not run.is_move:  # `other` may be waiting for a lease.
         return False
     if other.long_lease_ms(HOUR_MS) > run.long_lease_ms(HOUR_MS):  # Or for one with time to save.

@@ -17,7 +17,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class AgentMessage(_message.Message):
-    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report", "pilot_status", "preparation_update")
+    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report", "pilot_status", "preparation_update", "home_lease_status")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     RUN_UPDATE_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +27,7 @@ class AgentMessage(_message.Message):
     DEVICE_REPORT_FIELD_NUMBER: _ClassVar[int]
     PILOT_STATUS_FIELD_NUMBER: _ClassVar[int]
     PREPARATION_UPDATE_FIELD_NUMBER: _ClassVar[int]
+    HOME_LEASE_STATUS_FIELD_NUMBER: _ClassVar[int]
     hello: AgentHello
     heartbeat: Heartbeat
     run_update: AgentRunUpdate
@@ -36,10 +37,11 @@ class AgentMessage(_message.Message):
     device_report: DeviceReport
     pilot_status: PilotStatus
     preparation_update: PreparationUpdate
-    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ..., pilot_status: _Optional[_Union[PilotStatus, _Mapping]] = ..., preparation_update: _Optional[_Union[PreparationUpdate, _Mapping]] = ...) -> None: ...
+    home_lease_status: HomeLeaseStatus
+    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ..., pilot_status: _Optional[_Union[PilotStatus, _Mapping]] = ..., preparation_update: _Optional[_Union[PreparationUpdate, _Mapping]] = ..., home_lease_status: _Optional[_Union[HomeLeaseStatus, _Mapping]] = ...) -> None: ...
 
 class SchedulerMessage(_message.Message):
-    __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read", "dial_back", "purge_cache", "check_devices", "launch_run", "prepare_run", "cancel_preparation", "schedule_stop", "set_idle_timeout", "keep_snapshots")
+    __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read", "dial_back", "purge_cache", "check_devices", "launch_run", "prepare_run", "cancel_preparation", "schedule_stop", "set_idle_timeout", "keep_snapshots", "extend_home_lease")
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     START_RUN_FIELD_NUMBER: _ClassVar[int]
@@ -57,6 +59,7 @@ class SchedulerMessage(_message.Message):
     SCHEDULE_STOP_FIELD_NUMBER: _ClassVar[int]
     SET_IDLE_TIMEOUT_FIELD_NUMBER: _ClassVar[int]
     KEEP_SNAPSHOTS_FIELD_NUMBER: _ClassVar[int]
+    EXTEND_HOME_LEASE_FIELD_NUMBER: _ClassVar[int]
     welcome: AgentWelcome
     lease: AgentLease
     start_run: StartRun
@@ -74,7 +77,8 @@ class SchedulerMessage(_message.Message):
     schedule_stop: ScheduleStop
     set_idle_timeout: _task_pb2.SetIdleTimeout
     keep_snapshots: _task_pb2.KeepSnapshots
-    def __init__(self, welcome: _Optional[_Union[AgentWelcome, _Mapping]] = ..., lease: _Optional[_Union[AgentLease, _Mapping]] = ..., start_run: _Optional[_Union[StartRun, _Mapping]] = ..., stop_run: _Optional[_Union[StopRun, _Mapping]] = ..., ack_run: _Optional[_Union[AckRun, _Mapping]] = ..., ack_usage: _Optional[_Union[AckUsage, _Mapping]] = ..., checkpoint_verdict: _Optional[_Union[CheckpointVerdict, _Mapping]] = ..., read: _Optional[_Union[AgentRead, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., purge_cache: _Optional[_Union[PurgeCache, _Mapping]] = ..., check_devices: _Optional[_Union[CheckDevices, _Mapping]] = ..., launch_run: _Optional[_Union[LaunchRun, _Mapping]] = ..., prepare_run: _Optional[_Union[PrepareRun, _Mapping]] = ..., cancel_preparation: _Optional[_Union[CancelPreparation, _Mapping]] = ..., schedule_stop: _Optional[_Union[ScheduleStop, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ..., keep_snapshots: _Optional[_Union[_task_pb2.KeepSnapshots, _Mapping]] = ...) -> None: ...
+    extend_home_lease: ExtendHomeLease
+    def __init__(self, welcome: _Optional[_Union[AgentWelcome, _Mapping]] = ..., lease: _Optional[_Union[AgentLease, _Mapping]] = ..., start_run: _Optional[_Union[StartRun, _Mapping]] = ..., stop_run: _Optional[_Union[StopRun, _Mapping]] = ..., ack_run: _Optional[_Union[AckRun, _Mapping]] = ..., ack_usage: _Optional[_Union[AckUsage, _Mapping]] = ..., checkpoint_verdict: _Optional[_Union[CheckpointVerdict, _Mapping]] = ..., read: _Optional[_Union[AgentRead, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., purge_cache: _Optional[_Union[PurgeCache, _Mapping]] = ..., check_devices: _Optional[_Union[CheckDevices, _Mapping]] = ..., launch_run: _Optional[_Union[LaunchRun, _Mapping]] = ..., prepare_run: _Optional[_Union[PrepareRun, _Mapping]] = ..., cancel_preparation: _Optional[_Union[CancelPreparation, _Mapping]] = ..., schedule_stop: _Optional[_Union[ScheduleStop, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ..., keep_snapshots: _Optional[_Union[_task_pb2.KeepSnapshots, _Mapping]] = ..., extend_home_lease: _Optional[_Union[ExtendHomeLease, _Mapping]] = ...) -> None: ...
 
 class AgentRun(_message.Message):
     __slots__ = ("task", "token", "state", "needs_start_command")
@@ -89,7 +93,7 @@ class AgentRun(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., needs_start_command: bool = ...) -> None: ...
 
 class AgentHello(_message.Message):
-    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "address", "machine", "service_port", "telemetry", "pilot")
+    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "address", "machine", "service_port", "telemetry", "pilot", "has_home_lease")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -105,6 +109,7 @@ class AgentHello(_message.Message):
     SERVICE_PORT_FIELD_NUMBER: _ClassVar[int]
     TELEMETRY_FIELD_NUMBER: _ClassVar[int]
     PILOT_FIELD_NUMBER: _ClassVar[int]
+    HAS_HOME_LEASE_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     boot_id: str
@@ -120,7 +125,8 @@ class AgentHello(_message.Message):
     service_port: int
     telemetry: _telemetry_pb2.NodeTelemetry
     pilot: PilotStatus
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ...) -> None: ...
+    has_home_lease: bool
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ..., has_home_lease: bool = ...) -> None: ...
 
 class PilotStatus(_message.Message):
     __slots__ = ("remaining_ms", "leaving", "notice_ms", "is_planned")
@@ -370,19 +376,37 @@ class ProjectEgress(_message.Message):
     def __init__(self, project: _Optional[str] = ..., allow: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AgentLease(_message.Message):
-    __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "long_lease_ms")
+    __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "long_lease_ms", "home_lease_ms", "long_home_lease_ms", "ends_extension")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     PILOT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     LONG_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    HOME_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    LONG_HOME_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDS_EXTENSION_FIELD_NUMBER: _ClassVar[int]
     seq: int
     lease_ms: int
     pilot_lease_ms: int
     long_lease_ms: int
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ...) -> None: ...
+    home_lease_ms: int
+    long_home_lease_ms: int
+    ends_extension: bool
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., home_lease_ms: _Optional[int] = ..., long_home_lease_ms: _Optional[int] = ..., ends_extension: bool = ...) -> None: ...
+
+class ExtendHomeLease(_message.Message):
+    __slots__ = ("lease_ms",)
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    lease_ms: int
+    def __init__(self, lease_ms: _Optional[int] = ...) -> None: ...
+
+class HomeLeaseStatus(_message.Message):
+    __slots__ = ("is_extended",)
+    IS_EXTENDED_FIELD_NUMBER: _ClassVar[int]
+    is_extended: bool
+    def __init__(self, is_extended: bool = ...) -> None: ...
 
 class StartRun(_message.Message):
-    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "is_preparation", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "needs_rdma", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_ignore", "has_checkpoint_section", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms")
+    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "is_preparation", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "has_home_lease", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "needs_rdma", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_ignore", "has_checkpoint_section", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms")
     class CacheKeysEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -408,6 +432,7 @@ class StartRun(_message.Message):
     IS_MOVE_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     LONG_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_HOME_LEASE_FIELD_NUMBER: _ClassVar[int]
     SAVE_MS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
@@ -459,6 +484,7 @@ class StartRun(_message.Message):
     is_move: bool
     lease_ms: int
     long_lease_ms: int
+    has_home_lease: bool
     save_ms: int
     checkpoint_interval_ms: int
     checkpoint: _files_pb2.CheckpointRef
@@ -492,7 +518,7 @@ class StartRun(_message.Message):
     principal: str
     is_guest: bool
     reclaim_notice_ms: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: bool = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., needs_rdma: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: bool = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., has_home_lease: bool = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., needs_rdma: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ...) -> None: ...
 
 class StopRun(_message.Message):
     __slots__ = ("task", "token", "outcome", "reason", "notice_ms")

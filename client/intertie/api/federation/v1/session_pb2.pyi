@@ -425,7 +425,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "submit_user", "user", "cache_scope", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "follows_reclaim", "uncounted_runs", "fenced_runs", "max_share", "preparation", "at_home", "reclaimable")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "submit_user", "user", "cache_scope", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "checkpoint_origin", "has_other_copy", "follows_reclaim", "uncounted_runs", "fenced_runs", "max_share", "preparation", "at_home", "reclaimable", "default_on_disconnect")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -471,6 +471,7 @@ class Assignment(_message.Message):
     PREPARATION_FIELD_NUMBER: _ClassVar[int]
     AT_HOME_FIELD_NUMBER: _ClassVar[int]
     RECLAIMABLE_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     shard: int
@@ -502,7 +503,8 @@ class Assignment(_message.Message):
     preparation: int
     at_home: bool
     reclaimable: bool
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ..., preparation: _Optional[int] = ..., at_home: bool = ..., reclaimable: bool = ...) -> None: ...
+    default_on_disconnect: _states_pb2.OnDisconnect
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ..., preparation: _Optional[int] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")
@@ -689,20 +691,26 @@ class ResyncPage(_message.Message):
     def __init__(self, page: _Optional[str] = ..., runs: _Optional[_Iterable[_Union[ResyncRun, _Mapping]]] = ..., next: _Optional[str] = ...) -> None: ...
 
 class ResyncRun(_message.Message):
-    __slots__ = ("update", "variant", "grant", "grant_index", "proof", "envelope")
+    __slots__ = ("update", "variant", "grant", "grant_index", "proof", "envelope", "at_home", "reclaimable", "default_on_disconnect")
     UPDATE_FIELD_NUMBER: _ClassVar[int]
     VARIANT_FIELD_NUMBER: _ClassVar[int]
     GRANT_FIELD_NUMBER: _ClassVar[int]
     GRANT_INDEX_FIELD_NUMBER: _ClassVar[int]
     PROOF_FIELD_NUMBER: _ClassVar[int]
     ENVELOPE_FIELD_NUMBER: _ClassVar[int]
+    AT_HOME_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMABLE_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     update: RunUpdate
     variant: int
     grant: bytes
     grant_index: int
     proof: _containers.RepeatedScalarFieldContainer[bytes]
     envelope: bytes
-    def __init__(self, update: _Optional[_Union[RunUpdate, _Mapping]] = ..., variant: _Optional[int] = ..., grant: _Optional[bytes] = ..., grant_index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ...) -> None: ...
+    at_home: bool
+    reclaimable: bool
+    default_on_disconnect: _states_pb2.OnDisconnect
+    def __init__(self, update: _Optional[_Union[RunUpdate, _Mapping]] = ..., variant: _Optional[int] = ..., grant: _Optional[bytes] = ..., grant_index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ...) -> None: ...
 
 class GrantRequest(_message.Message):
     __slots__ = ("task", "epoch", "needed_ms")
