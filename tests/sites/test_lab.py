@@ -150,7 +150,8 @@ def test_bad_downloads_and_tokens_get_a_remedy(lab: Lab) -> None:
 
 def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str) -> None:
     east = lab.head.site.add_host("east", bare=True)
-    invite, lend, trust = code_blocks(PAGE, "Add a second lab")
+    (invite,) = code_blocks(PAGE, "Add a second lab")
+    share_with_east, share_with_lab, *_ = code_blocks(PAGE, "Share machines")
     line = line_after("On the head of east", lab.head.run(invite))
     line += f" --host {east.address} --jurisdiction FR --worker"
     east.start("python3 -m http.server 7172").wait_for_ports(7172)
@@ -159,13 +160,14 @@ def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str)
     first = east.start(line)
     eventually_sync(east.path(f"{STATE}/region/config.toml").exists, 120)
     first.stop(signal.SIGKILL)
-    printed = east.run(line)
+    assert "east is the home of east-team" in east.run(line)
 
     for head, other in ((lab.head, "east"), (east, "lab")):
         assert "trust" in plan(head, other)
-    east.run(trust)
+    east.run(share_with_lab)
     assert "lends only to" in plan(east, "lab")
-    lab.head.run(lend)
+    assert "trust" in plan(lab.head, "east")
+    lab.head.run(share_with_east)
     eventually_sync(lambda: "lends only to" not in plan(east, "lab"))
 
     lab.head.run("intertie pool node quarantine w2 --reason 'both labs use the cache of w1'")
@@ -178,8 +180,7 @@ def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str)
     eventually_sync(lambda: "network.project_egress" in pull.output(), 60)
     print(pull.output())
 
-    (command,) = re.findall("intertie project trust .*", printed)
-    assert "east, lab" in lab.head.run(command)
+    assert "east, lab" in lab.head.run("intertie project show")
 
 
 def plan(head: Host, region: str) -> str:
