@@ -96,20 +96,24 @@ def test_six_lines_lead_to_a_metered_task_with_its_users_name(module_bed: Bed, l
     wait_until_prints(lab.laptop, f"{CLIENT} bill usage --by user", "ann")
 
 
-async def test_the_console_opens_on_the_laptop(lab: Lab, tmp_path: Path) -> None:
-    # As a user does after the warning, the browser accepts only the head's own certificate.
-    pin = lab.head.run(
+def chromium_on(laptop: Host, head: Host, directory: Path) -> Path:
+    """Return a browser that accepts the head's certificate, as a user does after the warning."""
+    pin = head.run(
         f"openssl pkey -in {STATE}/console/key.pem -pubout -outform der"
         " | openssl dgst -sha256 -binary | base64"
     ).strip()
-    chromium = tmp_path / "chromium"
+    chromium = directory / "chromium"
     chromium.write_text(
-        f"#!/bin/sh\nexec nsenter --net --target={lab.laptop.pid} chromium "
-        f"'--host-resolver-rules=MAP {lab.head.dns_name} {lab.head.address}' "
+        f"#!/bin/sh\nexec nsenter --net --target={laptop.pid} chromium "
+        f"'--host-resolver-rules=MAP {head.dns_name} {head.address}' "
         f'--no-proxy-server --ignore-certificate-errors-spki-list={pin} "$@"\n'
     )
     chromium.chmod(0o755)
-    async with open_browser(chromium) as browser:
+    return chromium
+
+
+async def test_the_console_opens_on_the_laptop(lab: Lab, tmp_path: Path) -> None:
+    async with open_browser(chromium_on(lab.laptop, lab.head, tmp_path)) as browser:
         page = browser.page
         await page.goto(lab.laptop.run(code_blocks(PAGE, "Open the console")[0]).strip())
         await page.get_by_role("button", name="Sign in").click()

@@ -35,6 +35,9 @@ def error_from_rpc(failure: grpc.aio.AioRpcError, targets: Iterable[str] = ()) -
     text = failure.details() or failure.code().name
     if _is_too_large(failure.code(), text):
         return error(Reason.TOO_LARGE, text, remedy="Send smaller messages.")
+    if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
+        remedy = "The server may be older than this client. Upgrade it, or check its address."
+        return error(Reason.VERSION_UNSUPPORTED, text, remedy=remedy)
     status = status_pb2.Status(code=failure.code().value[0], message=text)
     converted = error_of(status)
     for target in targets if converted.reason is Reason.UNREACHABLE else ():

@@ -139,3 +139,5 @@ async def test_an_operator_runs_a_region(
     await follow(page, "Earnings")
     await expect(page.locator(".figures")).to_contain_text("EUR")
     await browser.check("operator-earnings")
+    await follow(page, "Sharing")
+    await browser.check("operator-sharing")

@@ -101,6 +101,7 @@ def test_every_bare_code_becomes_an_error(code: grpc.StatusCode) -> None:
     got = error_from_rpc(rpc_error(code, "why"))
     assert got.reason is FALLBACK.get(code.name, Reason.INTERNAL)
     assert got.message == "why"
+    assert ("Upgrade" in got.remedy) == (got.reason is Reason.VERSION_UNSUPPORTED)
 
 
 def test_a_failed_handshake_points_at_certificates() -> None:

@@ -157,18 +157,18 @@ def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     view = _with_region_column(ctx, LENDING)
     result = call_api(open_pool(ctx), lambda client: client.get_lending_policy())
     reclaims = fetch_all(open_pool(ctx), lambda client: client.list_reclaims())
-    homes = related_homes(_fetch_homes(ctx, result))
+    homes = related_homes(_fetch_homes(ctx, result) or ())
     view.print_one(result, output, homes, RelatedList("Reclaims", RECLAIMS, reclaims))
 
 
-def _fetch_homes(ctx: typer.Context, policy: Lending) -> tuple[HomeAgreement, ...]:
-    """Ask the federation which projects agree. The commands of a pool must work without it."""
+def _fetch_homes(ctx: typer.Context, policy: Lending) -> tuple[HomeAgreement, ...] | None:
+    """Ask the federation which projects agree. Return None if that fails."""
     try:
         return call_api(open_client_as_operator(ctx), lambda c: c.get_region(region_of(ctx))).homes
     except IntertieError as exc:
         if policy.home_projects:
             print_notice(f"notice: cannot check that the home projects agree: {exc.message}")
-        return ()
+        return None
 
 
 def lend(
@@ -248,6 +248,8 @@ def _with_homes(policy: Lending, add: str, remove: str) -> Lending:
 def _notify_of_missing_consent(ctx: typer.Context, policy: Lending) -> None:
     """The federation may not have the new policy yet, so only the projects' side comes from it."""
     homes = _fetch_homes(ctx, policy)
+    if homes is None:
+        return
     chosen = {home.project for home in homes if home.state is not HomeState.NEEDS_MANAGER}
     for project in sorted(set(policy.home_projects) - chosen):
         home = HomeAgreement(project=project, region=region_of(ctx), state=HomeState.NEEDS_MANAGER)
