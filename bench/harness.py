@@ -50,20 +50,21 @@ class Report:
     as_json: bool
     store: str = "sqlite"
     figures: list[Figure] = field(default_factory=list)
+    digits: int = 3
 
     def add(self, figure: Figure) -> None:
         """Print a figure."""
         self.figures.append(figure)
         if not self.as_json:
             against = f"   ({figure.compared_with})" if figure.compared_with else ""
-            digits = 3 if abs(figure.value) < 10 else 1
+            digits = self.digits if abs(figure.value) < 10 else 1
             value = f"{figure.value:>12,.{digits}f}"
             print(f"{figure.metric:<24}{value} {figure.unit}{against}", flush=True)
             return
         line = {
             "bench": self.bench,
             "metric": figure.metric,
-            "value": round(figure.value, 3),
+            "value": round(figure.value, self.digits),
             "unit": figure.unit,
             "compared_with": figure.compared_with,
             "machine": machine(),

@@ -179,6 +179,7 @@ class FederationCore:
         router.policy = policy
         router.classes.order = order
         router.classes.trust_of = self.projects.trust
+        router.classes.home_of = self.projects.home
         if place:
             router.places[FEDERATION] = place
 

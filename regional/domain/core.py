@@ -351,7 +351,16 @@ class RegionCore:
         )
         outlook = self.pilot_controller.startable.outlook
         self._offers = Offers(
-            site, effects, pool, loop, estimator, lender, residency, runs.storage_refusal, outlook
+            site,
+            effects,
+            pool,
+            loop,
+            estimator,
+            lender,
+            residency,
+            runs.storage_refusal,
+            outlook,
+            self._imports.arriving,
         )
         self.queue_reporter = QueueReporter(
             site.region,

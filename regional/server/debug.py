@@ -124,7 +124,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
                 raise denied("A worker session needs the gateway.")
             self._check_reader(run, start.reader, None)
         elif kind_of(start) in ENTERING_KINDS:
-            if not self._lending().allow_exec:
+            if run.is_guest and not self._lending().allow_exec:
                 raise error(
                     Reason.PERMISSION_DENIED,
                     "The lending policy of the task's region does not allow `task exec`, "

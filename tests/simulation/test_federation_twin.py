@@ -173,7 +173,7 @@ def test_a_lower_share_reclaims_guests_and_strands_large_tasks() -> None:
         [("de", 0, 0, "RECLAIMED"), ("de", 10, 50, "SUCCEEDED")],
         [("de", 0, 10, "SUCCEEDED")],
     ]
-    assert results[2].stranded == "de: it needs more than the region lends"
+    assert results[2].stranded.endswith("an owner that lends at most 2 devices to guests")
 
 
 def test_lending_hours_interrupt_work_and_the_simulation_still_ends() -> None:

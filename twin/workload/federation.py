@@ -14,6 +14,7 @@ from federation.domain.core import FederationCore
 from federation.domain.effects import Send, SendAssignment
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
+from federation.domain.routing.reclaims import is_reclaimable
 from federation.domain.tasks import lifecycle
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
@@ -236,9 +237,15 @@ class FederationSimulation:
             jurisdiction = region.snapshot.jurisdiction
             variant = variant if spec.run.variants else -1
             task = lifecycle.assign(task, region.name, jurisdiction, variant, created_ms)
+            policy = region.pool.policy
+            is_named = core.projects.home(task.project) == region.name
+            at_home = is_named and task.project in policy.home_projects
+            reclaimable = policy.reclaims_for_home and is_reclaimable(spec) and not at_home
+            run = changed(task.runs[0], at_home=at_home, reclaimable=reclaimable)
+            task = changed(task, runs=(run,))
             core.tasks.load(task)
-            info, token = core.projects.queue_info(task, 0), task.runs[0].token
-            region.enqueue(simulated, requests[variant], info, str(task.name), token, variant)
+            info = core.projects.queue_info(task, 0)
+            region.enqueue(simulated, requests[variant], info, str(task.name), run, variant)
         elif not region.is_lost:
             info = QueueInfo(project=task.project, waited_ms=self.now_ms - arrival.submit_ms)
             region.enqueue(

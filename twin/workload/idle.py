@@ -63,17 +63,19 @@ class IdleRounds:
         sleeper = self._sleepers.setdefault(queue, _Sleeper(queue, now_ns))
         if sleeper.timer_ns <= now_ns:
             sleeper.refused.clear()
+            self._set_timer(sleeper)  # It can take several rounds to ask all regions.
         router, key = self._core.router, queue.scheduling_class
         to_ask = list(self._worth_asking(sleeper))
-        has_preference, feasible = router.has_preference(key), len(self._feasible[key])
+        has_preference = router.has_preference(key) and not queue.has_spilled(now_ns)
+        feasible = len(self._feasible[key])
         if has_preference and not queue.preferred_empty_since_ns:
             to_ask = self._feasible[key]  # Only an empty round starts `spill_after`.
         is_polling = feasible > 1 and any(self._wait_ms[name] < _SHORT_WAIT_MS for name in to_ask)
         if to_ask:
-            if has_preference or is_polling:
+            if has_preference or (is_polling and not key.home):
                 self.send_summaries()
                 queue.sample = None
-            elif self._is_static and len(to_ask) <= key.sample_size:
+            elif self._is_static and len(to_ask) <= key.sample_size and not key.home:
                 queue.sample = RegionSample(0, tuple(to_ask), (), feasible=feasible)
             else:
                 self.send_summaries()
@@ -89,11 +91,19 @@ class IdleRounds:
     def after_round(self, queue: ClassQueue, round_: OfferRound | None) -> None:
         """Put a class to sleep if its round was empty, or if it found no region to ask."""
         offers = round_.offers if round_ is not None else {}
-        self._wait_ms.update({r: o.expected_wait_ms for r, o in offers.items() if o.position})
+        queued = {r: o.expected_wait_ms for r, o in offers.items() if o.position and not o.preempts}
+        self._wait_ms.update(queued)
         sleeper = self._sleepers.get(queue)
         if sleeper is None or not queue.empty_rounds:
             self._sleepers.pop(queue, None)
             return
+        if (
+            round_ is not None
+            and round_.preferred
+            and queue.has_spilled(self._core.effects.now.boot_ns)
+        ):
+            sleeper.refused.clear()
+            return  # It asks the other regions at once.
         if round_ is None or round_.preferred or round_.sample.deferred:  # It may not ask them all.
             sleeper.refused.update(self._regions)
         sleeper.refused.update(offers)
@@ -144,22 +154,23 @@ class IdleRounds:
             region.pool.has_new_terms = False
         self._stale.clear()
 
-    def _sleep(self, sleeper: _Sleeper) -> None:
+    def _set_timer(self, sleeper: _Sleeper) -> None:
         queue, now_ns = sleeper.queue, self._core.effects.now.boot_ns
         if sleeper.timer_ns <= now_ns:
             sleeper.timer_ns = now_ns + max(10 * NS_PER_S, (now_ns - sleeper.since_ns) // 4)
-        spill_ns = (
-            queue.preferred_empty_since_ns + queue.scheduling_class.spill_after_ms * NS_PER_MS
-        )
-        for at_ns in (self._accepts_any_ns(queue), spill_ns):
+        for at_ns in (self._accepts_any_ns(queue), queue.spill_at_ns):
             if now_ns < at_ns < sleeper.timer_ns:
                 sleeper.timer_ns = at_ns
+
+    def _sleep(self, sleeper: _Sleeper) -> None:
+        queue = sleeper.queue
+        self._set_timer(sleeper)
         queue.due_ns = queue.min_due_ns = max(sleeper.timer_ns, sleeper.poll_ns)
         queue.lacks_capacity = False  # It would gain nothing from asking before other classes.
 
     def _accepts_any_ns(self, queue: ClassQueue) -> int:
         """Return the time from which a class accepts a long wait in the queue of a region."""
-        if queue.movable or not queue.tasks:
+        if not queue.tasks or (queue.movable and not queue.scheduling_class.home):
             return NEVER
         max_wait_ms = self._core.router.weights.max_queue_wait_ms
         return next(iter(queue.tasks.values())) + max_wait_ms * NS_PER_MS
@@ -176,8 +187,17 @@ class IdleRounds:
         takes_any = len(feasible) < 2 or self._accepts_any_ns(queue) <= now.boot_ns
         if takes_any or queue.blocked is not None:
             changed = ()  # A run that starts or ends anywhere can be the reason.
+        # A run cannot move to the queue in which it waits, except as another variant.
+        queued_in = set()
+        if not queue.tasks and len(key.requests) == 1:
+            queued_in = {self._core.tasks.live[task_id].region for task_id in queue.movable}
         for name in changed or feasible:
-            if name not in sleeper.refused and name in feasible:
+            if name not in sleeper.refused and name in feasible and queued_in != {name}:
                 is_short = self._wait_ms[name] < _SHORT_WAIT_MS
-                if takes_any or is_short or self._regions[name].pool.may_start(key):
+                if (
+                    takes_any
+                    or is_short
+                    or name == key.home
+                    or self._regions[name].pool.may_start(key)
+                ):
                     yield name

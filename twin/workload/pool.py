@@ -90,7 +90,7 @@ class SimulatedPool(SimulatedCluster):
     def charge(self, job: Job, sign: int) -> None:
         """Count the resources of a job that was placed (1) or has ended (-1), if it is a guest."""
         self._preemptible += sign * job.is_preemptible
-        if not job.is_native:
+        if job.is_guest:
             used = self._guest_usage.get(job.project, Quantity())
             apply = used.plus if sign > 0 else used.minus
             self._guest_usage[job.project] = apply(total_quantity(job.resources))
@@ -100,12 +100,16 @@ class SimulatedPool(SimulatedCluster):
         """Return the limits and the usage of guests, or None if lending is unrestricted."""
         return self._quota
 
+    def lent_again_ms(self, _project: str, _request: ResourceRequest) -> int:
+        """Return 0: in a simulation, a reclaim is a part of the policy and does not end."""
+        return 0
+
     def counted(self, request: ResourceRequest, project: str) -> ResourceRequest:
         """Return a guest's request with the share of a device that the lending limits count."""
         return with_lent_share(request, project, self._quota, self.empty_nodes, self.nodes)
 
     def may_start(self, tasks: SchedulingClass) -> bool:
-        """Return False if such a task could certainly not start now. This needs no pass."""
+        """Return False if such a guest could certainly not start now. This needs no pass."""
         quota = self._quota
         project = tasks.project
         priority = PRIORITY_NUMBERS[tasks.priority]
@@ -144,7 +148,7 @@ class SimulatedPool(SimulatedCluster):
             queued_ms=at_ms,
             interruptible=True,  # Such a job has the most possible victims.
         )
-        preemption = Preemption(self.settings.queue, self.running, at_ms)
+        preemption = Preemption.of(self.settings.queue, self.cluster_state())
         tiers = []
         if any(name != project for name in self.running.preemptible_projects(priority)):
             with self.queue.including([job]):

@@ -10,27 +10,27 @@ from dataclasses import dataclass
 from functools import partial
 
 from federation.domain.effects import SendAssignment
-from federation.domain.routing.move_time import ASSUMED_BANDWIDTH
 from federation.domain.routing.prices import NO_PRICES
 from federation.domain.routing.quote import quote
 from federation.domain.routing.savings_moves import seeks_savings
-from federation.domain.tasks.lifecycle import follows_move
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
+from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH
 from intertie.model.federation_session import AssignAck, CancelRun, FromRegion, RunUpdate
 from intertie.model.grid import GridData, GridPoint
+from intertie.model.inputs import items_of
 from intertie.model.lending import Lending
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.states import Outcome, Party, RunState, WaitReason
-from intertie.model.task import CheckpointRef, Wait
+from intertie.model.task import CheckpointRef, Run, Wait
 from intertie.model.token import Token
 from intertie.model.units import GIB, HOUR_MS
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed, with_variant
 from intertie.rules.residency import OnDeny, Policy
-from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS, with_spec
+from intertie.rules.scheduling.order import OWNER, priority_number, with_spec
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import RegionSnapshot
 from regional.domain.admission import lending_rules as rules
@@ -49,6 +49,7 @@ from twin.workload.tasks import SimulatedTask
 
 INCARNATION = "twin"
 _NO_PILOTS = Outlook()
+_RESTORED_BYTES_PER_MS = 1_000_000
 _COMMIT_MS = 20_000
 """The time from a save to its commit. A task that moves without a last save repeats this work."""
 
@@ -68,8 +69,19 @@ class SimulatedRun:
     placed_ms: int = 0
     started_ms: int = 0
     is_stopping: bool = False
-    evicted_by: Party = Party.FEDERATION
+    stopped_by: Party = Party.FEDERATION
     speed: float = 1.0
+
+
+@dataclass(frozen=True)
+class _FetchingRun:
+    update: RunUpdate
+    request: ResourceRequest
+    at_home: bool
+
+
+def _checkpoint_bytes(task: SimulatedTask) -> int:
+    return task.spec.checkpoint.size if task.spec.checkpoint else 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,6 +108,8 @@ class SimulatedRegion:
         self.name, self.snapshot = snapshot.name, snapshot
         self.runs: dict[str, SimulatedRun] = {}
         self.is_lost = False
+        self._fetching: dict[str, _FetchingRun] = {}
+        """The runs that wait for their checkpoints, by task name."""
         self._grid_g_per_kwh = snapshot.grid_g_per_kwh
         self.pool = pool = SimulatedPool(snapshot.scheduler, snapshot.lending, context.timeline)
         for group in snapshot.nodes:
@@ -121,6 +135,7 @@ class SimulatedRegion:
             residency=self.residency,
             storage_refusal=lambda _: "",
             outlook=lambda *_: _NO_PILOTS,
+            arriving=lambda: ((each.request, each.at_home) for each in self._fetching.values()),
         )
 
     # --- messages --------------------------------------------------------------------------------
@@ -138,7 +153,7 @@ class SimulatedRegion:
             classes=self.pool.classes(),
             queued=len(self.pool.queue),
             running=len(self.pool.running.by_key),
-            lending=quota.terms(self._timeline.now_ms) if quota else None,
+            lending=quota.terms(self.pool.size, self._timeline.now_ms) if quota else None,
             grid=None if factor is None else GridData((GridPoint(0, 1 << 62, factor),)),
         )
 
@@ -148,7 +163,9 @@ class SimulatedRegion:
         name, run = str(assignment.task.name), assignment.task.run
         assert run is not None, "an assigned task has a run"
         spec = with_variant(task.spec, run.variant)
-        if reason := rules.rejection_reason(self.pool.policy, spec, task.project):
+        if reason := rules.admission_refusal(
+            self.pool.policy, spec, task.project, at_home=run.at_home, reclaimable=run.reclaimable
+        ):
             epoch = run.token.epoch
             ack = AssignAck(
                 task=name, epoch=epoch, accepted=False, reason="NOT_LENT", message=reason
@@ -159,10 +176,9 @@ class SimulatedRegion:
             task.saved_ms = 0
         request = resource_requests(task.spec, task.project)[max(run.variant, 0)]
         request = changed(request, max_share=assignment.max_share)
-        enqueue = partial(
-            self.enqueue, task, request, assignment.queue, name, run.token, run.variant
-        )
-        if not follows_move(assignment.task) or spec.checkpoint is None:
+        enqueue = partial(self.enqueue, task, request, assignment.queue, name, run, run.variant)
+        origin = assignment.task.checkpoint_origin
+        if origin is None or origin.region == self.name or not _checkpoint_bytes(task):
             enqueue()
             return
         self._revision += 1
@@ -170,14 +186,39 @@ class SimulatedRegion:
             task=name, token=run.token, revision=self._revision, state=RunState.QUEUED
         )
         self._context.send(self.name, changed(update, wait=Wait(reason=WaitReason.CHECKPOINT)))
-        copy_s = spec.checkpoint.size / (self.snapshot.bandwidth or ASSUMED_BANDWIDTH)
-        self._timeline.at(self._timeline.now_ms + round(1000 * copy_s), enqueue)
+        fetching = self._fetching[name] = _FetchingRun(update, request, run.at_home)
+
+        def on_fetched() -> None:
+            if self._fetching.get(name) is fetching:
+                del self._fetching[name]
+                enqueue()
+                self._report(self.runs[task.id], RunState.QUEUED)
+
+        fetch_ms = self._transfer_ms(_checkpoint_bytes(task))
+        self._timeline.at(self._timeline.now_ms + fetch_ms, on_fetched)
+
+    def _transfer_ms(self, size: int) -> int:
+        return round(1000 * size / (self.snapshot.bandwidth or ASSUMED_BANDWIDTH))
+
+    def _staging_ms(self, task: SimulatedTask) -> int:
+        """Return the time to start a run, restore its checkpoint and fetch other regions' data."""
+        items = (item for _, item in items_of(task.spec))
+        remote_bytes = sum(item.size for item in items if item.at and self.name not in item.at)
+        restore_ms = _checkpoint_bytes(task) // _RESTORED_BYTES_PER_MS if task.saved_ms else 0
+        return self.snapshot.start_delay_ms + restore_ms + self._transfer_ms(remote_bytes)
 
     def cancel(self, cancel: CancelRun) -> None:
         """Evict a run at the federation's request."""
+        if (fetching := self._fetching.pop(cancel.task, None)) is not None:
+            self._revision += 1
+            ended = changed(fetching.update, revision=self._revision, state=RunState.ENDED)
+            self._context.send(
+                self.name, changed(ended, outcome=Outcome.EVICTED, cause=Party.FEDERATION)
+            )
+            self._on_change()
         run = self.runs.get(cancel.task.rpartition("/")[2])
         if run is not None and cancel.max_unsaved_ms:
-            run.evicted_by = Party.SUBMITTER
+            run.stopped_by = Party.SUBMITTER
             self._report(run, RunState.STOPPING)
             checkpoint = run.task.spec.checkpoint
             self._stop(run, Outcome.EVICTED, None if checkpoint and checkpoint.write_time else 0)
@@ -229,7 +270,7 @@ class SimulatedRegion:
                     run.job.interruptible,
                 )
                 for key, run in pool.running.by_key.items()
-                if not run.job.is_native
+                if run.job.is_guest
             ]
             for key in rules.select_victims(guests, quota.limit):
                 self._stop(self.runs[key], Outcome.RECLAIMED, policy.notice)
@@ -262,25 +303,31 @@ class SimulatedRegion:
         request: ResourceRequest,
         info: QueueInfo,
         name: str = "",
-        token: Token | None = None,
+        assigned: Run | None = None,
         variant: int = -1,
     ) -> None:
-        """Queue a run. Without a `token`, it belongs to the owner."""
+        """Queue a run. If the federation has not `assigned` it, it belongs to the owner."""
         spec, now_ms = with_variant(task.spec, variant), self._timeline.now_ms
         checkpoint = spec.checkpoint
-        if token is not None:
-            request = self.pool.counted(request, task.project)
+        priority = OWNER
+        if assigned is not None:
+            priority = priority_number(info.priority, at_home=assigned.at_home)
+            if assigned.at_home:
+                self._record_snapshots()
+            else:
+                request = self.pool.counted(request, task.project)
         if request.sharing and not (request.fraction or request.max_share):
             shares = self.pool.capacity().occupied_shares(request)
             request = changed(request, max_share=max(shares, default=0))
         job = Job(
             key=task.id,
             project=task.project,
-            priority=OWNER if token is None else PRIORITY_NUMBERS[info.priority],
+            priority=priority,
             resources=request,
             queued_ms=now_ms,
             info=with_spec(info, spec),
             interruptible=spec.tolerance.interruptible,
+            reclaimable=assigned is not None and assigned.reclaimable,
             timeout_ms=spec.run.timeout,
             grace_ms=grace_ms(
                 checkpoint.write_time if checkpoint else 0, SimulatedPool.timing.notice_ms
@@ -289,6 +336,7 @@ class SimulatedRegion:
             checkpoint_ms=checkpoint.interval if checkpoint else 0,
             has_checkpoint=task.saved_ms > 0,
         )
+        token = assigned.token if assigned else None
         run = self.runs[task.id] = SimulatedRun(task, job, name, token, task.saved_ms)
         run.speed = declared_speed(task.spec, variant) or 1.0
         self.pool.enqueue(job)
@@ -296,6 +344,14 @@ class SimulatedRegion:
             due_ms = self._context.epoch_ms + task.arrival.submit_ms + spec.tolerance.deadline
             self._timeline.at(max(now_ms, due_ms + 1), partial(self._end, run, Outcome.TIMED_OUT))
         self._on_change()
+
+    def _record_snapshots(self) -> None:
+        """Give the scheduler the last periodic snapshot of each guest that it may have to stop."""
+        running, now_ms = self.pool.running, self._timeline.now_ms
+        for run in [running.by_key[key] for _, key in running.reclaimable()]:
+            if run.job.checkpoint_ms and not run.is_staging:
+                unsaved_ms = (now_ms - run.started_ms) % run.job.checkpoint_ms
+                running.put(changed(run, saved_ms=now_ms - unsaved_ms), now_ms)
 
     def resume(self, key: str) -> None:
         """Place a run that was running at the start. If it does not fit, it stays in the queue."""
@@ -316,11 +372,14 @@ class SimulatedRegion:
             for decision in plan.decisions:
                 run = self.runs[decision.run_key]
                 if not isinstance(decision, PlaceRun):
-                    has_notice = decision.by.is_native and pool.policy.revision
+                    is_for_home = decision.by.at_home and run.job.is_guest
+                    has_notice = is_for_home or (decision.by.is_native and pool.policy.revision)
+                    is_owner = is_for_home or decision.by.is_native
+                    run.stopped_by = Party.OWNER if is_owner else Party.REGION
                     self._stop(run, Outcome.PREEMPTED, pool.policy.notice if has_notice else None)
                     continue
                 self._place(decision)
-                started_ms = run.placed_ms + self.snapshot.start_delay_ms
+                started_ms = run.placed_ms + self._staging_ms(run.task)
                 self._timeline.at(started_ms, partial(self._start, run))
 
     def _request_pass(self, at_ms: int | None) -> None:
@@ -420,7 +479,11 @@ class SimulatedRegion:
         if saved_ms and outcome is not Outcome.SUCCEEDED and run.token is not None:
             step = task.saved_ms = run.base_ms + round(saved_ms * run.speed)
             checkpoint = CheckpointRef(
-                step=step, manifest="", size=0, token=run.token, committed_ms=now_ms
+                step=step,
+                manifest="",
+                size=_checkpoint_bytes(task),
+                token=run.token,
+                committed_ms=now_ms,
             )
         if run.job.is_native:
             task.left_ms = now_ms - self._context.epoch_ms
@@ -428,7 +491,7 @@ class SimulatedRegion:
             self._context.on_progress(task)
         times = {"ended_ms": now_ms, "useful_ms": saved_ms, "lost_ms": ran_ms - saved_ms}
         # Without the cause, a run that is withdrawn from the queue would lower the region's rating.
-        cause = run.evicted_by if outcome is Outcome.EVICTED else None
+        cause = run.stopped_by if outcome in (Outcome.EVICTED, Outcome.PREEMPTED) else None
         self._report(
             run, RunState.ENDED, outcome=outcome, cause=cause, checkpoint=checkpoint, **times
         )

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from federation.domain.core import FederationCore
+from federation.domain.routing.lending import is_home
 from federation.domain.routing.verdicts import verdict, why_waiting
 from intertie.base.values import changed
 from intertie.model.lending import Lending
@@ -39,8 +40,12 @@ def why_stranded(
         at_ms = _best_opening_ms(pool.policy, facts.now.utc_ms)
         limit = rules.in_thousandths(rules.lent_quantity(pool.policy, pool.size, (), at_ms))
         quota = rules.Quota(pool.policy, limit, limit.minus(limit), {})
-        summary = changed(regions[name].summary(), lending=pool.quota() and quota.terms(at_ms))
+        summary = changed(
+            regions[name].summary(), lending=pool.quota() and quota.terms(pool.size, at_ms)
+        )
         verdicts.append(verdict(scheduling_class, changed(member, summary=summary), facts))
+        if is_home(scheduling_class, name, summary.lending):
+            quota = changed(quota, policy=Lending(), limit=rules.in_thousandths(pool.size))
         if verdicts[-1].feasible:
             reasons = [_refusal(regions[name], quota, task.project, each) for each in requests]
             if not all(reasons):

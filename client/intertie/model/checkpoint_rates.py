@@ -6,6 +6,8 @@ from msgspec import field
 
 from intertie.base.values import Value
 
+ASSUMED_BANDWIDTH = 125_000_000.0
+"""Bytes per second (1 Gbit/s) to a region whose bandwidth is neither measured nor declared."""
 MIN_MEASURED_BYTES = 32 << 20
 """The duration of a smaller transfer says little about that of a large one."""
 MAX_OVERLAP_MS = 120_000

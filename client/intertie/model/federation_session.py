@@ -99,6 +99,7 @@ class Offer(Value, frozen=True, kw_only=True):
     notice_ms: int = 0
     pilot_grace_ms: int = 0
     is_storage_full: bool = False
+    known_wait_ms: int = 0
 
 
 class AssignAck(Value, frozen=True, kw_only=True):
@@ -326,6 +327,7 @@ class OfferRequest(Value, frozen=True, kw_only=True):
     timeout_ms: int = 0
     write_ms: int = 0
     at_home: bool = False
+    wants_known_wait: bool = False
 
 
 class OfferRelease(Value, frozen=True, kw_only=True):

@@ -238,12 +238,24 @@ class Capacity(Value, frozen=True, kw_only=True):
         )
 
 
+class LendingLimit(Value, frozen=True, kw_only=True):
+    """The most that one project may use at a time, or all guests if `project` is empty.
+
+    `cpu` is in thousandths of a core, and `memory` in bytes.
+    """
+
+    project: str = ""
+    cpu: int
+    memory: int
+    devices: int
+
+
 class LendingTerms(Value, frozen=True, kw_only=True):
     """The part of a region's lending policy that the federation needs for routing.
 
     An empty list allows all values, and a duration of 0 means no limit. `left_*` are the resources
     still available to guests. `notice_ms` is the time that guest runs have to save their work.
-    Per-project limits stay private to the region.
+    The federation's API does not show `limits`, which has the caps of all projects.
     """
 
     open: bool = True
@@ -264,6 +276,7 @@ class LendingTerms(Value, frozen=True, kw_only=True):
     banned_users: tuple[str, ...] = ()
     home_projects: tuple[str, ...] = ()
     reclaims_for_home: bool = False
+    limits: tuple[LendingLimit, ...] = ()
 
 
 class Summary(Value, frozen=True, kw_only=True):

@@ -178,7 +178,10 @@ class CopyController:
     def on_summary(self, summary: Summary) -> None:
         """Review all tasks when a region is ready, or lends to other projects or data classes."""
         member, lending = self._fleet.members[summary.region], summary.lending
-        terms = member.session, lending and (lending.projects, lending.data_classes)
+        terms = (
+            member.session,
+            lending and (lending.projects, lending.home_projects, lending.data_classes),
+        )
         if member.hello.copy_bytes is not None and self._terms.get(summary.region) != terms:
             self._terms[summary.region] = terms
             for state in self._states.values():

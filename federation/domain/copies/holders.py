@@ -147,7 +147,7 @@ class CopyHolders:
         if member.state is not RegionState.ACTIVE or not (member.summary and self._space(region)):
             return False
         terms = member.summary.lending
-        if terms is None:
+        if terms is None or project in terms.home_projects:
             return True
         if terms.projects and project not in terms.projects:
             return False

@@ -12,7 +12,7 @@ from intertie.model.checkpoint_rates import CheckpointRates
 from intertie.model.federation_session import RegionHello
 from intertie.model.forecast import Pressure
 from intertie.model.grid import GridData
-from intertie.model.pool import NodeClass, Summary
+from intertie.model.pool import LendingTerms, NodeClass, Summary
 from intertie.model.states import Reachability, RegionState
 from intertie.rules.capability.performance import capped
 from intertie.rules.residency.cache_keys import CacheDirectory
@@ -48,6 +48,11 @@ class FleetMember(Value, frozen=True, kw_only=True):
     def classes(self) -> tuple[NodeClass, ...]:
         """The node classes of the region's summary, if it has sent one."""
         return self.summary.classes if self.summary is not None else ()
+
+    @property
+    def terms(self) -> LendingTerms | None:
+        """The region's lending terms, or None if it has announced no restrictions."""
+        return self.summary.lending if self.summary is not None else None
 
     @property
     def grid(self) -> GridData | None:

@@ -4,18 +4,19 @@
 
 `lambda` is the failure rate, `tau` the checkpoint interval (the whole run without checkpoints), and
 `w` the time to write a checkpoint. `restart` includes reading the checkpoint. `interruption`
-applies if the region's lending hours end before the run does. The estimate lists its assumptions,
-so that a plan can print them.
+is the time lost if the lending hours end before the run does, plus the expected loss by reclaims.
+The estimate lists its assumptions, so that a plan can print them.
 """
 
 import math
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
+from federation.domain.routing.lending import guest_terms, is_home
 from federation.domain.routing.move_time import bandwidth_of, resume_steps, steps_ms
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
 from intertie.base.values import Value, changed
-from intertie.model.pool import NodeClass, Summary
+from intertie.model.pool import NodeClass
 from intertie.model.units import HOUR_MS
 from intertie.rules.capability.matching import model_matches
 from intertie.rules.capability.performance import relative_speed
@@ -23,6 +24,8 @@ from intertie.rules.capability.performance import relative_speed
 SPREAD_GANG_SLOWDOWN = 1.25
 """The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
+_MIN_EXPOSED_MS = HOUR_MS
+"""Work of unknown length risks at least this much, because the long tasks cause most losses."""
 MAX_ESTIMATE_MS = 10 * 365 * 24 * HOUR_MS
 """Limits each estimate, because the product of valid inputs can be millions of years."""
 
@@ -37,12 +40,14 @@ class TimeEstimate(Value, frozen=True):
     interruption_ms: float = 0.0
     resume_ms: float = 0.0
     """The part of the transfer that brings the task's checkpoint. It is not in `transfer_ms`."""
+    reclaim_ms: float = 0.0
+    """The time that it is expected to lose as a guest."""
 
     def total_ms(self, wait_ms: float) -> float:
         """Return E for a given wait."""
         assert wait_ms >= 0, "a wait cannot be negative"
         total_ms = wait_ms + self.transfer_ms + self.run_ms * self.rework + self.interruption_ms
-        return min(total_ms + self.resume_ms, MAX_ESTIMATE_MS)
+        return min(total_ms + self.resume_ms + self.reclaim_ms, MAX_ESTIMATE_MS)
 
     def miss_probability(self, wait_ms: float, deadline_ms: float) -> float:
         """Return the probability of missing a deadline (log-normal, wider with assumptions)."""
@@ -85,10 +90,26 @@ def speed_of(scheduling_class: SchedulingClass, node: NodeClass | None) -> tuple
     return (node and relative_speed(node, scheduling_class.work.on)) or 1.0, True
 
 
-def lending_ends_ms(summary: Summary | None) -> int:
-    """Return the time until the region's lending hours end, or 0 if they do not."""
-    terms = summary.lending if summary is not None else None
+def lending_ends_ms(scheduling_class: SchedulingClass, member: FleetMember) -> int:
+    """Return the time until a region's lending hours end for a class, or 0 if they do not."""
+    terms = guest_terms(scheduling_class, member)
     return terms.closes_in_ms if terms is not None else 0
+
+
+def _reclaim_loss_ms(
+    single: SchedulingClass, member: FleetMember, facts: RoutingInputs, run_ms: float
+) -> float:
+    """Return the time that a guest is expected to lose because the owner takes machines back."""
+    region = member.hello.region
+    rate = facts.history.reclaims_per_hour(region, facts.now.utc_ms)
+    if not rate or is_home(single, region, member.terms):
+        return 0.0
+    exposed_ms = run_ms
+    if single.work.is_guess:
+        exposed_ms = max(run_ms, min(_MIN_EXPOSED_MS, single.timeout_ms or _MIN_EXPOSED_MS))
+    unsaved_ms = min(exposed_ms, single.checkpoint_ms or exposed_ms) / 2
+    move_ms = 1000 * single.checkpoint_bytes / bandwidth_of(region, facts)[0]
+    return rate * run_ms / HOUR_MS * (unsaved_ms + move_ms + RESTART_MS)
 
 
 def _format_duration(ms: int) -> str:
@@ -139,4 +160,7 @@ def estimate_time(
             scheduling_class.checkpoint_ms / 2 if scheduling_class.checkpoint_ms else float(ends_ms)
         )
         interruption_ms = min(lost_ms, ends_ms) + restart_ms
-    return TimeEstimate(transfer_ms, run_ms, rework, tuple(assumed), interruption_ms, resume_ms)
+    reclaim_ms = _reclaim_loss_ms(scheduling_class, member, facts, run_ms)
+    return TimeEstimate(
+        transfer_ms, run_ms, rework, tuple(assumed), interruption_ms, resume_ms, reclaim_ms
+    )

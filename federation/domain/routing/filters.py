@@ -12,7 +12,7 @@ from federation.domain.routing.duration import stated_run_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import format_classes, format_domains, format_request
 from federation.domain.routing.latency import Estimated, round_trip
-from federation.domain.routing.lending import lending_rejection
+from federation.domain.routing.lending import is_home, lending_rejection
 from federation.domain.routing.links import failed_latency, failed_residency
 from federation.domain.routing.quote import Quote, quote, typical_nanos
 from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
@@ -137,14 +137,19 @@ def link_residency(
 
 
 def _lending(s: FilterInput) -> tuple[str, str, bool]:
-    terms = s.member.summary.lending if s.member.summary is not None else None
+    terms = s.member.terms
     need = f"an owner that lends to {s.scheduling_class.kind} tasks" + (
         f" of project {s.scheduling_class.project}" if s.scheduling_class.project else ""
     )
     if terms is None:
         return need, "no lending restrictions", True
-    rejection = lending_rejection(s.scheduling_class, terms)
-    return need, f"an owner that {rejection or 'lends to them'}", not rejection
+    if rejection := lending_rejection(s.scheduling_class, s.region, terms):
+        return need, f"an owner that {rejection}", False
+    if is_home(s.scheduling_class, s.region, terms):
+        return need, "the project's home", True
+    if terms.reclaims_for_home:
+        return need, "an owner that lends to them until its own people need the machine", True
+    return need, "an owner that lends to them", True
 
 
 def _data(s: FilterInput) -> tuple[str, str, bool] | Check:

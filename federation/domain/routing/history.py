@@ -9,6 +9,7 @@ import math
 from functools import lru_cache
 from typing import NamedTuple
 
+from federation.domain.routing.reclaims import was_reclaimed
 from intertie.base.values import Value, changed
 from intertie.model.failure import EvidenceSource
 from intertie.model.spec import Kind
@@ -19,6 +20,8 @@ HALF_LIFE_MS = 7 * 24 * 3_600_000
 QUANTILE = 0.1
 PRIOR_RATE, PRIOR_HOURS = 2.7e-4, 720.0
 """The prior failure rate per hour, and its weight in hours (docs/reference/routing.md)."""
+_RECLAIM_PRIOR_HOURS = 4.0
+"""A region starts as if guests had run there for this long without a reclaim."""
 CACHE_MS = 60_000
 """How long a computed reliability is cached. This is tiny compared with the half-life."""
 MAX_RECORDS = 100_000
@@ -45,7 +48,8 @@ _FAILED = frozenset({Outcome.FAILED, Outcome.LOST, Outcome.EVICTED, Outcome.RECL
 class HistoryRecord(Value, frozen=True, kw_only=True):
     """The aggregate for one key, as of `at_ms` (UTC). All values decay at the same rate.
 
-    The keys are `keeps/REGION/KIND` (reliability) and `takes/KIND/PROJECT/NAME` (duration).
+    The keys are `keeps/REGION/KIND` (reliability), `lends/REGION` (reclaims of guests) and
+    `takes/KIND/PROJECT/NAME` (duration).
     `good` and `bad` count runs, and `hours` is their run time. `log_sum` and `log_squares` sum the
     natural logarithms of durations in ms.
     """
@@ -136,6 +140,8 @@ class RunHistory:
         assert run.outcome is not None, "the run has not ended"
         good = run.outcome is Outcome.SUCCEEDED
         ran_ms = run.ran_ms - run.billed_staging_ms  # Staging has its own estimate.
+        if ran_ms > 0 and not run.at_home:
+            self._add(f"lends/{run.region}", now_ms, not was_reclaimed(run), ran_ms / 3.6e6)
         if not (good or counts_against(run)):
             return
         for where in (run.region, ANYWHERE):
@@ -193,6 +199,14 @@ class RunHistory:
             hours=PRIOR_HOURS + regional.hours,
             assumed=key not in self._records,
         )
+
+    def reclaims_per_hour(self, region: str, now_ms: int) -> float:
+        """Return how often a region has taken its resources back, per hour of a guest's run."""
+        record = self._records.get(f"lends/{region}")
+        if record is None or not record.bad:
+            return 0.0
+        record = record.decayed(now_ms)
+        return record.bad / (_RECLAIM_PRIOR_HOURS + record.hours)
 
     def duration(self, kind: Kind, name: str) -> TypicalValue | None:
         """Return the median duration in ms of work with this name, assuming a log-normal."""

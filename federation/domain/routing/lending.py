@@ -6,18 +6,76 @@ requests that would be rejected.
 
 from collections.abc import Sequence
 
+from federation.domain.regions.fleet import FleetMember
+from federation.domain.routing.fitting import format_count
 from federation.domain.routing.scheduling_class import SchedulingClass
-from intertie.model.pool import WHOLE, LendingTerms, ResourceRequest
+from intertie.model.pool import WHOLE, LendingLimit, LendingTerms, ResourceRequest
 from intertie.model.requires import BUCKET_MOUNTS, INTERNET, LINKS
 from intertie.model.spec import Kind
-from intertie.model.units import format_millis
+from intertie.model.units import format_millis, format_size
 from intertie.rules.capability.matching import common_models
 
 
-def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
-    """Return why the terms exclude a scheduling class, or "" if they allow it."""
+def is_home(scheduling_class: SchedulingClass, region: str, terms: LendingTerms | None) -> bool:
+    """Return whether both the project and a region say that this region is the project's home."""
+    is_named = region == scheduling_class.home
+    return is_named and terms is not None and scheduling_class.project in terms.home_projects
+
+
+def guest_terms(scheduling_class: SchedulingClass, member: FleetMember) -> LendingTerms | None:
+    """Return the terms that limit a class in a region. At home there are none."""
+    return None if is_home(scheduling_class, member.hello.region, member.terms) else member.terms
+
+
+def lending_rejection(scheduling_class: SchedulingClass, region: str, terms: LendingTerms) -> str:
+    """Return why a region's terms exclude a scheduling class, or "" if they allow it."""
     if scheduling_class.principal in terms.banned_users:
         return f"has banned the user {scheduling_class.principal}"
+    if is_home(scheduling_class, region, terms):
+        return ""
+    return (
+        policy_rejection(scheduling_class, terms)
+        or size_rejection(scheduling_class, terms)
+        or _reclaim_rejection(scheduling_class, terms)
+    )
+
+
+def size_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
+    """Return which limit a guest would exceed even in an empty region, or ""."""
+    for limit in terms.limits:
+        if limit.project in ("", scheduling_class.project):
+            exceeded = [_exceeded(request, limit) for request in scheduling_class.requests]
+            if all(exceeded):
+                return f"lends at most {exceeded[0]} to {limit.project or 'guests'}"
+    return ""
+
+
+def _exceeded(request: ResourceRequest, limit: LendingLimit) -> str:
+    if _min_device_millis(request) * request.nodes > limit.devices * WHOLE:
+        return format_count(limit.devices, "device")
+    if request.cpu * request.nodes > limit.cpu:
+        return f"{limit.cpu / 1000:g} cpu"
+    if request.memory * request.nodes > limit.memory:
+        return f"{format_size(limit.memory)} of memory"
+    return ""
+
+
+def _min_device_millis(request: ResourceRequest) -> int:
+    # The region knows how large a share is that is given as memory, and decides in its offer.
+    return max(1, request.fraction) if request.sharing else request.device_millis
+
+
+def _reclaim_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
+    if not terms.reclaims_for_home:
+        return ""
+    term = "takes machines back for its own people"
+    if scheduling_class.has_lost_too_much:
+        return f"{term}, and the task has already lost much unsaved work that way"
+    return "" if scheduling_class.reclaimable else f"{term}, which the task does not accept"
+
+
+def policy_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
+    """Return why a region does not lend to such a guest at this time, whatever its size, or ""."""
     if not terms.open:
         return "does not lend at this hour"
     if (
@@ -80,7 +138,6 @@ def lendable_units(request: ResourceRequest, terms: LendingTerms) -> float:
         terms.left_memory // (request.memory * nodes),
     ]
     if request.devices:
-        # The region knows how large a share is that is given as memory, and decides in its offer.
-        needed = max(1, request.fraction) if request.sharing else request.device_millis
+        needed = _min_device_millis(request)
         bounds.append((terms.left_devices * WHOLE + terms.left_share) // (needed * nodes))
     return float(max(0, min(bounds)))

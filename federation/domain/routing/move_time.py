@@ -11,12 +11,10 @@ from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.values import changed
-from intertie.model.checkpoint_rates import MAX_OVERLAP_MS, bounded_rate
+from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_OVERLAP_MS, bounded_rate
 from intertie.model.task import Plan
 from intertie.model.units import GIB, format_millis, format_size
 
-ASSUMED_BANDWIDTH = 125_000_000.0
-"""Bytes per second (1 Gbit/s) to a region whose bandwidth is neither measured nor declared."""
 UNMEASURED_NODE_BYTES_PER_S = GIB
 """It is optimistic, so that a warning is rarely wrong and a new region gets measured."""
 

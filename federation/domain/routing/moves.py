@@ -20,9 +20,11 @@ from intertie.base.values import changed
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import CancelRun
 from intertie.model.queueing import UNKNOWN_WAIT_MS
-from intertie.model.states import Outcome, RunState, TaskState
+from intertie.model.states import Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task
 
+MOVE_PAUSE_MS = 1_000
+"""How long resources are left free for runs that were withdrawn from another region."""
 _TRUST_ESTIMATE_MS = 60_000
 """A run that has waited this long moves to free resources, whatever start its region promises."""
 
@@ -45,6 +47,8 @@ class Moves:
         self._queue = queue
         self._due_ns: OrderedDict[str, int] = OrderedDict()
         """When each queued run becomes movable, by task ID. The earliest comes first."""
+        self._promised_ns: dict[str, int] = {}
+        """Until when the free resources of a region are meant for runs that were withdrawn."""
 
     @property
     def deadline(self) -> int | None:
@@ -96,8 +100,10 @@ class Moves:
 
     def withdraw(self, queue: ClassQueue, part: OfferPart) -> int:
         """Withdraw the runs of a class that an offer starts much sooner. Return how many."""
-        now_ms = self._effects.now.utc_ms
         to = part.region
+        now_ns = self._effects.now.boot_ns
+        if now_ns < self._promised_ns.get(to, 0):
+            return 0  # Otherwise every class would give up its place for the same resources.
         withdrawn = []
         first = self._tasks.live[next(iter(queue.tasks))] if queue.tasks else None
         assert queue.round is not None, "the offer belongs to a round"
@@ -110,9 +116,9 @@ class Moves:
             if first is not None and (first.created_ms, first.id) < (task.created_ms, task.id):
                 continue  # The offer is for the older task, which may have just been withdrawn.
             is_same_place = run.region == to and requests[max(run.variant, 0)] == offered
-            if is_same_place or _keeps_fetching(task, to):
+            if is_same_place or _keeps_fetching(task, part):
                 continue
-            if not _starts_sooner(part, run, now_ms):
+            if not self._gains(queue, part, run):
                 continue
             by = "another variant" if run.region == to else to
             reason = f"moved out of the queue of {run.region}, because {by} can start it sooner"
@@ -136,28 +142,52 @@ class Moves:
         for task_id in withdrawn:  # The timer repeats the request if the region does not answer.
             self._queue.remove_movable(task_id)
             self._start_timer(task_id)
+        if withdrawn:
+            self._promised_ns[to] = now_ns + MOVE_PAUSE_MS * NS_PER_MS
         return len(withdrawn)
+
+    def _gains(self, queue: ClassQueue, part: OfferPart, run: Run) -> bool:
+        """Return whether a queued run should leave for an offer. A long wait is best at home."""
+        assert queue.round is not None, "the offer belongs to a round"
+        now = self._effects.now
+        home = queue.round.sample.home
+        waited_ms = now.utc_ms - run.assigned_ms
+        wait_ms = _expected_wait_ms(run, now.utc_ms)
+        if run.region == home != part.region:
+            limit_ms = self._router.max_home_wait_ms(queue.scheduling_class, home, part.region, now)
+            if max(wait_ms, waited_ms) <= limit_ms:
+                return False
+        elif part.region == home != run.region and not queue.round.preferred:
+            is_queued = run.wait is not None and run.wait.reason is not WaitReason.CHECKPOINT
+            if is_queued and min(wait_ms, waited_ms) > _TRUST_ESTIMATE_MS:
+                return True
+        return _starts_sooner(part, run, now.utc_ms)
 
     def _start_timer(self, task_id: str) -> None:
         self._due_ns[task_id] = self._effects.now.boot_ns + REROUTE_MS * NS_PER_MS
 
 
-def _keeps_fetching(task: Task, to: str) -> bool:
-    """Return whether a run is fetching a checkpoint that `to` would have to fetch too.
+def _keeps_fetching(task: Task, part: OfferPart) -> bool:
+    """Return whether a run is fetching a checkpoint that the offer's region would have to fetch.
 
-    A task that is moving for a saving does not turn back either.
+    It does not turn back for a place in a queue either, or if it is moving for a saving.
     """
     origin = task.checkpoint_origin
-    if follows_move(task):
+    if follows_move(task) or part.wait_ms:
         return is_fetching_checkpoint(task)
-    return is_fetching_checkpoint(task) and origin is not None and origin.region != to
+    return is_fetching_checkpoint(task) and origin is not None and origin.region != part.region
+
+
+def _expected_wait_ms(run: Run, now_ms: int) -> int:
+    """Return the time until a queued run's estimated start. It is negative without an estimate."""
+    if run.wait is not None and run.wait.position and not run.wait.next_ms:
+        return UNKNOWN_WAIT_MS
+    return (run.wait.next_ms if run.wait is not None else 0) - now_ms
 
 
 def _starts_sooner(part: OfferPart, run: Run, now_ms: int) -> bool:
     """Return whether an offer is worth the move of a queued run."""
-    wait_ms = (run.wait.next_ms if run.wait is not None else 0) - now_ms
-    if run.wait is not None and run.wait.position and not run.wait.next_ms:
-        wait_ms = UNKNOWN_WAIT_MS
+    wait_ms = _expected_wait_ms(run, now_ms)
     if part.wait_ms and not part.preempts:
         # The offer is only an estimate, such as the start of a pilot, so it must be far better.
         return part.wait_ms <= REROUTE_MS and wait_ms > part.wait_ms + _TRUST_ESTIMATE_MS

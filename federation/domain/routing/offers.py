@@ -6,6 +6,9 @@ short time, prevents tasks from piling up in a region that only appeared to be f
 If a scheduling class has preferred regions, they are asked first. The others are asked once the
 preferred ones have offered nothing for `spill_after`.
 
+A project's home is asked in every round. Its tasks go there if they can start soon. Otherwise they
+borrow free resources, and if there are none, they wait in the home's queue.
+
 Rounds start in queue order (`intertie.rules.scheduling.order`). Before a class asks a region, the
 classes that are ahead of it and wait for capacity ask that region again. A region answers requests
 in order and reserves what it offers, so free resources go to the front of the queue.
@@ -22,7 +25,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.fitting import format_count
-from federation.domain.routing.moves import Moves
+from federation.domain.routing.moves import MOVE_PAUSE_MS, Moves
 from federation.domain.routing.quote import quote
 from federation.domain.routing.ranking import REROUTE_MS, drop_long_waits, rank
 from federation.domain.routing.router import RegionSample, Router
@@ -55,8 +58,6 @@ MAX_OUTSTANDING_OFFERS = 32
 MAX_CLASSES_AHEAD = 4
 """At most this many classes repeat their request before a class behind them asks a region."""
 _MAX_CHECKED_AHEAD = 32
-_MOVE_PAUSE_MS = 1_000
-"""How long a class leaves resources free for runs that it has withdrawn from another region."""
 _BACKOFF_MS, _MAX_BACKOFF_MS = 200, 10_000
 _WAKE_DIVISOR, _MAX_WAKE_DELAY_MS = 4, 1_000
 """An update from a region can shorten a backoff to a quarter, or to one second if that is less."""
@@ -136,7 +137,10 @@ class OfferRounds:
                 self._effects.send(region, OfferRelease(id=offer.id))
             return
         round_.offers[region] = clamp_offer(offer, round_.variants[region])
-        if round_.is_complete or round_.is_overdue:
+        # A slow region elsewhere must not delay the tasks that start at home.
+        has_free_home = region == round_.sample.home and offer.units_now > 0
+        is_decided = has_free_home and not (queue.movable or queue.scheduling_class.prefer)
+        if round_.is_complete or round_.is_overdue or is_decided:
             self._close(queue, round_)
 
     def on_session_close(self, region: str) -> None:
@@ -186,7 +190,7 @@ class OfferRounds:
         scheduling_class = queue.scheduling_class
         now = self._effects.now
         sample = queue.sample or self._sample(queue)
-        if not sample.regions:
+        if not sample.asked:
             self._back_off(queue, WaitReason.NO_MATCHING_REGION, "")
             queue.explain = lambda: router.explain_no_match(scheduling_class, self._effects.now)
             return
@@ -195,11 +199,11 @@ class OfferRounds:
             other
             for other in takewhile(lambda other: self._order_key(other) < key, waiting)
             if other.round is None
-            and any(router.is_feasible(other.scheduling_class, r, now) for r in sample.regions)
+            and any(router.is_feasible(other.scheduling_class, r, now) for r in sample.asked)
         )
         for other in islice(competitors, MAX_CLASSES_AHEAD):
             with self._contain_errors(other):
-                if (shared := self._sample(other, sample.regions)).regions:
+                if (shared := self._sample(other, sample.asked)).asked:
                     self.update_order(other)
                     self._request(other, shared)
         self._request(queue, sample)
@@ -215,7 +219,8 @@ class OfferRounds:
         )
 
     def _asks_preferred(self, queue: ClassQueue) -> bool:
-        return self._router.has_preference(queue.scheduling_class) and not self._has_spilled(queue)
+        has_spilled = queue.has_spilled(self._effects.now.boot_ns)
+        return self._router.has_preference(queue.scheduling_class) and not has_spilled
 
     def _waited_ms(self, queue: ClassQueue) -> int:
         """Return how long the first task has been in the federation's queue."""
@@ -227,7 +232,7 @@ class OfferRounds:
         scheduling_class, now = queue.scheduling_class, self._effects.now
         round_ = OfferRound(
             id=f"o{next(self._request_ids)}",
-            regions=sample.regions,
+            regions=sample.asked,
             until_ns=now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
             sample=sample,
             preferred=self._asks_preferred(queue),
@@ -246,7 +251,7 @@ class OfferRounds:
             write_ms=scheduling_class.write_ms,
         )
         facts = changed(self._router.facts(now), max_variants=len(scheduling_class.requests))
-        for region in sample.regions:
+        for region in sample.asked:
             round_.variants[region] = self._router.variants_to_ask(
                 scheduling_class, region, facts, preferred=round_.preferred
             )
@@ -255,20 +260,16 @@ class OfferRounds:
         self._by_round_id[round_.id] = queue
         for region, variants in round_.variants.items():
             self._outstanding[region] += 1
-            self._effects.send(region, for_variants(request, variants))
-
-    def _has_spilled(self, queue: ClassQueue) -> bool:
-        """Return whether the preferred regions have offered nothing for `spill_after`."""
-        if not queue.preferred_empty_since_ns:
-            return False
-        return self._effects.now.boot_ns >= _spill_at_ns(queue)
+            self._effects.send(region, for_region(request, scheduling_class, region, variants))
 
     def _on_timeout(self, queue: ClassQueue, round_: OfferRound) -> None:
-        """Close a round. If no region has answered yet, wait a little longer for the first.
+        """Close a round. Wait a little longer for the first answer, or for that of the home.
 
         Asking other regions instead would only add load when regions are already slow.
         """
-        if round_.offers or round_.is_overdue:
+        home = round_.sample.home
+        awaits_home = home in round_.regions and home not in round_.offers
+        if (round_.offers and not awaits_home) or round_.is_overdue:
             self._close(queue, round_)
             return
         round_.is_overdue = True
@@ -286,7 +287,7 @@ class OfferRounds:
         moved = 0
         with self._contain_errors(queue):
             self._wait_for_off_peak(queue)  # Tasks may have arrived during the round.
-            parts, moved = self._move_runs(queue, self._rank(queue, round_))
+            parts, moved = self._choose(queue, round_)
         assigned = self._assign_tasks(queue, round_, parts)
         for region, offer in sorted(round_.offers.items()):
             count = assigned.get(region, 0)
@@ -300,7 +301,7 @@ class OfferRounds:
             queue.empty_rounds = 0
             queue.wait = None
             queue.lacks_capacity = False
-            queue.due_ns = queue.min_due_ns = now_ns + (_MOVE_PAUSE_MS * NS_PER_MS if moved else 0)
+            queue.due_ns = queue.min_due_ns = now_ns + (MOVE_PAUSE_MS * NS_PER_MS if moved else 0)
             if round_.preferred:
                 queue.preferred_empty_since_ns = 0
         elif queue.blocked is not None:
@@ -313,8 +314,37 @@ class OfferRounds:
                 self._on_empty_round(queue, round_)
         self._queue.end_round(queue)
 
-    def _rank(self, queue: ClassQueue, round_: OfferRound) -> list[OfferPart]:
-        """Return the parts of all offers that are still valid, best first."""
+    def _choose(self, queue: ClassQueue, round_: OfferRound) -> tuple[list[OfferPart], int]:
+        """Return the offer parts to fill, best first, and the number of withdrawn runs."""
+        scheduling_class = queue.scheduling_class
+        parts = self._rate(queue, round_)
+        home = round_.sample.home
+        if not home or (round_.sample.feasible == 1 and not round_.preferred):
+            return self._move_runs(queue, self._rank(queue, round_, parts))
+        own, returned = self._move_runs(queue, [part for part in parts if part.region == home])
+        borrowed = self._rank(queue, round_, [part for part in parts if part.region != home])
+        borrowed, moved = self._move_runs(queue, borrowed)
+        moved += returned
+        if not (scheduling_class.prefers_checkpoint or home in scheduling_class.prefer):
+            wanted = [part for part in borrowed if part.region in scheduling_class.prefer]
+            if wanted:
+                return wanted, moved
+        # A preferred region that is full now may still be worth waiting for.
+        others = round_.sample.regions if round_.preferred else [p.region for p in borrowed]
+        waited_ms = max(self._waited_ms(queue), self._moves.waited_ms(queue))
+        now = self._effects.now
+        # The next round follows at once, and finds out whether the home can take more.
+        soon = self._router.soon_at_home(scheduling_class, home, own, others, now, waited_ms)
+        if soon or borrowed or round_.preferred:
+            return soon or borrowed, moved
+        has_asked_all = len(round_.offers) >= round_.sample.feasible
+        may_queue = (
+            has_asked_all or self._waited_ms(queue) >= self._router.weights.max_queue_wait_ms
+        )
+        return own[:1] if may_queue else [], moved
+
+    def _rate(self, queue: ClassQueue, round_: OfferRound) -> list[OfferPart]:
+        """Return the parts of all offers that are still valid."""
         scheduling_class = queue.scheduling_class
         parts: list[OfferPart] = []
         for region, offer in round_.offers.items():
@@ -327,6 +357,13 @@ class OfferRounds:
                 continue  # Its state changed after the request.
             if self._within_hourly_budget(scheduling_class, region, offer):
                 parts += self._router.rate_offer(scheduling_class, member, offer, self._effects.now)
+        return parts
+
+    def _rank(
+        self, queue: ClassQueue, round_: OfferRound, parts: Sequence[OfferPart]
+    ) -> list[OfferPart]:
+        """Return the offer parts that are worth taking now, best first."""
+        scheduling_class = queue.scheduling_class
         is_by_tariff = scheduling_class.objective in (Objective.COST, Objective.CARBON)
         if round_.preferred and (scheduling_class.prefer or not is_by_tariff):
             # Do not queue in a preferred region for longer than the task would wait for it here.
@@ -344,6 +381,9 @@ class OfferRounds:
         soon = drop_long_waits(parts, round_.sample.feasible, weights)
         if soon or queue.movable or self._waited_ms(queue) < weights.max_queue_wait_ms:
             return soon
+        home_offer = round_.offers.get(round_.sample.home)
+        if home_offer is not None and (home_offer.units or home_offer.position):
+            return []  # A guest has no right to its place in a queue, so it waits at home.
         # Only a run in a region's queue can get a reservation, so the first task goes there.
         return [changed(part, units=1) for part in parts[:1]]
 
@@ -438,6 +478,9 @@ class OfferRounds:
         now_ns = self._effects.now.boot_ns
         reasons = {region: o.refusal or o.saturated for region, o in round_.offers.items()}
         refusals = "; ".join(f"{region}: {why}" for region, why in reasons.items() if why)
+        if round_.preferred and (why := self._why_checkpoint_stays(queue, round_)):
+            self._back_off(queue, WaitReason.NO_CAPACITY, why)
+            return
         if round_.preferred and not queue.preferred_empty_since_ns:
             queue.preferred_empty_since_ns = now_ns
         detail = refusals or "no region has free resources now"
@@ -455,7 +498,25 @@ class OfferRounds:
         is_full = {offer.is_storage_full for offer in round_.offers.values()} == {True}
         self._back_off(queue, WaitReason.STORAGE if is_full else WaitReason.NO_CAPACITY, detail)
         if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.
-            queue.due_ns = max(now_ns, min(queue.due_ns, _spill_at_ns(queue)))
+            queue.due_ns = max(now_ns, min(queue.due_ns, queue.spill_at_ns))
+
+    def _why_checkpoint_stays(self, queue: ClassQueue, round_: OfferRound) -> str:
+        """Return a reason if waiting for the checkpoint's region is faster than moving, or "".
+
+        A region that keeps promising a short wait can at most double the pause.
+        """
+        scheduling_class = queue.scheduling_class
+        region = scheduling_class.checkpoint_region
+        offer = round_.offers.get(region)
+        if offer is None or offer.known_wait_ms <= 0 or region == round_.sample.home:
+            return ""
+        leaving_ms = self._router.leaving_ms(scheduling_class, self._effects.now)
+        waited_ms = max(self._waited_ms(queue), self._moves.waited_ms(queue))
+        if max(offer.known_wait_ms, waited_ms) > leaving_ms:
+            return ""
+        wait = format_millis(round(offer.known_wait_ms + 500, -3))
+        move = format_millis(round(int(leaving_ms) + 500, -3))
+        return f"{region} can resume it in {wait}, and moving its checkpoint would take {move}"
 
     def _back_off(self, queue: ClassQueue, reason: WaitReason, detail: str) -> None:
         now = self._effects.now
@@ -477,13 +538,16 @@ class OfferRounds:
         self._queue.give_way(queue, now.boot_ns)
 
 
-def _spill_at_ns(queue: ClassQueue) -> int:
-    return queue.preferred_empty_since_ns + queue.scheduling_class.spill_after_ms * NS_PER_MS
-
-
-def for_variants(request: OfferRequest, variants: Sequence[int]) -> OfferRequest:
-    """Reduce a request to some of its variants, in this order."""
-    return changed(request, resource_requests=tuple(request.resource_requests[i] for i in variants))
+def for_region(
+    request: OfferRequest, scheduling_class: SchedulingClass, region: str, variants: Sequence[int]
+) -> OfferRequest:
+    """Return the request for one region, with some of its variants in this order."""
+    return changed(
+        request,
+        resource_requests=tuple(request.resource_requests[i] for i in variants),
+        at_home=region == scheduling_class.home,
+        wants_known_wait=region == scheduling_class.checkpoint_region,
+    )
 
 
 def clamp_offer(offer: Offer, asked: Sequence[int]) -> Offer:

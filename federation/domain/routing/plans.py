@@ -9,15 +9,16 @@ from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PlanTask
-from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.fleet import Fleet, FleetMember
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.checkpoint_limits import region_warnings
 from federation.domain.routing.device_notes import describe_drivers, describe_sizes, tcp_warnings
 from federation.domain.routing.fitting import format_request
+from federation.domain.routing.lending import guest_terms
 from federation.domain.routing.loss import risk_wait_ms
 from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.off_peak import StartTimes, best_regions, may_wait
-from federation.domain.routing.offers import clamp_offer, for_variants
+from federation.domain.routing.offers import clamp_offer, for_region
 from federation.domain.routing.ranking import rank
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
@@ -40,6 +41,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
 from intertie.model.task import Check, Plan, Verdict
 from intertie.model.texts import shortened
+from intertie.model.units import format_millis
 
 
 @dataclass(slots=True)
@@ -134,7 +136,9 @@ class Planner:
         self._pending[request.id] = pending
         for region in sorted(pending.regions):
             pending.variants[region] = self._router.variants_to_ask(scheduling_class, region, facts)
-            self._effects.send(region, for_variants(request, pending.variants[region]))
+            self._effects.send(
+                region, for_region(request, scheduling_class, region, pending.variants[region])
+            )
 
     def on_offer(self, region: str, offer: Offer) -> bool:
         """Add an offer to its plan. Return False if it belongs to no pending plan."""
@@ -190,7 +194,9 @@ class Planner:
         if plan := self._off_peak_plan(pending, verdicts):
             return changed(plan, warnings=warnings, sizes=sizes)
         chosen, remedy = self._choose(pending, verdicts), ""
-        if not chosen:
+        if chosen:
+            warnings += _reclaim_warnings(pending.scheduling_class, self._fleet.members[chosen])
+        else:
             members = pending.what_if.members(self._fleet.members)
             timed_out = pending.regions - pending.offers.keys()
             remedy = remedy_for(
@@ -229,6 +235,22 @@ class Planner:
             return None
         return Plan(verdicts=verdicts, chosen=start.region, wait=starts.wait_for(start))
 
+    def _home_if_soon(
+        self, pending: _PendingPlan, verdicts: tuple[Verdict, ...], free: set[str]
+    ) -> str:
+        """Return the project's home if a task would go there instead of the `free` regions."""
+        scheduling_class, now = pending.scheduling_class, self._effects.now
+        home = scheduling_class.home
+        own = next((v for v in verdicts if v.region == home and v.feasible), None)
+        if own is None or not free:
+            return ""
+        offer = pending.offers.get(home) or (_assumed_offer(own) if own.units_now else None)
+        if offer is None or not self._router.first_home(scheduling_class, {home, *free}, now):
+            return ""
+        parts = self._router.rate_offer(scheduling_class, self._fleet.members[home], offer, now)
+        is_soon = self._router.soon_at_home(scheduling_class, home, parts, free - {home}, now)
+        return home if is_soon else ""
+
     def _choose(self, pending: _PendingPlan, verdicts: tuple[Verdict, ...]) -> str:
         """Return the region that an offer round would choose, or "" if none can start it now."""
         scheduling_class, now = pending.scheduling_class, self._effects.now
@@ -239,6 +261,8 @@ class Planner:
                 offer = pending.offers.get(v.region) or _assumed_offer(v)
                 member = self._fleet.members[v.region]
                 parts += self._router.rate_offer(scheduling_class, member, offer, now)
+        if home := self._home_if_soon(pending, verdicts, {part.region for part in parts}):
+            return home
         risks = {v.region: v.factor("lost") for v in pending.verdicts if v.feasible}
         if waits_for_best(scheduling_class):
             members = (self._fleet.members[region] for region in risks)
@@ -252,6 +276,18 @@ class Planner:
         parts = [p for p in parts if not risk_wait_ms(p.failure_probability - min_risk, work_ms)]
         best_first = rank(parts, scheduling_class.objective, work_ms, self._router.weights)
         return best_first[0].region if best_first else ""
+
+
+def _reclaim_warnings(scheduling_class: SchedulingClass, member: FleetMember) -> tuple[str, ...]:
+    """Warn if a task without checkpoints would borrow a machine that can be taken back."""
+    terms = guest_terms(scheduling_class, member)
+    if terms is None or not terms.reclaims_for_home or scheduling_class.checkpoint_ms:
+        return ()
+    return (
+        f"{member.hello.region} stops guests when its own people need the machine, with a notice "
+        f"of {format_millis(terms.notice_ms)}. The task would then start again. Add a `checkpoint` "
+        "section, or set `tolerance.reclaimable: false` to wait for a safe place.",
+    )
 
 
 def _unused_variants(

@@ -9,7 +9,13 @@ from collections.abc import Collection, Mapping, Sequence
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
-from federation.domain.routing.lending import lendable_units, lending_rejection
+from federation.domain.routing.lending import (
+    guest_terms,
+    lendable_units,
+    lending_rejection,
+    policy_rejection,
+    size_rejection,
+)
 from federation.domain.routing.links import link_remedy
 from federation.domain.routing.loss import risk_wait_ms
 from federation.domain.routing.mismatch import capability_remedy
@@ -130,7 +136,7 @@ def _classes(member: FleetMember | None) -> tuple[NodeClass, ...]:
 def _is_lending_exhausted(
     scheduling_class: SchedulingClass, v: Verdict, member: FleetMember | None
 ) -> bool:
-    terms = member.summary.lending if member is not None and member.summary is not None else None
+    terms = guest_terms(scheduling_class, member) if member is not None else None
     return (
         terms is not None
         and lendable_units(scheduling_class.requests[max(v.variant, 0)], terms) < 1
@@ -228,16 +234,23 @@ def _placement(scheduling_class: SchedulingClass, region: str) -> str:
 
 
 def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
-    terms = member.summary.lending if member.summary is not None else None
+    region = member.hello.region
+    terms = member.terms
     assert terms is not None, "a region without lending terms accepts all tasks"
-    refusal = f"The owner of {member.hello.region} {lending_rejection(scheduling_class, terms)}"
+    refusal = f"The owner of {region} {lending_rejection(scheduling_class, region, terms)}"
     if scheduling_class.principal in terms.banned_users:
         return f"{refusal}: use another region, or contact the owner."
     if not terms.open:
         return f"{refusal}: contact the owner, or wait."
     if terms.longest_run_ms and not 0 < scheduling_class.timeout_ms <= terms.longest_run_ms:
         return f"{refusal}. Set `run.timeout: {format_millis(terms.longest_run_ms)}` or less."
-    return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
+    if policy_rejection(scheduling_class, terms):
+        return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
+    if size_rejection(scheduling_class, terms):
+        return f"{refusal}, so it can never run there: request less, or ask the owner to lend more."
+    if scheduling_class.has_lost_too_much:
+        return f"{refusal}. It waits for a region where it is safe."
+    return f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`."
 
 
 def _state_advice(check: Check, region: str) -> str:

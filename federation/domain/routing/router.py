@@ -11,6 +11,7 @@ import numpy as np
 
 from federation.domain.regions.fleet import Fleet, FleetMember
 from federation.domain.routing import fitting, sampling
+from federation.domain.routing.duration import TimeEstimate
 from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.facts import DeviceQuota, RoutingInputs, no_quota
 from federation.domain.routing.filters import FilterInput, usual_price_check
@@ -26,6 +27,7 @@ from federation.domain.routing.penalties import RegionPenalties
 from federation.domain.routing.price_limit import PriceLimits
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.quote import quote_class
+from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.refusals import RegionRefusals
 from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
 from federation.domain.routing.variants import (
@@ -41,7 +43,7 @@ from federation.domain.routing.verdicts import verdict, why_waiting
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
-from intertie.base.values import Value
+from intertie.base.values import Value, changed
 from intertie.errors import IntertieError
 from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
@@ -50,7 +52,8 @@ from intertie.model.pool import NodeClass
 from intertie.model.spec import Objective, Placement, TaskSpec
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Verdict
-from intertie.model.units import HOUR_MS
+from intertie.model.units import HOUR_MS, MINUTE_MS
+from intertie.model.validate.defaults import MAX_NOTICE_MS
 from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
 from intertie.rules.capability.software import installed_version
@@ -64,6 +67,10 @@ _MAX_COMPARISONS, _MIN_COMPARED_VARIANTS = 600, 3
 MAX_STORED_CANDIDATES = 64
 """A decision stores up to this many candidates. With more, it stores only the sampled ones."""
 _LASTING_FILTERS = BIT["placement"] | BIT["residency"] | BIT["capability"]
+_TEARDOWN_MS = 30_000
+"""How long after the end of its notice a guest may still hold a node."""
+_MAX_RECLAIM_WAIT_MS = HOUR_MS
+"""Other parties feed the rate of reclaims, so it must not keep a task waiting for long."""
 _MAX_SIZING_REGIONS = 64
 """Bounds the work for each submitted task."""
 
@@ -72,7 +79,8 @@ class RegionSample(Value, frozen=True):
     """The regions sampled for a round, with the candidates and the seed needed for a replay.
 
     `feasible` counts the regions that could have been asked. `deferred` of them were left out for
-    now because runs fail or are refused there too often.
+    now because runs fail or are refused there too often. `home` is the project's home if it goes
+    first. It is asked in addition to the sampled `regions`.
     """
 
     seed: int
@@ -80,6 +88,12 @@ class RegionSample(Value, frozen=True):
     candidates: tuple[Candidate, ...]
     deferred: int = 0
     feasible: int = 0
+    home: str = ""
+
+    @property
+    def asked(self) -> tuple[str, ...]:
+        """The regions to ask for an offer."""
+        return (self.home, *self.regions) if self.home else self.regions
 
 
 class Router:
@@ -162,6 +176,12 @@ class Router:
         if loaded:
             self._columns.update_load(self._fleet.members, loaded)
         return self.candidates.of(scheduling_class, self.facts(now))
+
+    def home_of(self, project: str) -> str:
+        """Return the region that a project has named as its home if that region agrees, or ""."""
+        region = self.classes.home_of(project)
+        member = self._fleet.members.get(region)
+        return region if member and member.terms and project in member.terms.home_projects else ""
 
     def places_of(self, task: Task) -> dict[str, str]:
         """Return the known jurisdictions of the places that have copies of a task's data."""
@@ -259,6 +279,8 @@ class Router:
         scheduling_class = self.classes.of(smallest, (), project)
         members = self._fleet.members
         named = {region, *spec.placement.only, *spec.placement.prefer}
+        if not spec.placement.only and (home := self.home_of(project)) not in spec.placement.never:
+            named.add(home)
         if spec.service is not None:
             named.update(each.name for each in spec.service.replicas.regions)
         fails = self.candidate_set(scheduling_class, now).fails
@@ -317,9 +339,12 @@ class Router:
         factors |= dict.fromkeys(busy, 0.0)
         rows = self._without_avoided(scheduling_class, rows, now)
         avoided = len(candidates.rows) - len(rows)
-        if preferred:
-            preferred_set = self._preferred(scheduling_class, rows.tolist(), now)
-            rows = np.array(preferred_set, np.int64) if preferred_set else rows
+        preferred_set = self._preferred(scheduling_class, rows.tolist(), now) if preferred else []
+        home = self._first_home(scheduling_class, rows, preferred_set)
+        if home:
+            factors[home] = 0.0
+        if preferred_set:
+            rows = np.array(preferred_set, np.int64)
         feasible = len(rows) + avoided
         rows = self.low_risk_rows(scheduling_class, rows, now, waited_ms)
         deferred = feasible - len(rows)
@@ -334,9 +359,35 @@ class Router:
             ends = weight[rows].cumsum().data
         picked = sampling.sample_cumulative(ends, seed, scheduling_class.sample_size)
         names = tuple(self.regions[rows[at]] for at in picked)
-        return RegionSample(
-            seed, names, self._stored_candidates(rows.tolist(), ends, picked), deferred, feasible
-        )
+        stored = self._stored_candidates(rows.tolist(), ends, picked)
+        return RegionSample(seed, names, stored, deferred, feasible, home)
+
+    def first_home(
+        self, scheduling_class: SchedulingClass, usable: Collection[str], now: Now
+    ) -> str:
+        """Return the home if it is among the `usable` regions and goes first, otherwise ""."""
+        if not scheduling_class.home:
+            return ""
+        self.candidate_set(scheduling_class, now)  # This adds the rows of new regions.
+        rows = [self._columns.index[region] for region in usable]
+        preferred = self._preferred(scheduling_class, rows, now)
+        return self._first_home(scheduling_class, np.array(rows, np.int64), preferred)
+
+    def _first_home(
+        self, scheduling_class: SchedulingClass, rows: Rows, preferred: Sequence[int]
+    ) -> str:
+        """The task's own `placement` and objective win. A checkpoint or a speed does not."""
+        home = scheduling_class.home and self.home_of(scheduling_class.project)
+        if not home or scheduling_class.has_failed_at_home:
+            return ""
+        row = self._columns.index[home]
+        if row in preferred:
+            return home
+        has_own_regions = scheduling_class.prefer and not scheduling_class.prefers_checkpoint
+        if preferred and (has_own_regions or scheduling_class.spill_after_ms):
+            return ""
+        is_by_tariff = scheduling_class.objective in (Objective.COST, Objective.CARBON)
+        return home if row in rows and not is_by_tariff else ""
 
     def _without_avoided(self, scheduling_class: SchedulingClass, rows: Rows, now: Now) -> Rows:
         """Leave out the regions that have recently refused runs, unless no other is left."""
@@ -480,9 +531,71 @@ class Router:
 
     def resume_ms(self, scheduling_class: SchedulingClass, region: str, now: Now) -> float:
         """Return the expected time to bring a task's checkpoint to the nodes of a region."""
+        return self._estimate(scheduling_class, region, now).resume_ms
+
+    def leaving_ms(self, scheduling_class: SchedulingClass, now: Now) -> float:
+        """Return how much longer a task takes to resume outside its checkpoint's region."""
+        source = scheduling_class.checkpoint_region
+        rows = self.candidate_set(scheduling_class, now).rows[:_MAX_EXPLAINED_REGIONS].tolist()
+        others = [self.regions[row] for row in rows if self.regions[row] != source]
+        if not others:
+            return 0.0
+        elsewhere_ms = min(self.resume_ms(scheduling_class, other, now) for other in others)
+        return elsewhere_ms - self.resume_ms(scheduling_class, source, now)
+
+    def max_home_wait_ms(
+        self, scheduling_class: SchedulingClass, home: str, other: str, now: Now
+    ) -> float:
+        """Return how long a task waits at home although the region `other` could start it.
+
+        That is the home's notice, plus the time that borrowing would cost. The result is negative
+        if `other` stores a checkpoint that takes longer to fetch.
+        """
+        terms = self._fleet.members[home].terms
+        notice_ms = min(max(terms.notice_ms if terms else 0, MINUTE_MS), MAX_NOTICE_MS)
+        here = self._estimate(scheduling_class, home, now)
+        there = self._estimate(scheduling_class, other, now)
+        # A region reports its own caches, so they must not draw a task away from its home.
+        cost_ms = max(0.0, there.transfer_ms - here.transfer_ms) + there.resume_ms - here.resume_ms
+        if other != scheduling_class.checkpoint_region:
+            cost_ms += min(there.reclaim_ms, _MAX_RECLAIM_WAIT_MS)
+        return notice_ms + _TEARDOWN_MS + cost_ms
+
+    def soon_at_home(
+        self,
+        scheduling_class: SchedulingClass,
+        home: str,
+        parts: Sequence[OfferPart],
+        others: Collection[str],
+        now: Now,
+        waited_ms: int = 0,
+    ) -> list[OfferPart]:
+        """Return the first of the home's offer parts if it is better than borrowing, or nothing.
+
+        `others` are the regions that it is compared with. Estimates can be wrong, so a task that
+        has already waited for the limit no longer accepts one.
+        """
+        part = next((part for part in parts if part.region == home), None)
+        if part is None:
+            return []
+        if not (part.wait_ms or scheduling_class.checkpoint_region):
+            return [part]
+        max_wait_ms = min(
+            self.max_home_wait_ms(scheduling_class, home, other, now) for other in others or [home]
+        )
+        if part.wait_ms > max_wait_ms:
+            return []
+        if part.preempts or not part.wait_ms:
+            return [part]
+        if waited_ms > max_wait_ms:
+            return []
+        # The wait is that of the first unit.
+        return [part if part.wait_ms <= REROUTE_MS else changed(part, units=1)]
+
+    def _estimate(self, scheduling_class: SchedulingClass, region: str, now: Now) -> TimeEstimate:
         variant, member = scheduling_class.variants[0], self._fleet.members[region]
         _, estimate = estimate_variant(scheduling_class, variant, member, self.facts(now))
-        return estimate.resume_ms
+        return estimate
 
     def input_revisions(self) -> str:
         """Describe the revisions of all decision inputs other than summaries."""

@@ -168,7 +168,7 @@ class SavingsEstimator:
                 return "its deadline is too close"
         if 0 < self._class.timeout_ms < needed_ms and option.estimate.run_ms > self._work_ms:
             return "it would exceed run.timeout there"
-        if 0 < lending_ends_ms(self._members[region].summary) < min(needed_ms, _HORIZON_MS):
+        if 0 < lending_ends_ms(self._class, self._members[region]) < min(needed_ms, _HORIZON_MS):
             return "the lending hours there end too soon"
         needs_more = self._devices(option.variant) > self._devices(self._run.variant)
         if needs_more and option.quota is not QuotaFit.NOW:

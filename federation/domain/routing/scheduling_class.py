@@ -9,8 +9,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from federation.domain.routing.history import RunHistory
+from federation.domain.routing.history import RunHistory, counts_against
 from federation.domain.routing.links import LinkPeer
+from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable, is_reclaimed_often
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
@@ -32,6 +33,7 @@ from intertie.model.spec import (
     RunSpec,
     TaskSpec,
 )
+from intertie.model.states import Outcome
 from intertie.model.task import Run, Task
 from intertie.model.validate import resource_requests
 from intertie.model.validate.requests import requirements
@@ -113,7 +115,15 @@ class SchedulingClass:
     never: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
     prefer: tuple[str, ...] = ()
+    prefers_checkpoint: bool = False
+    """Whether `prefer` only names the region that stores the checkpoint."""
     spill_after_ms: int = 0
+    home: str = ""
+    """The region that the project has named as its home. See `lending.is_home`."""
+    has_failed_at_home: bool = False
+    """Whether its home has failed its last run, and it has only one attempt left."""
+    reclaimable: bool = True
+    has_lost_too_much: bool = False
     latency: Latency | None = None
     kind: Kind = Kind.GENERIC
     objective: Objective = Objective.SUCCESS
@@ -221,6 +231,7 @@ class SchedulingClasses:
         self.order = OrderPolicy()
         self.trust_of: Callable[[str], ProjectTrust] = lambda _: TRUST_ALL
         """Returns the current settings of a project."""
+        self.home_of: Callable[[str], str] = lambda _: ""
         self.forbidden_regions: Callable[[Task], tuple[str, ...]] = lambda _: ()
         """Returns the regions that a task's checkpoint may not enter."""
         self.link_peers: Callable[[str, TaskSpec, str], tuple[LinkPeer, ...]] = lambda *_: ()
@@ -270,7 +281,7 @@ class SchedulingClasses:
             pinned=required_variant(task),
             task_id=task.id,
         )
-        shared = self._with_checkpoint(shared, task)
+        shared = self._with_history(self._with_checkpoint(shared, task), task)
         return self.of_user(shared, task.principal, self.limited_user(task))
 
     def _with_checkpoint(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
@@ -285,6 +296,31 @@ class SchedulingClasses:
             self._interned.put((shared, size, origin.region), own)
         return own
 
+    def _with_history(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
+        """Add what follows from earlier runs, such as a preference for the checkpoint's region."""
+        origin = task.checkpoint_origin
+        if origin is None and not task.runs:
+            return shared
+        stored_in = ""
+        if origin is not None and not (shared.prefer or is_reclaimed_often(task, origin.region)):
+            stored_in = origin.region if len(shared.only) != 1 else ""
+        has_failed_at_home = shared.attempts == 1 and _has_failed_at_home(task)
+        has_lost = has_lost_too_much(task)
+        if not (stored_in or has_failed_at_home or has_lost):
+            return shared
+        key = (shared, stored_in, has_failed_at_home, has_lost)
+        own = self._interned.get(key)
+        if own is None:
+            own = replace(
+                shared,
+                prefer=(stored_in,) if stored_in else shared.prefer,
+                prefers_checkpoint=bool(stored_in),
+                has_failed_at_home=has_failed_at_home,
+                has_lost_too_much=has_lost,
+            )
+            self._interned.put(key, own)
+        return own
+
     def of_user(self, shared: SchedulingClass, principal: str, user: str = "") -> SchedulingClass:
         """Return a submitter's own class, so that their tasks do not queue behind a colleague's."""
         own = self._interned.get((shared, principal, user))
@@ -294,13 +330,11 @@ class SchedulingClasses:
         return own
 
     def _preferred_regions(self, task: Task) -> tuple[str, ...]:
-        """Prefer the checkpoint's region, which needs no transfer, unless the task must move."""
-        run, origin = task.run, task.checkpoint_origin
+        """Prefer other regions if the only node has failed, or else those near linked tasks."""
+        run = task.run
         if run is not None and any(f.is_only_node and not f.is_retried for f in run.failures):
             return tuple(sorted(self._places.keys() - {run.region, FEDERATION}))
-        if near := self.regions_near_sources(task):
-            return near
-        return (origin.region,) if origin is not None else ()
+        return self.regions_near_sources(task)
 
     def work_ms(self, task: Task) -> int:
         """Return how long the whole work of a task is expected to take."""
@@ -346,6 +380,7 @@ class SchedulingClasses:
         links = self.link_peers(project, spec, task_id)
         key = (
             self.trust_of(project),
+            self.home_of(project),
             _spec_key(spec),
             links,
             spec.run.variants and _variants_key(spec, pinned),
@@ -375,7 +410,12 @@ class SchedulingClasses:
                 price_epoch,
                 pinned,
             )
-            scheduling_class = replace(scheduling_class, links=links, trust=self.trust_of(project))
+            scheduling_class = replace(
+                scheduling_class,
+                links=links,
+                trust=self.trust_of(project),
+                home=self.home_of(project),
+            )
             self._interned.put(key, scheduling_class)
             self.created += 1
         self._last = key, scheduling_class
@@ -393,6 +433,12 @@ class SchedulingClasses:
         if spec is not self._last_inputs[0]:  # The members of an array share a spec and its files.
             self._last_inputs = (spec, _inputs(spec))
         return self._last_inputs[1]
+
+
+def _has_failed_at_home(task: Task) -> bool:
+    """Return whether the task's last failure was a fault of its home."""
+    failed = [run for run in task.runs if run.outcome in (Outcome.FAILED, Outcome.LOST)]
+    return bool(failed) and failed[-1].at_home and counts_against(failed[-1])
 
 
 def _volume_region(task: Task, spec: TaskSpec) -> str:
@@ -450,6 +496,7 @@ def _new_class(
         saves_to_s3=bool(checkpoint.uri),
         restores_own=checkpoint.restore is RestoreScope.OWN,
         interruptible=spec.tolerance.interruptible,
+        reclaimable=is_reclaimable(spec),
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,
         attempts=attempts,
@@ -475,6 +522,7 @@ def _spec_key(spec: TaskSpec) -> tuple[object, ...]:
         spec.budget,
         spec.checkpoint,
         spec.tolerance.interruptible,
+        spec.tolerance.reclaimable,
         spec.tolerance.deadline,
         spec.run.timeout,
         spec.gang,

@@ -3,7 +3,7 @@
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.fitting import fits, free_units
 from intertie.base.values import changed
-from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
+from intertie.model.pool import WHOLE, LendingTerms, NodeClass, ResourceRequest
 from intertie.rules.capability.matching import device_share, model_matches, with_max_share
 
 _MIN_USABLE_MEMORY = 0.9
@@ -11,16 +11,19 @@ _MIN_USABLE_MEMORY = 0.9
 
 
 def counted_request(
-    request: ResourceRequest, member: FleetMember, quota: tuple[int | None, int], units: int = 1
+    request: ResourceRequest,
+    member: FleetMember,
+    terms: LendingTerms | None,
+    quota: tuple[int | None, int],
+    units: int = 1,
 ) -> ResourceRequest:
     """Return the request with its `max_share` in a region, if it is for a share.
 
     `quota` is the project's limit, if any, and its use, in thousandths of a device. `units` is the
-    number of such requests that are being assigned together.
+    number of such requests that are being assigned together. `terms` are its `guest_terms`.
     """
     if not request.sharing:
         return request
-    terms = member.summary.lending if member.summary else None
     lent = [c for c in member.classes if terms is None or model_matches(terms.models, c.model)]
     shares = {_occupied(request, c) for c in lent if fits(request, c)}
     limit, used = quota

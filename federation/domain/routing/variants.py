@@ -19,7 +19,7 @@ from federation.domain.routing.duration import (
 )
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import BY_NAME, FilterInput
-from federation.domain.routing.lending import lendable_units
+from federation.domain.routing.lending import guest_terms, lendable_units
 from federation.domain.routing.quote import Quote, quote_class
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.shares import counted_request
@@ -70,7 +70,7 @@ def estimate_variant(
     single = scheduling_class.of_variant(variant)
     (request,) = single.requests
     node = fitting.first_fit(request, member.classes)
-    ends_ms = lending_ends_ms(member.summary)
+    ends_ms = lending_ends_ms(single, member)
     estimate = estimate_time(single, member, node, facts, ends_ms)
     if node is not None and fitting.misses_preference(request, member.classes):
         estimate = without_preferred_topology(estimate)
@@ -179,10 +179,10 @@ def _evaluate(
         subject = FilterInput(single, member, facts, node)
         checks = [BY_NAME[name].check(subject) for name in _FILTERS]
         free = fitting.free_units(request, member.classes)
-        if member.summary.lending is not None:
-            free = min(free, lendable_units(request, member.summary.lending))
+        if (terms := guest_terms(single, member)) is not None:
+            free = min(free, lendable_units(request, terms))
     quota = facts.device_quota(single.project, single.user)
-    counted = counted_request(request, member, quota)
+    counted = counted_request(request, member, guest_terms(single, member), quota)
     return VariantOption(
         variant=variant,
         node=node,

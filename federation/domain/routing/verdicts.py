@@ -107,6 +107,7 @@ def _factors(
     pressure = s.member.pressure(devices=scheduling_class.uses_devices)
     factor *= weights.headroom(pressure.saturation)
     reclaim_risk = pressure.reclaim_risk * reclaim_exposure(scheduling_class)
+    reclaim_ms = options[0].estimate.reclaim_ms
     return (
         Weight("free_units", free),
         Weight("in_flight", float(s.member.inflight)),
@@ -118,6 +119,7 @@ def _factors(
         *([Weight("cache_saves", saved_ms / 1000)] if saved_ms else []),
         Weight("saturation", pressure.saturation),
         Weight("reclaim_risk", reclaim_risk),
+        *([Weight("reclaim_loss", reclaim_ms / 1000)] if reclaim_ms else []),
         Weight(
             "lost",
             class_loss_probability(reliability, scheduling_class, s.member),

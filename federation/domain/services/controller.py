@@ -444,7 +444,10 @@ class ServiceController:
         feasible = set(self._feasible(task, filter(self._fleet.session_of, regions)))
         if not listed:
             prefer = spec.placement.prefer
-            regions.sort(key=lambda r: (not placed[r], r not in feasible, r not in prefer))
+            home = self._router.home_of(task.project)
+            regions.sort(
+                key=lambda r: (not placed[r], r not in feasible, r not in prefer, r != home)
+            )
         sites = []
         for region in regions[:MAX_SERVICE_REGIONS]:
             low, high = listed.get(region, (0, max(1, revision.replicas.bounds[1])))

@@ -11,8 +11,10 @@ from federation.domain.events import GrantRead
 from federation.domain.regions.fleet import Fleet
 from federation.domain.restore.generation import Generations
 from federation.domain.restore.region_resync import last_seen_run
+from federation.domain.routing.lending import guest_terms
 from federation.domain.routing.prices import NO_PRICES
 from federation.domain.routing.quote import granted
+from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from federation.domain.routing.router import Router
 from federation.domain.routing.shares import counted_request
 from federation.domain.rows import GRANT
@@ -125,7 +127,9 @@ class Assigner:
             self._wait_for_budget_or_fail(task, shortfall)
             return False
         quota = self._quotas.device_quota(task.project, task.user)
-        request = counted_request(request, self._fleet.members[region], quota, offer.units)
+        member = self._fleet.members[region]
+        lending = guest_terms(self._queue.class_of(task.id), member)
+        request = counted_request(request, member, lending, quota, offer.units)
         if detail := self._quotas.device_shortfall(task.project, task.user, request):
             self._queue.block(task.id, WaitReason.QUOTA, detail)
             return False
@@ -176,7 +180,9 @@ class Assigner:
         terms = summary.lending
         is_named = self._projects.home(task.project) == task.region
         at_home = is_named and task.project in terms.home_projects
-        reclaimable = terms.reclaims_for_home and not at_home
+        # The term may be newer than the offer. The region then rejects a task that refuses it.
+        accepts = is_reclaimable(spec_of(task)) and not has_lost_too_much(task)
+        reclaimable = terms.reclaims_for_home and accepts and not at_home
         run = changed(task.runs[-1], at_home=at_home, reclaimable=reclaimable)
         if at_home:
             run = changed(run, default_on_disconnect=self._projects.get(task.project).on_disconnect)

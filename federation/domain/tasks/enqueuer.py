@@ -27,7 +27,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.failure import Held
 from intertie.model.inputs import items_of
-from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
+from intertie.model.states import FailureClass, Outcome, Party, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
 _BACKOFF_MS, _MAX_BACKOFF_MS, _MAX_DOUBLINGS = 100, 60_000, 10
@@ -171,7 +171,7 @@ class Enqueuer:
         elif (waiting := self._checkpoints.on_enqueue(task)) is not None:
             delayed = DelayedTask(scheduling_class, waiting.route_ns, waiting.wait)
             self._queue.add_delayed(task.id, delayed)
-        elif task.backoff and not _was_reclaimed(task):
+        elif task.backoff and not (_was_reclaimed(task) or _has_left_home_queue(task)):
             self._queue.add_delayed(task.id, self._backoff(task, scheduling_class))
         else:
             self._queue.add(task.id, scheduling_class, self._effects.now.boot_ns)
@@ -220,6 +220,17 @@ def _was_reclaimed(task: Task) -> bool:
     return run.outcome is Outcome.RECLAIMED and bool(run.started_ms)
 
 
+def _has_left_home_queue(task: Task) -> bool:
+    """A run is withdrawn for free resources, which others would take during a delay.
+
+    Its wait in the queue limits how often this can repeat.
+    """
+    run = task.run
+    if run is None or not run.at_home or task.updated_ms - run.assigned_ms < _MAX_BACKOFF_MS:
+        return False
+    return run.outcome is Outcome.EVICTED and run.cause is Party.FEDERATION and not run.started_ms
+
+
 def _start_of(task: Task) -> tuple[object, ...]:
     """Return what decides where a task may start, and whether it waits for its checkpoint."""
-    return task.spec, task.checkpoint, task.checkpoint_origin, task.backoff
+    return task.spec, task.checkpoint, task.checkpoint_origin, task.backoff, task.retried_run

@@ -9,6 +9,7 @@ from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.decisions import changed_inputs, replay_differences
 from federation.domain.routing.move_time import with_move_pause
+from federation.domain.routing.reclaims import MAX_LOST_MS, has_lost_too_much
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
@@ -85,6 +86,13 @@ class Explainer:
                 "a fenced run counts while it may still be running, so wait, or raise the limit "
                 "(for a budget: `intertie task retry --set`)"
             )
+        if has_lost_too_much(task):
+            notes.append(
+                f"it has lost at least {format_millis(MAX_LOST_MS)} of unsaved work as a guest, "
+                "so it no longer borrows machines that can be taken back"
+            )
+            if task.state is TaskState.PENDING:
+                notes.append(f"to borrow again: `intertie task retry {task.id}`")
         if (variant := required_variant(task)) is not None:
             notes.append(
                 f"only run.variants[{variant}] can resume, because checkpoint.portable is not set"

@@ -164,7 +164,8 @@ class TaskPreparations:
             sample = router.sample(
                 scheduling_class, now, preferred=is_preferred, busy=tried, waited_ms=waited_ms
             )
-            for region in sorted(sample.regions, key=rank):
+            home = [sample.home] if sample.home and sample.home not in tried else []
+            for region in (*home, *sorted(sample.regions, key=rank)):
                 if placement.spill_after and region not in placement.prefer:
                     continue  # The task would rather wait.
                 for variant in router.variants_to_ask(scheduling_class, region, router.facts(now))[

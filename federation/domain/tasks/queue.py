@@ -16,6 +16,7 @@ from itertools import islice
 
 from federation.domain.routing.router import RegionSample
 from federation.domain.routing.scheduling_class import SchedulingClass
+from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.model.federation_session import Offer
 from intertie.model.queueing import QueueInfo
@@ -90,6 +91,15 @@ class ClassQueue:
     sample: RegionSample | None = None
     wait: Wait | None = None
     explain: Callable[[], tuple[WaitReason, str]] | None = None
+
+    @property
+    def spill_at_ns(self) -> int:
+        """When `spill_after` ends, if the preferred regions have offered nothing."""
+        return self.preferred_empty_since_ns + self.scheduling_class.spill_after_ms * NS_PER_MS
+
+    def has_spilled(self, now_ns: int) -> bool:
+        """Return whether the preferred regions have offered nothing for `spill_after`."""
+        return bool(self.preferred_empty_since_ns) and now_ns >= self.spill_at_ns
 
 
 class DelayedTask(Value, frozen=True):

@@ -9,6 +9,7 @@ request says otherwise, its checkpoint.
 from msgspec.structs import asdict
 
 from federation.domain.events import RetryTask
+from federation.domain.routing.reclaims import has_lost_too_much
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.fence import fence_advice, is_run_unreachable
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
@@ -43,6 +44,9 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
     has_effect = task.excluded or task.checkpoint or was_fenced or event.limits != RetryLimits()
     if task.state in (TaskState.HELD, TaskState.FAILED):
         after = lifecycle.retry(task, now_ms)
+    elif task.state is TaskState.PENDING and has_lost_too_much(task):
+        after = lifecycle.clear_exclusions(task, now_ms)
+        after = changed(after, retried_run=task.epoch.n, attempts=0, free_attempts=0)
     elif task.state is TaskState.PENDING and has_effect:
         after = lifecycle.clear_exclusions(task, now_ms)
     elif event.from_start and is_fetching_checkpoint(task):

@@ -162,7 +162,9 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
             if member.session:
                 message.beacon = member.hello.beacon
             if member.summary is not None:
-                message.summary.CopyFrom(summary_to_pb(changed(member.summary, profile="")))
+                terms = member.summary.lending and changed(member.summary.lending, limits=())
+                public = changed(member.summary, profile="", lending=terms)
+                message.summary.CopyFrom(summary_to_pb(public))
         measured = self._latencies.measured_bandwidth(record.id)
         message.bandwidth = round(self._latencies.bandwidth(record.id) or 0)
         message.bandwidth_age_ms = (now.boot_ns - measured.at_ns) // NS_PER_MS if measured else -1

@@ -255,6 +255,7 @@ def _check_summary_size(summary: Summary) -> None:
             terms.models,
             terms.banned_users,
             terms.home_projects,
+            tuple(limit.project for limit in terms.limits),
         ):
             if len(names) > MAX_LENDING_NAMES:
                 raise _protocol_error(f"summary.lending: a list has over {MAX_LENDING_NAMES} names")
@@ -280,7 +281,8 @@ def _check_summary(summary: Summary) -> None:
     terms = summary.lending
     if terms is not None:
         left = (terms.left_cpu, terms.left_memory, terms.left_devices, terms.left_share)
-        if min(*left, terms.closes_in_ms, terms.longest_run_ms, terms.notice_ms) < 0:
+        limits = (min(each.cpu, each.memory, each.devices) for each in terms.limits)
+        if min(*left, *limits, terms.closes_in_ms, terms.longest_run_ms, terms.notice_ms) < 0:
             raise _protocol_error("summary.lending: numbers must not be negative")
     for c in summary.classes:
         numbers = (

@@ -18,11 +18,12 @@ def rank_regions(
     router, placement = core.router, spec.placement
     verdicts = router.verdicts(router.classes.of(spec, (), project), now)
     failed = {v.region: {check.name for check in v.checks if not check.passed} for v in verdicts}
+    preferred = placement.prefer or (router.home_of(project),)
 
     def rank(record: RegionRecord) -> tuple[bool, int, bool, int]:
         checks = failed.get(record.id, {"reachable"})
         tie = zlib.crc32(f"{project}/{record.id}".encode())
-        return "reachable" in checks, len(checks), record.id not in placement.prefer, tie
+        return "reachable" in checks, len(checks), record.id not in preferred, tie
 
     allowed = [
         record

@@ -23,8 +23,9 @@ from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.workspaces import SetIdleTimeout
+from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import USER_BANNED, rejection_reason
+from regional.domain.admission.lending_rules import USER_BANNED, admission_refusal
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
@@ -211,7 +212,7 @@ class Assignments:
         assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
         assert assignment.deadline_ms >= 0, "the adapter validates the deadline"
         resources = variants[max(assignment.variant, 0)]
-        offline = self.lender.policy.network == "none"
+        offline = self.lender.policy.network == "none" and not assignment.at_home
         if offline:
             resources = changed(
                 resources, requires=(*resources.requires, SANDBOX, NETWORK_NAMESPACES)
@@ -219,8 +220,9 @@ class Assignments:
         if resources.sharing:
             pool = self.lender.pool
             resources = changed(resources, max_share=max(0, assignment.max_share))
+            quota = None if assignment.at_home else self.lender.quota()
             resources = with_lent_share(
-                resources, project, self.lender.quota(), pool.capacity(), pool.available()
+                resources, project, quota, pool.capacity(), pool.available()
             )
         return RegionRun(
             task=assignment.task,
@@ -253,7 +255,7 @@ class Assignments:
                 queue=assignment.queue,
                 at_home=assignment.at_home,
                 default_on_disconnect=assignment.default_on_disconnect,
-                reclaimable=bool(assignment.reclaimable),
+                reclaimable=bool(assignment.reclaimable) and not assignment.at_home,
             ),
             checkpoint=assignment.checkpoint,
             image_digest=mask_image_digest(
@@ -282,9 +284,13 @@ class Assignments:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
         if run.request.principal in self.lender.policy.banned_users:
             return "NOT_LENT", USER_BANNED
-        if run.request.at_home and run.project not in self.lender.policy.home_projects:
-            return "NOT_LENT", f"the region is not the home of {run.project}"
-        if reason := rejection_reason(self.lender.policy, run.variant_spec, run.project):
+        if reason := admission_refusal(
+            self.lender.policy,
+            run.variant_spec,
+            run.project,
+            at_home=run.request.at_home,
+            reclaimable=event.assignment.reclaimable,
+        ):
             return "NOT_LENT", reason
         if reason := self.runs.storage_refusal(run.project):
             return "QUOTA_EXCEEDED", reason
@@ -295,6 +301,9 @@ class Assignments:
     def _is_queue_full(self, run: RegionRun) -> bool:
         """Runs of a lower class or of another project fill the queue only at twice its limit."""
         limit, queued = self.site.max_queue, len(self.queue)
+        if run.request.at_home and queued >= limit:  # Guests cannot fill the queue for it.
+            classes = self.queue.classes.items()
+            queued = sum(len(entries) for group, entries in classes if group.priority < FIRST_GUEST)
         if not limit <= queued < 2 * limit:
             return queued >= limit
         return limit <= sum(

@@ -2,7 +2,8 @@
 
 The policy, the lending hours and the reclaims together define one quantity that is lent. When
 guests use more than that, some of them are stopped with notice. A lower share, the end of the
-lending hours and a reclaim therefore all work the same way. Native runs are never stopped.
+lending hours and a reclaim therefore all work the same way. Native runs and runs at home do
+not count, and are not stopped.
 """
 
 import math
@@ -13,8 +14,9 @@ from functools import reduce
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
+from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
-from intertie.model.pool import LendingTerms, NodeClass
+from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
 from intertie.model.states import Outcome, Party
 from intertie.model.telemetry import reclaim_reason
 from intertie.model.units import format_bytes
@@ -107,7 +109,19 @@ class Lender:
     def terms(self) -> LendingTerms | None:
         """Return the terms for the region's summary, or None if lending is unrestricted."""
         quota = self.quota()
-        return quota.terms(self.effects.now.utc_ms) if quota else None
+        return quota.terms(self._pool_size(), self.effects.now.utc_ms) if quota else None
+
+    def lent_again_ms(self, project: str, request: ResourceRequest) -> int:
+        """Return the time until enough reclaims have expired to admit a run, or 0 if unknown."""
+        now = self.effects.now
+        quota = self.quota()
+        active = {name: reclaim.quantity for name, reclaim in self.reclaims.items()}
+        for name, expiry_ns in sorted(self._reclaim_expiries_ns.items(), key=lambda item: item[1]):
+            del active[name]
+            lent = lent_quantity(self.policy, self._pool_size(), active.values(), now.utc_ms)
+            if quota and changed(quota, limit=in_thousandths(lent)).units(project, request, 1):
+                return max(1, (expiry_ns - now.boot_ns) // NS_PER_MS)
+        return 0
 
     def on_node_connect(self) -> None:
         """Store the size of the pool if it has changed."""
@@ -135,7 +149,7 @@ class Lender:
         for allocation in self.pool.allocations.values():
             for run in allocation.runs.values():
                 is_counted = run.resources.nodes > 1 and run.placement_id in seen
-                if run.native or run.holds_only_disk or is_counted:
+                if not run.is_guest or run.holds_only_disk or is_counted:
                     continue
                 seen.add(run.placement_id)
                 yield run
@@ -177,7 +191,10 @@ class Lender:
         stopped = len(victims)
         intent = _reclaim_intent(request.reason, left_ms)
         for run in victims:
-            self.stops.stop_within(run, intent, 0 if request.immediate else left_ms)
+            # A guest that will wait for the reclaim's end needs no other region to prepare.
+            transfer_ms = 1000 * run.checkpoint.size / ASSUMED_BANDWIDTH if run.checkpoint else 0
+            is_immediate = request.immediate or 0 < request.for_ms < transfer_ms
+            self.stops.stop_within(run, intent, 0 if is_immediate else left_ms)
         self._save_reclaim(changed(reclaim, guests=stopped, guests_left=stopped))
         self.update_reclaims()
         self.effects.reply(request, self.reclaims[reclaim.name], result=reclaim.name)
@@ -255,7 +272,7 @@ class Lender:
         uploads: dict[str, int] = {}
         for node_id in node_ids:
             for run in self.pool.runs_on(node_id):
-                if run.holds_only_disk and not run.native:
+                if run.holds_only_disk and run.is_guest:
                     left = run.progress.total_bytes - run.progress.done_bytes if run.progress else 0
                     uploads[node_id] = uploads.get(node_id, 0) + max(0, left)
         return uploads

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from intertie.base.values import Value, changed
 from intertie.model.inputs import items_of
 from intertie.model.lending import Hours, Lending, Quantity
-from intertie.model.pool import WHOLE, LendingTerms, NodeClass, ResourceRequest
+from intertie.model.pool import WHOLE, LendingLimit, LendingTerms, NodeClass, ResourceRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.units import (
     DAY_MS,
@@ -18,6 +18,8 @@ USER_BANNED = "the region has banned the user who submitted the task"
 _EPOCH_WEEKDAY = 3
 """1970-01-01 was a Thursday."""
 _WEEK_DAYS = 7
+_MAX_ANNOUNCED_CAPS = 256
+"""Keeps a summary small. The region's offers still enforce all caps."""
 
 
 class Guest(Value, frozen=True):
@@ -100,7 +102,7 @@ def lent_quantity(
 
 def with_lent_ratios(c: NodeClass, policy: Lending, pool: Quantity) -> NodeClass:
     """Lower what a class offers for each device, so that default sizes stay within the policy."""
-    when_open = lent_quantity(changed(policy, lends=True, hours=()), pool, (), 0)
+    when_open = _lent_when_open(policy, pool)
     for limit in (when_open, *(cap.limit for cap in policy.caps)):
         # A cap affects all projects here. One that does not limit devices must suit only one node.
         devices = limit.devices if limit.devices <= when_open.devices else c.max_devices
@@ -111,8 +113,19 @@ def with_lent_ratios(c: NodeClass, policy: Lending, pool: Quantity) -> NodeClass
     return c
 
 
+def admission_refusal(
+    policy: Lending, spec: TaskSpec, project: str, *, at_home: bool, reclaimable: bool | None
+) -> str:
+    """Return why the policy does not admit a run on the terms of its `Assignment`, or ""."""
+    if at_home:
+        return "" if project in policy.home_projects else f"the region is not the home of {project}"
+    if policy.reclaims_for_home and reclaimable is False:
+        return "the region takes machines back for its own people, which the run has not accepted"
+    return rejection_reason(policy, spec, project)
+
+
 def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
-    """Return why the policy does not admit a task, or an empty string if it does."""
+    """Return why the policy does not admit a guest, or an empty string if it does."""
     if not policy.lends:
         return "the region does not lend now"
     if policy.projects and project not in policy.projects:
@@ -179,8 +192,8 @@ class Quota(Value, frozen=True):
         thousandth = ResourceRequest(cpu=0, memory=0, disk=0, devices=1, fraction=1)
         return self.units(project, thousandth, self.limit.devices)
 
-    def terms(self, utc_ms: int) -> LendingTerms:
-        """Return the terms for the region's summary."""
+    def terms(self, pool: Quantity, utc_ms: int) -> LendingTerms:
+        """Return the terms for the summary of a region whose pool has this size."""
         policy, left = self.policy, self.limit.minus(self.used)
         return LendingTerms(
             open=policy.lends and is_open(policy.hours, utc_ms),
@@ -200,6 +213,7 @@ class Quota(Value, frozen=True):
             banned_users=policy.banned_users,
             home_projects=policy.home_projects,
             reclaims_for_home=policy.reclaims_for_home,
+            limits=_lasting_limits(policy, pool),
         )
 
     def has_left(self, request: ResourceRequest) -> bool:
@@ -216,6 +230,21 @@ class Quota(Value, frozen=True):
         by_project = dict(self.by_project)
         by_project[project] = apply(by_project.get(project, Quantity()), quantity)
         return changed(self, used=apply(self.used, quantity), by_project=by_project)
+
+
+def _lasting_limits(policy: Lending, pool: Quantity) -> tuple[LendingLimit, ...]:
+    """Return the limits that remain when all guests have left and all reclaims have ended."""
+    limits = {cap.project: cap.limit for cap in policy.caps[:_MAX_ANNOUNCED_CAPS]}
+    if (total := _lent_when_open(policy, pool)) != pool:
+        limits[""] = total
+    return tuple(
+        LendingLimit(project=project, cpu=limit.cpu, memory=limit.memory, devices=limit.devices)
+        for project, limit in limits.items()
+    )
+
+
+def _lent_when_open(policy: Lending, pool: Quantity) -> Quantity:
+    return lent_quantity(changed(policy, lends=True, hours=()), pool, (), 0)
 
 
 def select_victims(guests: Sequence[Guest], amount: Quantity) -> Sequence[str]:

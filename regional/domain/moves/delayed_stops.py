@@ -16,6 +16,7 @@ from intertie.model.preparations import has_slow_staging
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome, RunState
+from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.effects import EffectBuffer
 from regional.domain.moves.rates import RateTracker
 from regional.domain.nodes.pool import NodePool
@@ -169,7 +170,7 @@ class DelayedStops:
         elif self._stops.get(run.key) != stop:
             self._stops[run.key] = stop
             self.deadline = self.effects.now.boot_ns
-        if run.native and self._stops:
+        if not run.is_guest and self._stops:
             self.deadline = self.effects.now.boot_ns
 
     def on_node_connect(self, node_id: str) -> None:
@@ -209,7 +210,10 @@ class DelayedStops:
         self.deadline = now.boot_ns + next_ms * NS_PER_MS if self._stops else None
 
     def _may_wait(self, ranks: Sequence[RegionRun]) -> bool:
-        is_owner_waiting = any(group.is_native for group in self.queue.classes)
+        is_owner_waiting = any(
+            group.is_native or (group.priority < FIRST_GUEST and ranks[0].request.reclaimable)
+            for group in self.queue.classes
+        )
         if ranks[0].native or is_owner_waiting or not self.session.id:
             return False
         return all(r.state is RunState.RUNNING and self.pool.connected(r.node) for r in ranks)

@@ -170,13 +170,14 @@ class PreparationPlanner:
     def _free_nodes(self, run: RegionRun) -> tuple[str, ...]:
         """Return where a run could start after the others that are moving here."""
         placer = self.pool.available()
-        quota = self.lender.quota()
+        quota = self.lender.quota() if run.is_guest else None
         with placer.what_if():
             for choice in (each for each in self._choices.values() if each.is_move):
                 other = choice.run
                 ranks = placer.find(other.resources, other.project, only=choice.nodes)
                 placer.allocate(other.resources, other.project, ranks)
-                quota = quota and quota.charge(other.project, other.resources)
+                if quota and other.is_guest:
+                    quota = quota.charge(other.project, other.resources)
             is_placed_here = self.runs.latest(run.task) is not None
             if quota and not is_placed_here and quota.units(run.project, run.resources, 1) < 1:
                 return ()
@@ -187,9 +188,9 @@ class PreparationPlanner:
         excluded.update(node for node in self.pool.pilots if not self._may_use(run, [node]))
         locality, _ = self.pool.locality.preferences(run)
         request = (
-            run.resources
-            if run.native
-            else restrict_to_lent_models(self.lender.policy, run.resources)
+            restrict_to_lent_models(self.lender.policy, run.resources)
+            if run.is_guest
+            else run.resources
         )
         if request is None:
             return ()
@@ -213,6 +214,8 @@ class PreparationPlanner:
             return False
         if run.request.principal in self.lender.policy.banned_users:
             return False
+        if run.request.at_home:
+            return True
         if rejection_reason(self.lender.policy, run.variant_spec, run.project):
             return False
         quota = self.lender.quota()

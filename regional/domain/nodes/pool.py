@@ -488,7 +488,7 @@ class NodePool:
             self.endpoints[endpoint] += sign
             if not self.endpoints[endpoint]:
                 del self.endpoints[endpoint]
-        if not run.native:
+        if run.is_guest:
             used = self.guest_usage.pop(run.project, Quantity())
             if (used := used.plus(rank_quantity(run.counted_resources, sign))) != Quantity():
                 self.guest_usage[run.project] = used

@@ -67,7 +67,7 @@ class DemandPlanner:
                     self._add_stand_in(provider, pilot.job.name)
             for group, job in islice(cursor, MAX_JOBS):
                 is_lent = (
-                    job.is_native or quota is None or quota.units(job.project, job.resources, 1)
+                    not job.is_guest or quota is None or quota.units(job.project, job.resources, 1)
                 )
                 ranks = (
                     (self._find(job) or self._grow(job)) if is_lent and state.may_start(job) else ()
@@ -77,7 +77,7 @@ class DemandPlanner:
                     continue
                 self._allocate(job, ranks)
                 cursor.charge(job)
-                if quota is not None and not job.is_native:
+                if quota is not None and job.is_guest:
                     quota = quota.charge(job.project, job.resources)
         return self._demand
 

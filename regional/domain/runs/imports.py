@@ -8,10 +8,12 @@ The run enters the queue when the rest of the transfer will take about as long a
 the two overlap. Its nodes then wait for missing chunks, and for the end of the import.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.checkpoint_rates import MAX_OVERLAP_MS
+from intertie.model.pool import ResourceRequest
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.states import FailureClass, Outcome, Party, RunState, WaitReason
 from intertie.model.task import Wait
@@ -70,6 +72,13 @@ class ImportingRuns:
         elif key not in self._imports:
             self.deadline = now_ns = self.effects.now.boot_ns
             self._imports[key] = _Import(due_ns=now_ns, progress_ns=now_ns)
+
+    def arriving(self) -> Iterator[tuple[ResourceRequest, bool]]:
+        """Yield the request of each run that will join the queue, and whether it is at home."""
+        for key, state in self._imports.items():
+            run = self.runs.by_key[key]
+            if not (run.is_import_ending or state.problem):
+                yield run.resources, run.request.at_home
 
     def tick(self) -> None:
         """Send the requests that are due, and give up on stalled imports."""

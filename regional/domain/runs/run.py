@@ -44,7 +44,7 @@ from intertie.model.task import (
 )
 from intertie.model.token import Epoch, Token
 from intertie.model.variants import with_variant
-from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS
+from intertie.rules.scheduling.order import OWNER, priority_number
 
 
 class StopIntent(Value, frozen=True, kw_only=True):
@@ -490,11 +490,12 @@ class RegionRun(Value, frozen=True, kw_only=True):
 
     @property
     def priority(self) -> int:
-        """The queue priority, lowest number first: native, guaranteed, normal, opportunistic."""
+        """The queue priority, lowest number first: native, at home, guest."""
         if self.native:
             return OWNER
         queue = self.request.queue  # It is empty for a run that was reconstructed after a restore.
-        return PRIORITY_NUMBERS[queue.priority if queue.project else self.spec.priority]
+        priority = queue.priority if queue.project else self.spec.priority
+        return priority_number(priority, at_home=self.request.at_home)
 
     @property
     def run_ms(self) -> int:

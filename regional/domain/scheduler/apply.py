@@ -108,7 +108,7 @@ class PlanApplier:
         return choose_endpoints(addresses, run.resources.devices, self.pool.endpoints)
 
     def _preempt(self, run: RegionRun, decision: PreemptRun) -> None:
-        """Stop a guest. The reason names no task of another project."""
+        """Stop a run. The reason names no task of another project."""
         assert not run.native, "native runs are never preempted"
         priority, lending = PRIORITY_NAMES[decision.by.priority], self.lender.policy
         reason = {
@@ -118,12 +118,16 @@ class PlanApplier:
             PreemptionRule.SERVICE: "a task of the same project that has run less gets its turn",
             PreemptionRule.BACKFILL: "its resources were reserved for a task ahead of it",
         }[decision.rule]
-        is_owner = decision.by.is_native
+        is_for_home = decision.by.at_home and run.is_guest
+        if is_for_home:
+            reason = "the region's own project needs its resources"
+        is_owner = decision.by.is_native or is_for_home
+        has_notice = is_for_home or (is_owner and lending.revision)
         request = StopIntent(
             outcome=Outcome.PREEMPTED,
             reason=f"preempted, because {reason}; this uses no attempt",
             cause=Party.OWNER if is_owner else Party.REGION,
             # A lending policy promises guests its notice whenever the owner takes resources back.
-            notice_ms=lending.notice if is_owner and lending.revision else -1,
+            notice_ms=lending.notice if has_notice else -1,
         )
         self.lender.stops.give_notice(run, request)

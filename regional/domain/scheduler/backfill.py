@@ -81,7 +81,7 @@ class _Pass:
         self._now_ms = state.now_ms
         self._cursor = QueueCursor(state)
         self._reservations = Reservations(state, policy)
-        self._preemption = Preemption(policy, state.running, state.now_ms)
+        self._preemption = Preemption.of(policy, state)
         jobs = state.queue.jobs
         reservations = (r for r in state.previous.reservations if r.job.key in jobs)
         self._previous = {r.job.key: _without_restarted(r, state.running) for r in reservations}
@@ -210,7 +210,7 @@ class _Pass:
         quota = self._reservations.quota
         if not self._state.may_start(job):
             return None
-        if job.is_native or quota is None:
+        if not job.is_guest or quota is None:
             return job.resources
         if not quota.could_admit(job.project, job.resources):
             return None

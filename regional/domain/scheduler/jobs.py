@@ -15,8 +15,10 @@ from intertie.model.spec import Priority
 from intertie.model.units import HOUR_MS
 from intertie.rules.scheduling.order import (
     CORES_PER_DEVICE,
+    FIRST_GUEST,
     OWNER,
     PRIORITY_NUMBERS,
+    priority_number,
     service_rate,
     with_spec,
 )
@@ -27,6 +29,7 @@ from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.resources import Claim
 
 OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
+_LOWEST_CLASSES = (priority_number(Priority.OPPORTUNISTIC, at_home=True), OPPORTUNISTIC)
 MIN_CLOCK_STEP_MS = 1_000
 """The smallest jump of the wall clock for which the start times of running jobs are corrected."""
 PREEMPTIONS_BEFORE_BACKOFF = 4
@@ -43,6 +46,7 @@ class Job(Value, frozen=True, kw_only=True):
         priority: Its priority number (`intertie.rules.scheduling.order`). Lower numbers go first.
         info: The other inputs of the queue order, as of `queued_ms`.
         excluded: Nodes on which it must not run.
+        reclaimable: Whether it is a guest that was admitted under the term that home comes first.
         timeout_ms: The enforced limit on its run time, or 0.
         grace_ms: The time that it has to exit after SIGTERM.
         estimate_ms: Its remaining run time as the user estimates it, or 0. Nothing enforces this,
@@ -60,6 +64,7 @@ class Job(Value, frozen=True, kw_only=True):
     info: QueueInfo = QueueInfo()
     excluded: tuple[str, ...] = ()
     interruptible: bool = False
+    reclaimable: bool = False
     timeout_ms: int = 0
     grace_ms: int = 0
     estimate_ms: int = 0
@@ -76,9 +81,19 @@ class Job(Value, frozen=True, kw_only=True):
         return self.priority == OWNER
 
     @property
+    def is_guest(self) -> bool:
+        """Whether it borrows its resources, so that the lending limits apply to it."""
+        return self.priority >= FIRST_GUEST
+
+    @property
+    def at_home(self) -> bool:
+        """Whether the region is its project's home."""
+        return OWNER < self.priority < FIRST_GUEST
+
+    @property
     def is_preemptible(self) -> bool:
-        """Whether another guest may preempt it. Native runs are never preempted."""
-        return not self.is_native and (self.interruptible or self.priority == OPPORTUNISTIC)
+        """Whether a job without the owner's rights may preempt it. None preempts a native run."""
+        return not self.is_native and (self.interruptible or self.priority in _LOWEST_CLASSES)
 
     @property
     def may_use_reservations(self) -> bool:
@@ -98,7 +113,7 @@ class Job(Value, frozen=True, kw_only=True):
         loss = hours * (lost if self.checkpoint_ms else hours) * self.resources.nodes
         if self.is_preemptible:
             loss /= 4
-        elif self.priority <= PRIORITY_NUMBERS[Priority.GUARANTEED]:
+        elif self.priority <= priority_number(Priority.GUARANTEED, at_home=self.at_home):
             loss *= 4
         return min(_MAX_SENSITIVITY, max(_MIN_SENSITIVITY, loss))
 
@@ -180,6 +195,7 @@ def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
         info=with_spec(changed(run.request.queue, principal=run.request.principal), spec),
         excluded=excluded_nodes(ranks),
         interruptible=spec.tolerance.interruptible,
+        reclaimable=run.request.reclaimable,
         timeout_ms=spec.run.timeout,
         grace_ms=grace_ms(spec.checkpoint.write_time if spec.checkpoint else 0, notice_ms),
         estimate_ms=spec.estimate.duration if spec.estimate else 0,

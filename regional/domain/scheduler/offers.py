@@ -4,7 +4,7 @@ An offer can hold resources for a few seconds. Holds are not stored, because the
 again after a restart.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import islice
@@ -15,7 +15,7 @@ from intertie.base.values import changed
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.order import PRIORITY_NUMBERS
+from intertie.rules.scheduling.order import priority_number
 from regional.domain.admission.lending_rules import Quota, restrict_to_lent_models
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
@@ -29,6 +29,7 @@ from regional.domain.scheduler.interface import (
     SchedulingPlan,
 )
 from regional.domain.scheduler.jobs import Job
+from regional.domain.scheduler.known_wait import known_wait_ms
 from regional.domain.scheduler.lent_shares import with_lent_share
 from regional.domain.scheduler.placement import Placer, describe_saturation
 from regional.domain.scheduler.queue import RunQueue
@@ -58,12 +59,14 @@ class _Loop(Protocol):
     def what_if(
         self, jobs: Sequence[Job]
     ) -> AbstractContextManager[tuple[ClusterState, SchedulingPlan]]: ...
+    def cluster_state(self) -> ClusterState: ...
 
 
 class _Lender(Protocol):
     policy: Lending
 
     def quota(self) -> Quota | None: ...
+    def lent_again_ms(self, project: str, request: ResourceRequest, /) -> int: ...
 
 
 @dataclass(slots=True)
@@ -71,6 +74,7 @@ class _Hold:
     request: ResourceRequest
     units: int
     expiry_ns: int
+    at_home: bool
 
 
 @dataclass(slots=True)
@@ -98,6 +102,8 @@ class Offers:
     residency: ResidencyPolicy
     storage_refusal: Callable[[str], str]
     outlook: Callable[[ResourceRequest, str, None], Outlook]
+    arriving: Callable[[], Iterable[tuple[ResourceRequest, bool]]]
+    """Returns each run that is still fetching its checkpoint, and whether it is at home."""
 
     def __post_init__(self) -> None:
         self._holds: dict[str, _Hold] = {}
@@ -113,10 +119,13 @@ class Offers:
             return changed(self._answer(request, -1, refusal), is_storage_full=True)
         if is_resyncing:
             return self._answer(request, 0, refusal="its store was restored a moment ago")
+        policy = self.lender.policy
+        if request.at_home and request.queue.project not in policy.home_projects:
+            request = changed(request, at_home=False)
         capacity = self.pool.capacity()
         offers: dict[ResourceRequest, Offer] = {}
         for variant, requested in enumerate(request.resource_requests):
-            resources = restrict_to_lent_models(self.lender.policy, requested)
+            resources = requested if request.at_home else restrict_to_lent_models(policy, requested)
             if resources is None or resources in offers:
                 continue
             if (
@@ -131,7 +140,13 @@ class Offers:
             offer = offers[resources]
             if sum(each.units_now > 0 for each in offers.values()) > 1:
                 offer = changed(offer, units=offer.units_now)  # The rest can start on another.
+            if request.wants_known_wait and not offer.units_now:
+                offer = changed(offer, known_wait_ms=self._known_wait_ms(request, resources))
             return self._hold(request, resources, offer)
+        return self._refuse(request)
+
+    def _refuse(self, request: OfferRequest) -> Offer:
+        """Answer a request that fits no node."""
         for variant, requested in enumerate(request.resource_requests):
             if self.pool.is_blocked_by_owner(requested):
                 return self._answer(request, variant, refusal=OWNER_USE)
@@ -155,12 +170,17 @@ class Offers:
         if not (request.hold_ms and offer.units and len(self._holds) < MAX_HOLDS):
             return offer
         expiry_ns = self.effects.now.boot_ns + request.hold_ms * NS_PER_MS
-        self._holds[request.id] = _Hold(resources, max(offer.units_now, 1), expiry_ns)
+        self._holds[request.id] = _Hold(
+            resources, max(offer.units_now, 1), expiry_ns, request.at_home
+        )
         return changed(offer, hold_ms=request.hold_ms)
 
     def _offer_variant(self, request: OfferRequest, resources: ResourceRequest) -> Offer:
         """Return how many units the region accepts, and how soon they start."""
-        quota, available = self.lender.quota(), self.pool.available()
+        quota = None if request.at_home else self.lender.quota()
+        # What was only offered to a guest must not send a task away from its home.
+        holds = [hold for hold in self._holds.values() if hold.at_home or not request.at_home]
+        available = self.pool.available()
         capacity = self.pool.capacity()
         resources = with_lent_share(resources, request.queue.project, quota, capacity, available)
         lent = request.count
@@ -173,8 +193,11 @@ class Offers:
         )
         queue_target = min(2 * max(slots, pilots.slots), self.site.max_queue)
         with available.what_if():
-            for hold in self._holds.values():
+            for hold in holds:
                 available.count(hold.request, hold.units, allocate=True)
+            for promised, at_home in self.arriving():
+                if at_home or not request.at_home:
+                    available.count(promised, 1, allocate=True)
             units_now = available.count(resources, lent) if lent and not self.loop.queue else 0
             trial = _Trial(units_now) if units_now else self._try(request, resources, queue_target)
             limit, saturated = self._avoid_saturation(resources, lent)
@@ -190,11 +213,13 @@ class Offers:
             trial.wait_ms = min(trial.wait_ms, pilots.wait_ms)
         if quota is not None and not quota.could_admit(request.queue.project, resources):
             trial.wait_ms = 0  # Only the owner knows when more will be lent.
-        held = 0 if trial.started else sum(hold.units for hold in self._holds.values())
+        held = 0 if trial.started else sum(hold.units for hold in holds)
         queued = max(0, queue_target - trial.ahead - held)
         units, refusal = min(limit, trial.started + queued), "its queue is full"
         if trial.preempting:
             units = trial.started + trial.preempting
+            if request.at_home and trial.victims:
+                trial.wait_ms = max(trial.wait_ms, self.lender.policy.notice)
         elif not lent:
             # Without a reservation, a large run would never find enough of the quota free at once.
             units, refusal = int(trial.blockers > 1), "nothing more is lent now"
@@ -218,20 +243,32 @@ class Offers:
             return units, ""
         return (elsewhere, "") if elsewhere else (units, describe_saturation(nodes.saturated))
 
-    def _try(self, request: OfferRequest, resources: ResourceRequest, queue_target: int) -> _Trial:
-        """Find out what the scheduler would do if some of the units joined the queue now."""
-        now_ms = self.effects.now.utc_ms
-        job = Job(
+    def _known_wait_ms(self, request: OfferRequest, resources: ResourceRequest) -> int:
+        """Return the known wait for both nodes and lent quantity, or 0."""
+        job = self._job(request, resources)
+        waits = [known_wait_ms(self.loop.cluster_state(), job)]
+        quota = self.lender.quota()
+        if job.is_guest and quota is not None and not quota.units(job.project, resources, 1):
+            waits.append(self.lender.lent_again_ms(job.project, resources))
+        return max(waits) if all(waits) else 0
+
+    def _job(self, request: OfferRequest, resources: ResourceRequest) -> Job:
+        return Job(
             key="",
             project=request.queue.project,
-            priority=PRIORITY_NUMBERS[request.queue.priority],
+            priority=priority_number(request.queue.priority, at_home=request.at_home),
             resources=resources,
-            queued_ms=now_ms,
+            queued_ms=self.effects.now.utc_ms,
             info=changed(request.queue, weight=max(1, request.queue.weight)),
             interruptible=request.interruptible,
             timeout_ms=request.timeout_ms,
             grace_ms=grace_ms(request.write_ms, self.loop.timing.notice_ms),
         )
+
+    def _try(self, request: OfferRequest, resources: ResourceRequest, queue_target: int) -> _Trial:
+        """Find out what the scheduler would do if some of the units joined the queue now."""
+        now_ms = self.effects.now.utc_ms
+        job = self._job(request, resources)
         # These keys sort after those of real runs.
         jobs = {f"~{i}": changed(job, key=f"~{i}") for i in range(min(request.count, _MAX_TRIED))}
         with self.loop.what_if(list(jobs.values())) as (state, plan):

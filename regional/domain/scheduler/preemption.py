@@ -1,6 +1,6 @@
 """Who may preempt whom, and which victims are cheapest (docs/reference/scheduling.md).
 
-- owner: a native job preempts any guest.
+- owner: a native job preempts any other, and a job at home preempts the reclaimable guests.
 - class: a job preempts opportunistic and interruptible jobs of a lower priority class.
 - share: a job preempts the preemptible jobs of its class whose projects are above their share
   (`regional.domain.scheduler.fair_share`), once they have used their quantum.
@@ -16,14 +16,17 @@ import bisect
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from intertie.rules.scheduling.order import service_rate
+from intertie.rules.scheduling.order import FIRST_GUEST, OWNER, service_rate
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.scheduler.fair_share import Donor, ProjectShares
+from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job, RunningJob
 from regional.domain.scheduler.running import Entries, RunningJobs
 
 Candidate = tuple[int, RunningJob]
 """A tier and a job. Victims of a lower tier are always preferred."""
+_GUEST_PRIORITIES = range(OPPORTUNISTIC, FIRST_GUEST - 1, -1)
+_HOME_PRIORITIES = range(FIRST_GUEST - 1, OWNER, -1)
 _MIN_RECHECK_MS = 1_000
 _BATCH = 512
 """This many possible victims are compared at a time, which bounds the cost in a large pool."""
@@ -36,6 +39,13 @@ class Preemption:
     policy: QueuePolicy
     running: RunningJobs
     now_ms: int
+    protects_guests: bool
+
+    @classmethod
+    def of(cls, policy: QueuePolicy, state: ClusterState) -> "Preemption":
+        """Return the rules for a cluster state. A lender's waiver also covers running guests."""
+        protects_guests = state.quota is not None and state.quota.policy.protect_guests
+        return cls(policy, state.running, state.now_ms, protects_guests)
 
     def rule(self, job: Job, run: RunningJob) -> PreemptionRule | None:
         """Return the rule under which `job` may preempt `run`, now or later.
@@ -47,7 +57,7 @@ class Preemption:
             return None
         if job.key in run.backfill_for and victim.is_preemptible:
             return PreemptionRule.BACKFILL
-        if job.is_native:
+        if job.is_native or (victim.reclaimable and self._may_reclaim(job)):
             rule = PreemptionRule.OWNER
         elif job.priority < victim.priority and victim.is_preemptible:
             rule = PreemptionRule.CLASS
@@ -138,11 +148,15 @@ class Preemption:
         """
         running, rules = self.running, self.policy.preemption
         groups = [running.stopping()]
-        lower = range(OPPORTUNISTIC, job.priority, -1)
-        if (PreemptionRule.OWNER if job.is_native else PreemptionRule.CLASS) in rules:
-            groups += [running.guests(priority, preemptible=True) for priority in lower]
-            if job.is_native:
-                groups += [running.guests(priority, preemptible=False) for priority in lower]
+        if self._may_reclaim(job):  # They are one group, so that only the lost work decides.
+            groups.append(running.reclaimable())
+        if job.is_native and PreemptionRule.OWNER in rules:
+            for lower in (_GUEST_PRIORITIES, _HOME_PRIORITIES):
+                groups += [running.of_priority(priority, preemptible=True) for priority in lower]
+                groups += [running.of_priority(priority, preemptible=False) for priority in lower]
+        elif not job.is_native and PreemptionRule.CLASS in rules:
+            lower = range(OPPORTUNISTIC, job.priority, -1)
+            groups += [running.of_priority(priority, preemptible=True) for priority in lower]
         yield from ((entries, len(entries)) for entries in (*groups, *share_tiers))
         for level in reversed(self._lower_levels(job)):
             entries = running.preemptible_at_level(job.priority, job.project, level)
@@ -150,6 +164,10 @@ class Preemption:
         backfill = running.backfill(job.key)
         backfill = [entry for entry in backfill if running.by_key[entry[1]].job.is_preemptible]
         yield backfill, len(backfill)
+
+    def _may_reclaim(self, job: Job) -> bool:
+        is_enabled = PreemptionRule.OWNER in self.policy.preemption and not self.protects_guests
+        return job.at_home and is_enabled
 
     def _donor_levels(self, job: Job, donor: Donor) -> range:
         if donor.any_level:

@@ -103,7 +103,7 @@ class Reservations:
         assert quota is not None, "lending is unrestricted"
         changes = [(run.job, -1) for run in leaving] + [(each.job, 1) for each in holders]
         for job, runs in changes:
-            if not job.is_native:
+            if job.is_guest:
                 quota = quota.charge(job.project, job.resources, runs)
         return quota
 
@@ -150,7 +150,7 @@ class Reservations:
         """Subtract a placement that `find` has returned."""
         state = self._state
         state.nodes.allocate(request, job.project, placement.ranks)
-        if self.quota is not None and not job.is_native:
+        if self.quota is not None and job.is_guest:
             self.quota = self.quota.charge(job.project, request)
         for rank in placement.ranks:
             if job.revision:
@@ -174,11 +174,11 @@ class Reservations:
 
     def _quota_holders(self, job: Job) -> list[Reservation] | None:
         """Return the reservations whose quota a job would use, or None if no quota is left."""
-        if self.quota is None or job.is_native:
+        if self.quota is None or not job.is_guest:
             return []
         if not self.quota.units(job.project, job.resources, 1):
             return None
-        guests = [each for each in self.all if not each.job.is_native]
+        guests = [each for each in self.all if each.job.is_guest]
         # An earlier holder must not depend on the quota that the blockers of a later one free.
         for count in range(1, len(guests) + 1):
             holders = guests[:count]

@@ -85,9 +85,13 @@ class RunningJobs:
         """Return the jobs that use resources which are reserved for `holder`."""
         return self._lists.get(("backfill", holder), ())
 
-    def guests(self, priority: int, *, preemptible: bool) -> Entries:
-        """Return the guests of a priority class, those with the least unsaved work first."""
-        return self._lists.get(("guests", priority, preemptible), ())
+    def of_priority(self, priority: int, *, preemptible: bool) -> Entries:
+        """Return the jobs of a priority below the owner's, with the least unsaved work first."""
+        return self._lists.get(("priority", priority, preemptible), ())
+
+    def reclaimable(self) -> Entries:
+        """Return the guests that a job at home may stop, with the least unsaved work first."""
+        return self._lists.get(("reclaimable",), ())
 
     def allocated(self, priority: int) -> Mapping[str, float]:
         """Return the service rate of each project in a class, without the jobs being stopped."""
@@ -95,7 +99,7 @@ class RunningJobs:
 
     def preemptible_projects(self, priority: int) -> list[str]:
         """Return the projects that run preemptible jobs in a class."""
-        if not self.guests(priority, preemptible=True):
+        if not self.of_priority(priority, preemptible=True):
             return []
         projects = self.allocated(priority)
         return [name for name in projects if self.preemptible_at_level(priority, name, 0)]
@@ -155,7 +159,9 @@ class RunningJobs:
         if run.stop_by_ms:
             yield ("stopping",), run.stop_by_ms
         elif not job.is_native:
-            yield ("guests", job.priority, job.is_preemptible), -run.saved_ms
+            yield ("priority", job.priority, job.is_preemptible), -run.saved_ms
+            if job.reclaimable:
+                yield ("reclaimable",), -run.saved_ms
             for level in self._levels_of(run):
                 yield ("level", job.priority, job.project, level), self.served_ms(run, level)
 

@@ -187,7 +187,7 @@ class Search:
     def _free_quota(self, found: FoundPlacement) -> FoundPlacement | None:
         """Release more guests until the job also fits in the lent quantity."""
         job, reservations = self.job, self.reservations
-        if reservations.quota is None or job.is_native:
+        if reservations.quota is None or not job.is_guest:
             return found
         runs = {run.job.key: run for run in found.runs}
         stopping = reservations.leaving(each for each in reservations.all if each.is_preempting)
@@ -199,12 +199,7 @@ class Search:
                 return None
             other = candidate[1].job
             helps = other.project == job.project or not quota.has_left(job.resources)
-            if (
-                helps
-                and not other.is_native
-                and other.key not in runs
-                and other.key not in stopping
-            ):
+            if helps and other.is_guest and other.key not in runs and other.key not in stopping:
                 runs[other.key] = candidate[1]
                 quota = quota.charge(other.project, other.resources, -1)
         # A job that only waits for quota keeps no node idle.

@@ -83,7 +83,7 @@ class StartEstimator:
 
     def _is_stalled(self, state: ClusterState, reservation: Reservation) -> bool:
         """Return whether a job waits for a workspace or service that it cannot preempt."""
-        preemption = Preemption(self.policy, state.running, state.now_ms)
+        preemption = Preemption.of(self.policy, state)
         return not reservation.is_preempting and any(
             run.is_endless and not preemption.free_by_ms(reservation.job, run)
             for run in _blockers(state, reservation)
@@ -109,7 +109,7 @@ class StartEstimator:
         return min(ages, default=0)
 
     def _reserved_start_ms(self, state: ClusterState, reservation: Reservation) -> float:
-        preemption = Preemption(self.policy, state.running, state.now_ms)
+        preemption = Preemption.of(self.policy, state)
         ends = [float(state.now_ms)]
         for run in _blockers(state, reservation):
             end_ms = self._end_ms(state, run)

@@ -174,7 +174,7 @@ class QueueReporter:
         pilots = self.outlook(job.resources, job.project, job)
         if pilots.detail:
             parts.append(pilots.detail)
-        quota = None if job.is_native else state.quota
+        quota = state.quota if job.is_guest else None
         is_lent = quota is None or quota.could_admit(job.project, job.resources)
         next_step = "estimated start"
         next_ms = 0

@@ -41,6 +41,7 @@ class RegionSnapshots:
             raise commit_unconfirmed_error()
         workload, site = Workload(now_ms, since_ms, replay=replay), core.site
         weights = dict[str, int]()
+        homes = dict.fromkeys(core.lender.policy.home_projects, site.region)
         live, classes = sorted(core.runs.values(), key=lambda r: not r.node), core.classes()
         held = [rank_quantity(run.counted_resources) for run in live if run.node and run.is_live]
 
@@ -56,7 +57,10 @@ class RegionSnapshots:
         await read_recent(self.commit_loop.store, DONE, LISTED, lambda body: add(_decode_run(body)))
         usage = {each.project: each.usage_ms for each in core.queue_reporter.status().shares}
         project = partial(Project, max_priority=Priority.GUARANTEED, updated_ms=now_ms)
-        projects = [project(id=p, weight=w, usage_ms=usage.get(p, 0)) for p, w in weights.items()]
+        projects = [
+            project(id=name, weight=weight, usage_ms=usage.get(name, 0), home=homes.get(name, ""))
+            for name, weight in weights.items()
+        ]
         source, policy = f"region {site.region}", core.residency.policy
         snapshot = await asyncio.to_thread(workload.snapshot, source, policy, projects)
         region = RegionSnapshot(

@@ -45,6 +45,7 @@ _FACTOR_MEANINGS = {
     "cache_saves": "seconds of staging that the region's caches are expected to save",
     "saturation": "chance that the region is full within five minutes",
     "reclaim_risk": "chance that the owner takes the capacity back during the run",
+    "reclaim_loss": "seconds that the task is expected to lose, going by past reclaims there",
     "lost": "chance that all remaining attempts fail there",
     "weight": "free capacity, scaled by the factors; higher is asked for an offer more often",
 }

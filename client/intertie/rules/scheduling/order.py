@@ -2,7 +2,8 @@
 
 Tasks are sorted by four keys:
 
-1. Priority class: the owner's work, guaranteed, normal, opportunistic.
+1. Priority class: guaranteed, normal, opportunistic. In a region, native tasks come first, then
+   the three classes of its home projects, and then those of guests.
 2. The project's decayed usage divided by its weight, as in Slurm's classic fair share. Under
    `short_first`, a region ranks all projects that have used less than their share equally.
 3. Within a project, what the task's user holds now or has just held (`UserShares`).
@@ -34,8 +35,16 @@ from intertie.model.validate import resource_requests
 
 OWNER = 0
 """The priority number of the pool owner's own work. Lower numbers go first."""
-PRIORITY_NUMBERS = {Priority.GUARANTEED: 1, Priority.NORMAL: 2, Priority.OPPORTUNISTIC: 3}
-PRIORITY_NAMES = ("owner", *(priority.value for priority in PRIORITY_NUMBERS))
+HOME_NUMBERS = {Priority.GUARANTEED: 1, Priority.NORMAL: 2, Priority.OPPORTUNISTIC: 3}
+"""The priority numbers of runs at home."""
+PRIORITY_NUMBERS = {Priority.GUARANTEED: 4, Priority.NORMAL: 5, Priority.OPPORTUNISTIC: 6}
+"""The priority numbers of guests, and of all tasks in the federation's queue."""
+FIRST_GUEST = PRIORITY_NUMBERS[Priority.GUARANTEED]
+PRIORITY_NAMES = (
+    "owner",
+    *(f"{priority.value} at home" for priority in HOME_NUMBERS),
+    *(priority.value for priority in PRIORITY_NUMBERS),
+)
 """The name of each priority number."""
 CORES_PER_DEVICE = 8
 """This many CPU cores count as much service as one accelerator."""
@@ -103,6 +112,11 @@ class OrderPolicy(Value, frozen=True, kw_only=True):
 
 
 DEFAULT_ORDER = OrderPolicy()
+
+
+def priority_number(priority: Priority, *, at_home: bool) -> int:
+    """Return the number of a priority class in a region's queue."""
+    return HOME_NUMBERS[priority] if at_home else PRIORITY_NUMBERS[priority]
 
 
 def service_rate(request: ResourceRequest) -> float:

@@ -16,7 +16,7 @@ from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import link_residency, within_budget
 from federation.domain.routing.history import CACHE_MS
 from federation.domain.routing.latency import Estimated, round_trip
-from federation.domain.routing.lending import lending_rejection
+from federation.domain.routing.lending import is_home, lending_rejection
 from federation.domain.routing.links import failed_latency
 from federation.domain.routing.quote import quote, typical_nanos
 from federation.domain.routing.scheduling_class import (
@@ -247,11 +247,15 @@ class Candidates:
     def _variant_fit(self, single: SchedulingClass, part: Slice, facts: RoutingInputs) -> Fit:
         """Return the fit of a class with one variant, after the filters that depend on it."""
         columns = self._columns
-        fit = part.fit(single.requests[0])
+        home_row = columns.index.get(single.home, -1)
+        if not is_home(single, single.home, columns.lending.get(home_row)):
+            home_row = -1
+        fit = part.fit(single.requests[0], home_row)
         filters: dict[str, Callable[[int, int], bool]] = {}
         if lending := columns.lending:
             filters["lending"] = lambda row, _: (
-                row not in lending or not lending_rejection(single, lending[row])
+                row not in lending
+                or not lending_rejection(single, columns.regions[row], lending[row])
             )
         limit = facts.price_limit(single, facts.prices, facts.now)
         if single.total is not None or single.per_hour is not None or limit is not None:

@@ -48,24 +48,24 @@ class Slice:
         self._kind = columns.kind[rows]
         self._slots = {name: column[rows] for name, column in columns.slots.items()}
         self._devices: dict[int, Rows] = {}
-        self._fits: dict[ResourceRequest, Fit] = {}
+        self._fits: dict[tuple[ResourceRequest, int], Fit] = {}
         age = facts.now.boot_ns - columns.summary_ns[rows]
         fresh = columns.reachable[rows] & (age <= facts.timing.summary_max_age_ms * NS_PER_MS)
         self._fails: Bits = np.where(columns.active[rows], PASSED, BIT["state"])
         self._fails |= np.where(fresh, PASSED, BIT["reachable"])
 
-    def fit(self, request: ResourceRequest) -> Fit:
-        """Return the fit of each row."""
-        cached = self._fits.get(request)
+    def fit(self, request: ResourceRequest, home_row: int) -> Fit:
+        """Return the fit of each row. Lending does not limit `home_row`, which is -1 for none."""
+        cached = self._fits.get((request, home_row))
         if cached is None:
-            cached = self._fits[request] = self._count(request)
+            cached = self._fits[request, home_row] = self._count(request, home_row)
         return cached
 
-    def _count(self, request: ResourceRequest) -> Fit:
+    def _count(self, request: ResourceRequest, home_row: int) -> Fit:
         fit = self._fit_request(request)
         for at, row in enumerate(self.rows.tolist() if self._columns.lending else ()):
             terms = self._columns.lending.get(row)
-            if terms is not None and fit.slot[at] >= 0:
+            if terms is not None and row != home_row and fit.slot[at] >= 0:
                 fit.free[at] = min(fit.free[at], lendable_units(request, terms))
         return fit
 

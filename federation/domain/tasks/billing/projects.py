@@ -61,8 +61,8 @@ class Projects:
         self.records: dict[str, Project] = {}
         self._usage = FairShare(order.usage_half_life_ms)
         self._users = UserShares()
-        self._rates: dict[str, float] = {}
-        """The service rate of each task that is on a node, by task ID."""
+        self._rates: dict[str, tuple[float, bool]] = {}
+        """For each task that is on a node, its service rate and whether it is at home."""
 
     @property
     def names(self) -> list[str]:
@@ -209,7 +209,7 @@ class Projects:
         return PRIORITY_NUMBERS[info.priority], share, turn, due_ms
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
-        """Store a new project, and count the time that its tasks spend on nodes as its usage."""
+        """Store a new project, and count the time of its guests on nodes as its usage."""
         if not self.exists(after.project):
             self._save(self.get(after.project))
         run, now_ms = after.run, self._effects.now.utc_ms
@@ -217,10 +217,13 @@ class Projects:
         if is_on_node == (after.id in self._rates):
             return
         if run is not None and is_on_node:
-            rate = self._rates[after.id] = run_rate(after, run)
+            self._rates[after.id] = (run_rate(after, run), run.at_home)
+            rate, at_home = self._rates[after.id]
         else:
-            rate = -self._rates.pop(after.id)
-        self._usage.allocate(after.project, rate, now_ms)
+            rate, at_home = self._rates.pop(after.id)
+            rate = -rate
+        if not at_home:
+            self._usage.allocate(after.project, rate, now_ms)
         self._users.allocate(after.principal, rate, now_ms)
         project = self.get(after.project)
         if before is not None and now_ms - project.updated_ms >= _SAVE_INTERVAL_MS:

@@ -360,8 +360,20 @@ class GridPoint(_message.Message):
     pue: float
     def __init__(self, since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., g_per_kwh: _Optional[float] = ..., pue: _Optional[float] = ...) -> None: ...
 
+class LendingLimit(_message.Message):
+    __slots__ = ("project", "cpu_millis", "memory_bytes", "devices")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DEVICES_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    cpu_millis: int
+    memory_bytes: int
+    devices: int
+    def __init__(self, project: _Optional[str] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., devices: _Optional[int] = ...) -> None: ...
+
 class LendingTerms(_message.Message):
-    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users", "home_projects", "reclaims_for_home")
+    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users", "home_projects", "reclaims_for_home", "limits")
     OPEN_FIELD_NUMBER: _ClassVar[int]
     PROJECTS_FIELD_NUMBER: _ClassVar[int]
     KINDS_FIELD_NUMBER: _ClassVar[int]
@@ -379,6 +391,7 @@ class LendingTerms(_message.Message):
     BANNED_USERS_FIELD_NUMBER: _ClassVar[int]
     HOME_PROJECTS_FIELD_NUMBER: _ClassVar[int]
     RECLAIMS_FOR_HOME_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
     open: bool
     projects: _containers.RepeatedScalarFieldContainer[str]
     kinds: _containers.RepeatedScalarFieldContainer[str]
@@ -396,4 +409,5 @@ class LendingTerms(_message.Message):
     banned_users: _containers.RepeatedScalarFieldContainer[str]
     home_projects: _containers.RepeatedScalarFieldContainer[str]
     reclaims_for_home: bool
-    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., reclaims_for_home: bool = ...) -> None: ...
+    limits: _containers.RepeatedCompositeFieldContainer[LendingLimit]
+    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., reclaims_for_home: bool = ..., limits: _Optional[_Iterable[_Union[LendingLimit, _Mapping]]] = ...) -> None: ...

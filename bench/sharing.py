@@ -1,0 +1,314 @@
+"""What five labs gain by sharing their GPUs: `python -m bench.sharing [-o json]`.
+
+This is a simulation. The twin runs the production router and schedulers, with the settings that
+`intertie server init` makes. Five virtual clusters of the Philly trace (Jeon et al., ATC 2019) are
+the labs. Each has every third of its jobs of at most 8 GPUs, cut at 72 hours. In each fortnight, it
+owns the number of 8-GPU nodes that is nearest to a load of 70%.
+
+Default jobs save nothing. Figures that end in `_checkpoints` are for interruptible jobs with a save
+of 20 GB: 30 s to write it, 1 Gbit/s between labs, and 1 GB/s to restore it. No job states its
+duration. A lab alone has the same scheduler, and a wait includes the queues after interruptions.
+"""
+
+import argparse
+import csv
+import gzip
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import reduce
+from statistics import fmean
+from typing import NamedTuple
+
+from bench.datasets import MissingDataError, require
+from bench.harness import Figure, Report
+from bench.week import JOBS, NODE, pin_runs
+from intertie.base.values import changed
+from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH
+from intertie.model.lending import Lending
+from intertie.model.project import Project
+from intertie.model.spec import (
+    Accelerators,
+    CheckpointSpec,
+    DataItem,
+    Resources,
+    RunSpec,
+    TaskSpec,
+    Tolerance,
+)
+from intertie.model.states import Outcome
+from intertie.model.units import HOUR_MS, MINUTE_MS, WEEK_MS
+from intertie.model.validate.defaults import with_defaults
+from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
+from serverlib.cli.lab import policies
+from twin.workload.federation import FederationSimulation
+from twin.workload.results import TaskResult
+
+LABS = tuple(f"lab-{name}" for name in ("0e4a51", "103959", "2869ce", "7f04ca", "ee9e8c"))
+FORTNIGHT_MS = 2 * WEEK_MS
+MAX_WORK_MS = 72 * HOUR_MS
+LATER_MS = 5 * MINUTE_MS
+WORSE_MS = 6 * MINUTE_MS
+"""A lab is worse off if its jobs end this much later on average."""
+FAILURES_PER_HOUR = 0.02
+"""How often an unreliable lab loses a run."""
+GB = 10**9
+
+
+class LabJob(NamedTuple):
+    """A job of the trace. `submit_ms` counts from the start of its fortnight."""
+
+    week: int
+    lab: str
+    number: int
+    submit_ms: int
+    work_ms: int
+    gpus: int
+
+
+Results = Mapping[LabJob, TaskResult]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Scenario:
+    """The jobs, and how the labs are set up.
+
+    Attributes:
+        lenders: The labs that lend to all others.
+        has_homes: If False, all labs lend without terms, and no project has a home.
+        rule: Replaces the router with a baseline of `bench.week`.
+    """
+
+    jobs: Sequence[LabJob]
+    load: float
+    has_checkpoints: bool
+    lenders: tuple[str, ...] = LABS
+    input_bytes: int = 0
+    unreliable: tuple[str, ...] = ()
+    has_homes: bool = True
+    is_merged: bool = False
+    rule: str = ""
+
+
+def read_jobs(weeks: Sequence[int]) -> list[LabJob]:
+    """Return the jobs of the fortnights that begin in these weeks. Raises MissingDataError."""
+    require(JOBS)
+    with gzip.open(JOBS, "rt", encoding="utf-8") as file:
+        rows = [row for row in csv.DictReader(file) if int(row["num_gpus"]) <= 8]
+    jobs = []
+    for lab in LABS:
+        own = [row for row in rows if f"lab-{row['vc']}" == lab]
+        for number, row in enumerate(own[::3]):
+            work_ms = min(max(1000, round(1000 * float(row["duration_s"]))), MAX_WORK_MS)
+            for week in weeks:
+                submit_ms = round(1000 * float(row["submit_s"])) - week * WEEK_MS
+                if 0 <= submit_ms < FORTNIGHT_MS:
+                    jobs.append(LabJob(week, lab, number, submit_ms, work_ms, int(row["num_gpus"])))
+    return jobs
+
+
+def _project_of(lab: str) -> str:
+    return f"{lab}-team"
+
+
+def _spec(scenario: Scenario, lab: str, gpus: int) -> TaskSpec:
+    resources = Resources(accelerators=Accelerators(count=gpus)).filled()
+    spec = TaskSpec(run=RunSpec(command=("true",)), resources=resources)
+    if scenario.has_checkpoints:
+        checkpoint = CheckpointSpec(size=20 * GB, write_time=30_000)
+        spec = changed(spec, checkpoint=checkpoint, tolerance=Tolerance(interruptible=True))
+    if size := scenario.input_bytes:
+        item = DataItem(name="data", uri=f"s3://{lab}/data", size=size, at=(lab,))
+        spec = changed(spec, data=(item,))
+    return with_defaults(spec)
+
+
+def _region(scenario: Scenario, lab: str, jobs: Sequence[LabJob]) -> RegionSnapshot:
+    gpus = sum(job.work_ms * job.gpus for job in jobs if job.lab == lab) / FORTNIGHT_MS
+    lending = policies.initial_lending(_project_of(lab))
+    if lab in scenario.lenders:
+        lending = reduce(policies.lending_with, map(_project_of, LABS), lending)
+    return RegionSnapshot(
+        name=lab,
+        jurisdiction="DE",
+        nodes=(NodeGroup(count=max(1, round(gpus / scenario.load / 8)), capability=NODE),),
+        lending=changed(lending, revision=1) if scenario.has_homes else Lending(),
+        bandwidth=ASSUMED_BANDWIDTH,
+        failures_per_hour=FAILURES_PER_HOUR if lab in scenario.unreliable else 0.0,
+    )
+
+
+def _project(scenario: Scenario, lab: str) -> Project:
+    trust = reduce(policies.trust_with, scenario.lenders, policies.initial_trust(lab))
+    return Project(id=_project_of(lab), trust=trust, home=lab if scenario.has_homes else "")
+
+
+def _snapshot(scenario: Scenario, jobs: Sequence[LabJob]) -> TwinSnapshot:
+    regions = [_region(scenario, lab, jobs) for lab in LABS]
+    if scenario.is_merged:
+        nodes = tuple(group for region in regions for group in region.nodes)
+        regions = [changed(regions[0], nodes=nodes)]
+    kinds = sorted({(job.lab, job.gpus) for job in jobs})
+    arrivals = (
+        Arrival(
+            name=str(index),
+            project=_project_of(job.lab),
+            spec=kinds.index((job.lab, job.gpus)),
+            submit_ms=job.submit_ms,
+            work_ms=job.work_ms,
+        )
+        for index, job in enumerate(jobs)
+    )
+    return TwinSnapshot(
+        source="philly",
+        start_ms=1_506_000_000_000,
+        duration_ms=FORTNIGHT_MS,
+        regions=tuple(regions),
+        specs=tuple(_spec(scenario, lab, gpus) for lab, gpus in kinds),
+        arrivals=tuple(arrivals),
+        projects=tuple(_project(scenario, lab) for lab in LABS),
+    )
+
+
+def simulate(scenario: Scenario) -> Results:
+    """Simulate each fortnight until its last job has ended."""
+    results = {}
+    for week in sorted({job.week for job in scenario.jobs}):
+        jobs = [job for job in scenario.jobs if job.week == week]
+        snapshot = _snapshot(scenario, jobs)
+        simulation = FederationSimulation(snapshot, seed=1)
+        if scenario.rule:
+            pin_runs(simulation, snapshot, scenario.rule)
+        simulation.run_until()
+        results |= {jobs[int(result.name)]: result for result in simulation.results()}
+    return results
+
+
+def _wait_h(results: Results) -> float:
+    return fmean(result.waited_ms for result in results.values()) / HOUR_MS
+
+
+def _completion_ms(result: TaskResult) -> int:
+    assert result.ended_ms is not None, f"job {result.name} has not succeeded"
+    return result.ended_ms - result.submit_ms
+
+
+def _completion_h(results: Results) -> float:
+    return fmean(map(_completion_ms, results.values())) / HOUR_MS
+
+
+def _held_gpu_h(results: Results) -> float:
+    runs = (run for result in results.values() for run in result.runs)
+    return sum((run.end_ms - run.start_ms) * run.devices for run in runs) / HOUR_MS
+
+
+def _lost_gpu_h(results: Results) -> float:
+    """Return all held time but the work of finished jobs. It includes saves and restores."""
+    done_ms = sum(job.work_ms * job.gpus for job, result in results.items() if result.ended_ms)
+    return _held_gpu_h(results) - done_ms / HOUR_MS
+
+
+def _count_worse(shared: Results, alone: Results, group: Callable[[LabJob], object]) -> int:
+    delays = defaultdict(list)
+    for job, result in shared.items():
+        delays[group(job)].append(_completion_ms(result) - _completion_ms(alone[job]))
+    return sum(fmean(delays_ms) > WORSE_MS for delays_ms in delays.values())
+
+
+def _of_lab(results: Results, lab: str) -> Results:
+    return {job: result for job, result in results.items() if job.lab == lab}
+
+
+def compare(shared: Results, alone: Results, prefix: str = "") -> Iterator[Figure]:
+    """Yield the figures of a set-up against the same labs alone."""
+    later = (
+        r.runs[0].start_ms > alone[job].runs[0].start_ms + LATER_MS for job, r in shared.items()
+    )
+    worse = _count_worse(shared, alone, lambda job: (job.week, job.lab))
+    fortnights = len({(job.week, job.lab) for job in shared})
+    yield Figure(f"{prefix}wait", _wait_h(shared), "h")
+    yield Figure(f"{prefix}completion", _completion_h(shared), "h")
+    yield Figure(f"{prefix}wait_vs_alone", _wait_h(shared) / _wait_h(alone), "ratio")
+    yield Figure(f"{prefix}later_than_alone", fmean(later), "of jobs")
+    yield Figure(f"{prefix}worse_lab_fortnights", worse, f"of {fortnights}")
+    yield Figure(f"{prefix}worse_labs", _count_worse(shared, alone, lambda job: job.lab), "labs")
+    yield Figure(f"{prefix}wasted_share", _lost_gpu_h(shared) / _held_gpu_h(shared), "of GPU time")
+
+
+def _free_rider(scenario: Scenario, shared: Results) -> Iterator[Figure]:
+    """Let each lab in turn borrow without lending, and compare its jobs with those of a lender."""
+    riding: dict[LabJob, TaskResult] = {}
+    for lab in LABS:
+        lenders = tuple(other for other in LABS if other != lab)
+        riding |= _of_lab(simulate(replace(scenario, lenders=lenders)), lab)
+    for name, hours in (("wait", _wait_h), ("completion", _completion_h)):
+        yield Figure(f"free_rider_{name}", hours(riding), "h", f"as a lender: {hours(shared):.2f}")
+
+
+def _unreliable(scenario: Scenario) -> Iterator[Figure]:
+    """Compare routers. `no_homes` and `least_loaded` have the same policies, without reclaims."""
+    scenario = replace(scenario, unreliable=LABS[:2])
+    setups = {
+        "alone": replace(scenario, lenders=()),
+        "homes": scenario,
+        "no_homes": replace(scenario, has_homes=False),
+        "least_loaded": replace(scenario, has_homes=False, rule="least_loaded"),
+    }
+    for name, setup in setups.items():
+        results = simulate(setup)
+        # An interruption uses no attempt, so a job's first try ends only with a failure.
+        first_try = (
+            result.ended_ms is not None and all(run.outcome != Outcome.LOST for run in result.runs)
+            for result in results.values()
+        )
+        successes = (result.ended_ms is not None for result in results.values())
+        yield Figure(f"unreliable_{name}_lost_gpu_hours", _lost_gpu_h(results), "GPU-h")
+        yield Figure(f"unreliable_{name}_first_try_success", fmean(first_try), "of jobs")
+        yield Figure(f"unreliable_{name}_success", fmean(successes), "of jobs")
+        yield Figure(f"unreliable_{name}_wait", _wait_h(results), "h")
+
+
+def figures(scenario: Scenario, parts: Sequence[str]) -> Iterator[Figure]:
+    """Yield the figures of sharing, and those of the other named parts."""
+    alone = simulate(replace(scenario, lenders=()))
+    shared = simulate(scenario)
+    yield Figure("alone_wait", _wait_h(alone), "h")
+    yield Figure("alone_completion", _completion_h(alone), "h")
+    yield from compare(shared, alone)
+    if "merged" in parts:
+        merged = simulate(replace(scenario, has_homes=False, is_merged=True))
+        yield from compare(merged, alone, "merged_")
+    if "inputs" in parts:
+        yield from compare(simulate(replace(scenario, input_bytes=50 * GB)), alone, "inputs_")
+    if "free_rider" in parts:
+        yield from _free_rider(scenario, shared)
+    if "unreliable" in parts:
+        yield from _unreliable(scenario)
+
+
+def main() -> int:
+    """Run the study, or skip it if its data is missing."""
+    parts = ("sharing", "merged", "inputs", "free_rider", "unreliable")
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
+    parser.add_argument("--only", nargs="+", choices=parts, default=parts)
+    parser.add_argument("--weeks", nargs="+", type=int, default=(3, 5, 7, 9, 11))
+    parser.add_argument("--load", type=float, default=0.7)
+    options = parser.parse_args()
+    try:
+        jobs = read_jobs(options.weeks)
+    except MissingDataError as missing:
+        print(f"skipped: {missing}")
+        return 0
+    out = Report("sharing", options.output == "json", digits=4)
+    out.add(Figure("jobs", len(jobs), "jobs"))
+    for suffix in ("", "_checkpoints"):
+        scenario = Scenario(jobs=jobs, load=options.load, has_checkpoints=bool(suffix))
+        for figure in figures(scenario, options.only):
+            out.add(replace(figure, metric=figure.metric + suffix))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,46 @@
+"""Whether a task borrows machines that their region may take back (docs/operate/home.md)."""
+
+from intertie.model.spec import Kind, TaskSpec
+from intertie.model.states import FailureClass, Outcome, Party
+from intertie.model.task import Run, Task
+from intertie.model.units import HOUR_MS
+
+MAX_LOST_MS = 6 * HOUR_MS
+"""A task that has lost this much run time since its last save waits for a safe place."""
+_RECLAIMS_BEFORE_LEAVING = 3
+
+
+def was_reclaimed(run: Run) -> bool:
+    """Return whether a guest has ended because the owner took its resources back."""
+    if run.at_home or run.failure_class is FailureClass.TIME_LIMIT:
+        return False
+    is_preempted = run.outcome is Outcome.PREEMPTED and run.cause is Party.OWNER
+    return is_preempted or run.outcome is Outcome.RECLAIMED
+
+
+def is_reclaimable(spec: TaskSpec) -> bool:
+    """Return `tolerance.reclaimable`, or its default for a new task."""
+    if spec.tolerance.reclaimable is not None:
+        return spec.tolerance.reclaimable
+    return spec.kind not in (Kind.SERVICE, Kind.WORKSPACE)
+
+
+def has_lost_too_much(task: Task) -> bool:
+    """Return whether a task no longer accepts the risk. A save or a retry resets the count."""
+    if task.spec is None or task.spec.tolerance.reclaimable is not None:
+        return False
+    lost_ms = 0
+    for run in task.runs:
+        has_saved = run.checkpoint is not None and run.checkpoint.token.epoch == run.token.epoch
+        if has_saved or run.n <= task.retried_run:
+            lost_ms = 0
+        elif run.reclaimable and was_reclaimed(run):
+            lost_ms += run.ran_ms
+    return lost_ms >= MAX_LOST_MS
+
+
+def is_reclaimed_often(task: Task, region: str) -> bool:
+    """Return whether a region has taken back each of a task's last few runs."""
+    runs = [run for run in task.runs if run.started_ms][-_RECLAIMS_BEFORE_LEAVING:]
+    count = sum(run.region == region and was_reclaimed(run) for run in runs)
+    return count == _RECLAIMS_BEFORE_LEAVING
