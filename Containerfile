@@ -9,7 +9,7 @@ FROM ${BASE}
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         ca-certificates catatonit crun haproxy nftables python3 python3-venv rclone skopeo slirp4netns \
-        busybox-static dropbear-bin libnss-wrapper openssh-sftp-server rsync \
+        busybox-static dropbear-bin libnss-wrapper openssh-sftp-server rsync sshfs \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 7443 --create-home intertie \
     && python3 -m venv /opt/intertie

@@ -6,7 +6,7 @@ changes 1% of the file. The baseline copies the same chunks over parallel gRPC s
 SHA-256 at each receiver and at the uploader, and fsync at the server. Both restores read from the
 disk, because a large checkpoint does not stay in the page cache.
 
-Then a gang of four resumes with `restore: own`. If SeaweedFS is installed (`make test-all`), the
+Then a gang of four resumes from its shards. If SeaweedFS is installed (`make test-all`), the
 first two tasks run again in a region whose blob root is in S3.
 
 `pause_share` is the pause that a busy program sees during a snapshot, divided by the default
@@ -15,6 +15,7 @@ interval. The same measure over an equal time without a snapshot shows the machi
 file that is overwritten in place. The agent lengthens the interval to that by itself.
 
 `checkpoint_store.py` has the parts `retention` and `collection`, which ignore `--size`.
+So does `shared`, in `checkpoint_shared.py`.
 """
 
 import argparse
@@ -38,6 +39,7 @@ from unittest.mock import patch
 
 import grpc
 
+from bench.checkpoint_shared import shared_save
 from bench.checkpoint_store import collection, retention
 from bench.harness import Figure, Report
 from bench.processes import federation, peak_mib, pids, usage
@@ -46,7 +48,7 @@ from devcluster.cluster import Cluster
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.model.chunks import CHUNK_BYTES, chunk_ranges
-from intertie.model.spec import CheckpointSpec, Gang, Resources, RestoreScope, RunSpec, TaskSpec
+from intertie.model.spec import CheckpointSpec, Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.units import parse_bytes
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
@@ -122,14 +124,12 @@ def evict_from_page_cache(root: Path) -> None:
                         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-async def run_task(
-    cluster: Cluster, script: str, size: int, shards: tuple[str, ...] = (), **fields: Any
-) -> Step:
+async def run_task(cluster: Cluster, script: str, size: int, **fields: Any) -> Step:
     """Run a shell script in the checkpoint directory."""
     spec = TaskSpec(
         run=RunSpec(command=("sh", "-ec", ENTER + script + LEAVE)),
         resources=Resources(disk=size + 64 * MIB),
-        checkpoint=CheckpointSpec(interval=DAY_MS, restore=RestoreScope.OWN, shards=shards),
+        checkpoint=CheckpointSpec(interval=DAY_MS),
         **fields,
     )
     clock, before = SystemClock(), counters(cluster)
@@ -268,19 +268,12 @@ def single_node(out: Report, size: int) -> None:
 def gang(out: Report, size: int) -> None:
     """Measure how much a gang downloads. Each rank saves one shard, with its rank in the name."""
     shard, nodes = "shard-$INTERTIE_NODE_RANK", Gang(nodes=RANKS)
-    cases = (
-        ("gang_restore_ratio", ("shard-*",), "target: at most 1.1"),
-        ("gang_restore_ratio_undeclared", (), "without checkpoint.shards, shard-0 is shared"),
-    )
     with federation(agents=RANKS) as cluster:
         script = f"head -c {size // RANKS} /dev/urandom > {shard}"
         first = asyncio.run(run_task(cluster, script, size, gang=nodes))
-        for figure, shards, note in cases:
-            script = f"test $(stat -c %s {shard}) = {size // RANKS}"
-            second = asyncio.run(
-                run_task(cluster, script, size, shards, resume_from=first.task_id, gang=nodes)
-            )
-            out.add(Figure(figure, second.region_out / size, "x", note))
+        script = f"test $(stat -c %s {shard}) = {size // RANKS}"
+        second = asyncio.run(run_task(cluster, script, size, resume_from=first.task_id, gang=nodes))
+        out.add(Figure("gang_restore_ratio", second.region_out / size, "x", "target: at most 1.1"))
 
 
 def measure_bare_s3(s3: S3Server) -> float:
@@ -408,6 +401,7 @@ def main() -> None:
     parts = {
         "single": single_node,
         "gang": gang,
+        "shared": shared_save,
         "s3": with_s3,
         "pause": pauses,
         "retention": retention,

@@ -34,6 +34,7 @@ from edge_agent.devices.monitor import DeviceMonitor
 from edge_agent.diagnosis.activity import ActivityMonitor
 from edge_agent.diagnosis.failures import FailureDiagnoser
 from edge_agent.diagnosis.hangs import HangDetector
+from edge_agent.diagnosis.shared_files import SharedFileMonitor
 from edge_agent.diagnosis.stacks import StackDumper
 from edge_agent.domain.bulkhead import origin_of, replacement_for
 from edge_agent.domain.core import AgentCore, NodeSettings
@@ -198,7 +199,7 @@ class Application:
         self._dispatcher: EffectDispatcher | None = None
         self._process: SupervisorProcess | None = None
         self._trees: RunTrees | None = None
-        self._handover: asyncio.Task[None] | None = None
+        self._run_watchers: list[asyncio.Task[None]] = []
         self._watchdog: asyncio.Task[None] | None = None
         self._hang_check: asyncio.Task[None] | None = None
         self._sampling: asyncio.Task[None] | None = None
@@ -239,7 +240,7 @@ class Application:
         await cancel_and_wait(
             self._watchdog, self._reporting, self._monitoring, self._hang_check, self._sampling
         )
-        await cancel_and_wait(self._disk_checks, self._handover)
+        await cancel_and_wait(self._disk_checks, *self._run_watchers)
         for part in (
             self._proxy,
             self._links,
@@ -313,7 +314,10 @@ class Application:
         )
         self._watchdog = asyncio.create_task(watchdog.run())
         handover = SetupHandover(directories, self._running, self.supervisor, self._bulkhead)
-        self._handover = asyncio.create_task(handover.run())
+        shared = SharedFileMonitor(
+            self._running_commands, self.supervisor, directories, post, self._bulkhead
+        )
+        self._run_watchers = [asyncio.create_task(each.run()) for each in (handover, shared)]
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(
             settings.metrics_port, settings.metrics_host
@@ -842,6 +846,8 @@ class Application:
         capability = self._paths.advertise(self._site.advertise(self._capability))
         if not self.support.sandbox:
             tags = {**capability.sandbox_tags, LINKS: "true"}
+            if self.supervisor.predates_sharing:
+                tags["gang_directories"] = "own"  # It has outlived the upgrade of the agent.
             capability = changed(capability, sandbox_tags=tags)
         return AgentHello(
             node=self.settings.node,

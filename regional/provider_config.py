@@ -118,6 +118,7 @@ class ProviderSection(Section):
             architecture=self.architecture,
             devices=nominal_devices(self.accelerators),
             software=self.software,
+            sandbox_tags={"gang_directories": "shared"},  # Until a pilot has reported otherwise.
         )
         return ProviderPolicy(
             name=name,

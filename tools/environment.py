@@ -71,6 +71,8 @@ DEMO_PROGRAMS = {
     "haproxy": ("haproxy",),
     "nft": ("nftables",),
     "slirp4netns": ("slirp4netns",),
+    "sshfs": ("sshfs",),
+    "/usr/lib/openssh/sftp-server": ("openssh-sftp-server",),
 }
 """The Debian packages that provide each required program."""
 TEST_PROGRAMS = {
@@ -93,7 +95,6 @@ TEST_PROGRAMS = {
     "promtool": ("prometheus",),
     "rclone": ("rclone",),
     "rsync": ("rsync",),
-    "/usr/lib/openssh/sftp-server": ("openssh-sftp-server",),
     "ssh": ("openssh-client",),
     "runc": ("runc",),
     "skopeo": ("skopeo",),

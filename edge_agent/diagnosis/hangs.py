@@ -19,6 +19,7 @@ from edge_agent.domain.progress import (
 from edge_agent.drivers import translate
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.run_files.directories import Directories, RunDirectories
+from edge_agent.run_files.shared import sharing_status
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.machine import procfs
@@ -101,7 +102,8 @@ class HangDetector:
         if history is None:
             self._histories[key] = _History(sample, sample.at_ms)
             return
-        if has_progress(history.last, sample, command):
+        only_serves = sharing_status(self.directories.for_run(key)).outlives_command
+        if only_serves or has_progress(history.last, sample, command):
             history.progress_ms, history.stuck = sample.at_ms, {}
         else:
             now_in = {state: sample.pids_in(state) for state in "TD"}

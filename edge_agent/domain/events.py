@@ -260,6 +260,7 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     instant_ms: int = 0
     is_torn: bool = False
     starts_clean: bool = False
+    own_saves_checksum: int = 0
     write_ms: int = 0
     upload_ms: int = 0
     upload_bytes_per_s: int = 0
@@ -528,6 +529,7 @@ def checkpoint_offer(
         instant_ms=0 if final else saved.instant_ms,
         is_torn=saved.is_torn,
         starts_clean=saved.starts_clean,
+        own_saves_checksum=saved.own_saves_checksum,
         write_ms=saved.write_ms,
         upload_ms=saved.upload_ms,
         upload_bytes_per_s=saved.upload_bytes_per_s,

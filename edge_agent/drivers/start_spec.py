@@ -41,6 +41,7 @@ from edge_agent.drivers.environment import (
 )
 from edge_agent.drivers.peers import rank_addresses, rank_aliases, with_launcher
 from edge_agent.drivers.rank_address import host_rank_address, with_rank_variables
+from edge_agent.drivers.sharing import with_sharing
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
 from edge_agent.run_files.image_users import allow_host_access
 from edge_agent.run_files.steps import Mount, Prepared
@@ -100,6 +101,16 @@ class StartSpecBuilder:
         """
         prepared = Prepared.read(directories)
         spec = self._build(request, directories, prepared)
+        spec = self._with_caches_and_buckets(spec, request, directories, prepared)
+        return with_sharing(spec, self._sandbox, request.command, directories)
+
+    def _with_caches_and_buckets(
+        self,
+        spec: StartSpec,
+        request: StartProcess,
+        directories: RunDirectories,
+        prepared: Prepared,
+    ) -> StartSpec:
         if spec.container is None or not (prepared.caches or prepared.buckets):
             return spec
         command = request.command

@@ -113,6 +113,7 @@ class TaskDisk:
             upload=self.notes.upload or recorded_upload(self.directories),
             has_other_users=walk.has_other_users,
             is_home=self.is_home,
+            shared=self._command.sharing.directories if self._command.sharing else None,
         )
 
     def _list(self, walk: _Walk, prefix: str, directory: str) -> Iterator[DiskEntry]:

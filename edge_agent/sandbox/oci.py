@@ -89,6 +89,11 @@ def base_config(
     }
 
 
+def pretend_ownership_changes(config: Config) -> None:
+    """Make chown(2) succeed without effect in a container."""
+    config["linux"]["seccomp"] = _seccomp(has_only_root=True)
+
+
 def _single_mapping(own_id: int, uid: int) -> list[dict[str, int]]:
     return [{"containerID": own_id, "hostID": uid, "size": 1}]
 

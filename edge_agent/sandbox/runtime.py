@@ -125,6 +125,7 @@ class Sandbox:
         self.has_image_users = False
         """Whether an image gets a range of user IDs."""
         self.has_bucket_mounts = False
+        self.has_shared_directories = False
         self.has_rdma = True
         """Whether gangs get the node's RDMA devices. NCCL would choose them even if they fail."""
         self.preparations: Mapping[str, Preparation] = {}
@@ -402,6 +403,28 @@ class Sandbox:
             mounts=[*self._agent_files, *self.host_mounts(writable=False)],
         )
 
+    def describe_file_helper(
+        self, state_dir: str, uid: int | None, mounts: Sequence[oci.Config], *, as_root: bool
+    ) -> ContainerSpec:
+        """Like `describe_sidecar`, with `mounts`, but with no network and no `host_paths`.
+
+        `as_root` gives it the users of the run's image, as their root.
+        """
+        user = SandboxUser("intertie", uid or os.geteuid(), uid or os.getegid(), "/")
+        helper = self.describe(
+            state_dir=state_dir,
+            uid=uid,
+            user=SandboxUser("root", 0, 0, "/") if as_root else user,
+            has_range=as_root,
+            rootfs=None,
+            network=NO_NETWORK if self.has_network_namespaces else HOST_NETWORK,
+            shm_bytes=1 << 20,
+            mounts=[*self._agent_files, *mounts],
+        )
+        # A run has other user IDs on each node, and `cp -p` must not fail for that.
+        oci.pretend_ownership_changes(helper.config)
+        return helper
+
     def _connect(
         self, config: oci.Config, policy: EgressPolicy, gang: GangNetwork | None, run: str
     ) -> tuple[list[str], list[str]]:
@@ -654,7 +677,8 @@ def _agent_directories() -> list[str]:
     paths = [*host.program_directories([str(Path(sys.executable).parent)])]
     paths += [path for path in sys.path[1:] if path.startswith("/") and Path(path) not in checkout]
     paths += map(str, packages)
-    for path in map(os.path.realpath, filter(None, map(find_program, ("skopeo", "rclone")))):
+    programs = map(find_program, ("skopeo", "rclone", "sshfs", "sftp-server"))
+    for path in map(os.path.realpath, filter(None, programs)):
         if not path.startswith("/usr/"):
             paths += [path, *map(os.path.normpath, host.program_files(path))]
     system = ("/usr/", "/lib/", "/lib64/")

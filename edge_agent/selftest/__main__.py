@@ -112,6 +112,7 @@ async def _report(
         "has_rdma": support.has_rdma,
         "disk_quotas": support.disk_quotas,
         "conda_builds": support.conda_builds,
+        "shared_directories": support.shared_directories,
         "bucket_mounts": support.bucket_mounts,
         "yielding": yield_problems(support.cgroup, directory.parent, node),
         "compiler": missing_compiler(settings.task_path),

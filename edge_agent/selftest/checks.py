@@ -153,7 +153,7 @@ class _Checks:
             return support
         lacks_conda = remedies.missing_programs("micromamba")
         support = changed(support, conda_builds=lacks_conda and remedies.FOR_CONDA)
-        support = await self._check_bucket_mounts(support)
+        support = await self._check_fuse_mounts(support)
         return await self._check_rdma(await self._check_disk_quotas(support))
 
     async def _run(self, trial: Trial, support: Support) -> TrialResult:
@@ -242,13 +242,17 @@ class _Checks:
             problem = quota_problem(result)
         return changed(support, disk_quotas=problem and f"{problem}; {remedies.FOR_DISK_QUOTAS}")
 
-    async def _check_bucket_mounts(self, support: Support) -> Support:
+    async def _check_fuse_mounts(self, support: Support) -> Support:
         if support.sandbox:
             return support
-        problem = remedies.missing_programs("rclone", "bash")
-        if not problem and (cause := await self._trials.sandbox.probe_fuse()):
+        buckets = remedies.missing_programs("rclone", "bash")
+        shared = remedies.missing_programs("sshfs", "sftp-server")
+        problem = ""
+        if not (buckets and shared) and (cause := await self._trials.sandbox.probe_fuse()):
             problem = f"{cause}; run modprobe fuse, and chmod 666 /dev/fuse"
-        return changed(support, bucket_mounts=problem)
+        return changed(
+            support, bucket_mounts=buckets or problem, shared_directories=shared or problem
+        )
 
     async def _check_rdma(self, support: Support) -> Support:
         sandbox, files = self._trials.sandbox, rdma_files(self._devices.host_path("/"))

@@ -72,7 +72,7 @@ def missing_programs(*names: str) -> str:
     """Return which program is not installed, or "" if all are."""
     for name in names:
         if not find_program(name):
-            packages = " ".join(names).replace("nft", "nftables")
+            packages = " ".join(names).replace("nft", "nftables").replace("sftp", "openssh-sftp")
             return f"{name} is not installed; run apt install {packages}"
     return ""
 

@@ -42,6 +42,7 @@ class Support(Value, frozen=True, kw_only=True):
             on most nodes, so it is not among the `problems`.
         bucket_mounts: Inputs cannot have `mode: mount`. It is optional, so it is not among the
             `problems`.
+        shared_directories: A gang needs `gang.shared: []`. It is optional, too.
         conda_builds: `run.python` cannot be a conda environment. It is optional, too.
         cgroup: The supervisor's `cgroup` argument.
     """
@@ -66,6 +67,7 @@ class Support(Value, frozen=True, kw_only=True):
     devices: Mapping[int, str] = field(default_factory=dict)
     disk_quotas: str = NEEDS_SANDBOX
     bucket_mounts: str = NEEDS_SANDBOX
+    shared_directories: str = NEEDS_SANDBOX
     conda_builds: str = "no task can run"
     cgroup: str = "none"
 
@@ -117,6 +119,7 @@ def use_what_works(sandbox: Sandbox, support: Support) -> None:
     sandbox.has_veth = not support.veth
     sandbox.has_image_users = not support.image_users
     sandbox.has_bucket_mounts = not support.bucket_mounts
+    sandbox.has_shared_directories = not support.shared_directories
     sandbox.has_rdma = not support.rdma
 
 
@@ -180,6 +183,7 @@ def advertise(
     tags = {
         "task_network": "restricted" if network == FILTERED and settings.is_restricted else network,
         "gang_network": gang_network,
+        "gang_directories": "own" if support.shared_directories else "shared",
         "images": "false" if support.images or is_offline else "true",
         "guests": "false" if is_missing and not settings.guests_without_sandbox else "true",
     }

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.devices.inventory import NodeDevices
+from edge_agent.run_files.shared import shared_entries
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.selftest.result import Support
@@ -78,6 +79,10 @@ def describe_change(before: NodeState, after: NodeState) -> str:
         changes.append(f"veth {'fails' if after.support.veth else 'works'}")
     if bool(after.support.bucket_mounts) != bool(before.support.bucket_mounts):
         changes.append(f"bucket mounts {'fail' if after.support.bucket_mounts else 'work'}")
+    if bool(after.support.shared_directories) != bool(before.support.shared_directories):
+        changes.append(
+            f"shared directories {'fail' if after.support.shared_directories else 'work'}"
+        )
     if bool(after.support.conda_builds) != bool(before.support.conda_builds):
         changes.append(f"conda builds {'fail' if after.support.conda_builds else 'work'}")
     return ", ".join(changes)
@@ -93,6 +98,7 @@ def fault_under(run: StartRun, before: Support, after: Support) -> str:
         (has_network, before.veth, after.veth),
         (has_mounts, before.bucket_mounts, after.bucket_mounts),
         (run.execution.image and run.devices, before.device_images, after.device_images),
+        (shared_entries(run), before.shared_directories, after.shared_directories),
         (run.nodes > 1, before.rdma, after.rdma),
         *((index in run.devices, "", problem) for index, problem in after.devices.items()),
     )

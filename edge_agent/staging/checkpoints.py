@@ -40,6 +40,7 @@ from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.pins import PinnedFiles, Spool
 from edge_agent.run_files.progress import report_blocked
 from edge_agent.run_files.results import FindWork
+from edge_agent.run_files.shared import own_saves_checksum, sharing_status
 from edge_agent.run_files.snapshot_tree import (
     SnapshotReader,
 )
@@ -234,7 +235,8 @@ class Snapshotter:
     def is_saving(self) -> bool:
         """See `CheckpointUploader.is_saving`."""
         is_watched = self._watching is not None and not self._watching.done()
-        return is_watched and self.policy.is_saving and not os.path.lexists(self._notice)
+        is_saving = self.policy.is_saving or sharing_status(self._disk.directories).is_saving
+        return is_watched and is_saving and not os.path.lexists(self._notice)
 
     # -- watching ----------------------------------------------------------------------------------
 
@@ -248,7 +250,13 @@ class Snapshotter:
             borrowed = {entry.path for entry in Restored.read(directories).borrowed}
             self._scanner = DiskScanner(self._disk, since_ns, borrowed, self._clock)
             self._capture = DiskCapture(
-                self._key, self._scanner, self._clock, self._freeze, self._meet, self._command.nodes
+                self._key,
+                self._scanner,
+                self._clock,
+                self._freeze,
+                self._meet,
+                self._command,
+                directories,
             )
         return self._scanner
 
@@ -584,6 +592,7 @@ class Snapshotter:
             instant_ms=self._instant_ms,
             starts_clean=not self._disk.has_checkpoint(),
             write_ms=policy.write_ms,
+            own_saves_checksum=own_saves_checksum(self._command, scan.files),
         )
 
     async def _upload(

@@ -20,6 +20,7 @@ from edge_agent.run_files.lost_models import MODEL_SUFFIXES, temporary_models
 from edge_agent.run_files.outputs import Outputs, read_outputs, select_outputs, upload_outputs
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.shared import sharing_status
 from edge_agent.run_files.sources import log_pieces
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
@@ -96,6 +97,8 @@ class Collector:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))
         with self._bulkhead.catch(key, "outputs", internal_errors.append):
             if request.command.nodes > 1:
+                status = await asyncio.to_thread(sharing_status, directories)
+                warnings += filter(None, [status.overwritten])
                 await asyncio.to_thread(self._checkpoints.for_run(request.snapshot).remove_borrowed)
             found = await self._link_results(request, directories, tree.uid)
             if request.command.outputs or not os.path.lexists(directories.no_outputs):

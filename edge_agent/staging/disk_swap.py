@@ -17,6 +17,7 @@ from edge_agent.run_files.directories import INSIDE, PRIVATE
 from edge_agent.run_files.disk import DiskEntry, TaskDisk
 from edge_agent.run_files.disk_rules import started_ns
 from edge_agent.run_files.results import WorkDirectory, mark_staged, mark_time
+from edge_agent.run_files.shared import shared_entries, snapshot_prefix
 from edge_agent.run_files.snapshot_tree import prefix_of
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.staging.snapshot_restore import Restored, RestorePlan, is_within, store
@@ -49,6 +50,8 @@ class DiskSwap:
         self._owner = -1 if work.tree.uid is None else work.tree.uid
         self._quota = ProjectQuota.of(work.directories.control)
         self._init = init
+        # Removing a mount point would detach the mount in the sandbox.
+        self._shared = with_parents(snapshot_prefix(each)[:-1] for each in shared_entries(command))
         mounts = Path(f"/proc/{init}/mountinfo").read_bytes() if init else b""
         self._overlays = {os.makedev(*map(int, each)) for each in _OWN_OVERLAY.findall(mounts)}
         self._mount_points = self._disk.mount_points()
@@ -62,7 +65,7 @@ class DiskSwap:
         plan = self._settled_plan(set(fresh))
         wanted = with_parents(entry.path for entry in plan.files)
         kept = set(plan.kept)
-        for path in sorted(fresh.keys() - wanted, reverse=True):
+        for path in sorted(fresh.keys() - wanted - self._shared, reverse=True):
             if not (is_within(path, kept) or self._is_in_lower_layer(path)):
                 # A directory stays if it has exceptions in it.
                 with _ignoring(errno.ENOTEMPTY, *_MOUNT_POINT), self._open(path) as (parent, name):

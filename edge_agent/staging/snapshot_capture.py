@@ -2,7 +2,8 @@
 
 The files are listed and pinned while the task runs. A second scan then pins what has changed since.
 That scan shows one instant if the task was frozen throughout, or if it finds no change at all. The
-ranks of a gang meet between their two scans, so that they share the instant.
+ranks of a gang meet between their two scans, so that they share the instant. A rank that mounts
+shared directories drains its writes before that, and stays frozen during rank 0's second scan.
 """
 
 import asyncio
@@ -12,10 +13,13 @@ from typing import ParamSpec, TypeVar
 
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.snapshot import SnapshotStep, quoted
+from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.disk_scan import DiskScan, DiskScanner
 from edge_agent.run_files.pins import PinnedFiles
+from edge_agent.run_files.shared import drain_writes, shared_entries
 from edge_agent.run_files.writers import FileWriters
 from intertie.base.interfaces import NS_PER_MS, Clock
+from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import FileRef
 from intertie.tree.packer import PackMemo, plan_tree
@@ -28,6 +32,8 @@ _ATTEMPTS_WITH_SHORT_PAUSE = 2
 _GAP_SEARCH_MS = 2_000
 _GAP_POLL_S = 0.05
 _MIN_FREEZE_MS = 5_000
+_RANK_0_MS = 30_000
+"""How much longer each attempt lets a rank stay frozen for the scan of the shared directories."""
 _MIN_COPY_BYTES_PER_MS = 20_000
 
 P = ParamSpec("P")
@@ -54,14 +60,18 @@ class DiskCapture:
         clock: Clock,
         freeze: Freeze,
         meet: Meet,
-        nodes: int,
+        command: StartRun,
+        directories: RunDirectories,
     ) -> None:
         self._key = key
         self._scanner = scanner
         self._clock = clock
         self._freeze = freeze
         self._meet = meet
-        self._nodes = nodes
+        self._nodes = command.nodes
+        self._directories = directories
+        self._is_serving = bool(shared_entries(command)) and command.rank == 0
+        self._has_mounts = bool(shared_entries(command)) and command.rank > 0
         self._has_freezer = True
         self.attempts = 0
         self.paused_ms = 0.0
@@ -81,7 +91,7 @@ class DiskCapture:
         volatile_bytes = sum(file.entry.size for file in files if file.is_volatile)
         idle_ms = first.at_ms - first.newest_ns / NS_PER_MS
         is_busy = idle_ms < _IDLE_MS + 10_000 * first.cpu_s or volatile_bytes > CHUNK_BYTES
-        must_freeze = is_busy or self.attempts > 1
+        must_freeze = is_busy or self.attempts > 1 or self._has_mounts
         will_freeze = must_freeze and self._has_freezer
         postponed = await in_thread_to_end(self._pin_new, first, memo, pins, will_freeze)
         if not self._has_freezer:  # The less time between the last two scans, the better.
@@ -92,22 +102,38 @@ class DiskCapture:
         max_ms = (
             _MIN_FREEZE_MS + int(10_000 * first.cpu_s) + changed_bytes // _MIN_COPY_BYTES_PER_MS
         )
+        if self._has_mounts:
+            max_ms += self.attempts * _RANK_0_MS
         started_ns = self._clock.now().boot_ns
         frozen = self._freeze(self._key, max_ms) if must_freeze else nullcontext(lambda: False)
         async with frozen as is_frozen:
             if must_freeze:
                 self._has_freezer = is_frozen()
+            # A stalled link must not lengthen the interval. The failing rank backs off instead.
+            is_counted = not (self._is_serving or self._has_mounts)
             try:
-                if not await self._meet(SnapshotStep.FROZEN):
+                if not await self._meet_frozen():
                     return None
+                is_counted = True
                 await in_thread_to_end(_pin, pins, first, postponed)
                 # The scans of a gang's ranks must overlap, so one rank cannot repeat its own.
                 if not self._has_freezer and self._nodes == 1:
                     return await self._finish_between_writes(first, pins)
-                return await in_thread_to_end(self._finish, first, pins, is_frozen)
+                scan = await in_thread_to_end(self._finish, first, pins, is_frozen)
+                if self._is_serving and not await self._meet(SnapshotStep.FROZEN):
+                    return None
+                return scan
             finally:
-                if must_freeze and self._has_freezer:
+                if must_freeze and self._has_freezer and is_counted:
                     self.paused_ms = (self._clock.now().boot_ns - started_ns) / NS_PER_MS
+
+    async def _meet_frozen(self) -> bool:
+        """A rank with mounts meets twice: before and after rank 0 has scanned them."""
+        if self._has_mounts:
+            await drain_writes(self._directories)
+            if not await self._meet(SnapshotStep.FROZEN):
+                return False
+        return await self._meet(SnapshotStep.FROZEN)
 
     async def _finish_between_writes(self, first: DiskScan, pins: PinnedFiles) -> DiskScan:
         """Try several times, because the caller would first wait minutes for a quiet moment."""
@@ -151,6 +177,8 @@ class DiskCapture:
     ) -> DiskScan:
         if is_frozen():
             second = self._scan_and_pin(first, pins)
+            if self._is_serving and self._scanner.scan(is_urgent=True).digest != second.digest:
+                raise RefusedError("a rank that its node cannot pause keeps changing shared files")
             if not is_frozen():
                 raise RefusedError("the files could not be copied within one pause")
             return second

@@ -12,6 +12,7 @@ from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.disk_rules import exceptions, fingerprint
 from edge_agent.run_files.results import WorkDirectory
+from edge_agent.run_files.shared import is_shared, shared_entries, snapshot_prefix
 from edge_agent.run_files.snapshot_tree import moved, prefix_of
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.values import Value
@@ -27,6 +28,7 @@ from intertie.model.manifest import (
     tree_size,
 )
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
+from intertie.model.sharing import MERGE_WARNING, UNEVEN_SAVES
 from intertie.model.spec import FileRef
 
 _MAX_SHARD_STEPS = 20_000_000
@@ -35,8 +37,8 @@ _MAX_SHARD_STEPS = 20_000_000
 class Restored(Value, frozen=True, kw_only=True):
     """The snapshot that a run restored. It survives a restart of the agent.
 
-    `borrowed` are files of other ranks. They stay out of this rank's snapshots and outputs unless
-    it changes them, or its stale copies would hide the owner's newer versions.
+    `borrowed` are files of other ranks (`is_merged`). They stay out of its snapshots and outputs
+    unless it changes them, or its stale copies would hide the owner's newer versions.
     """
 
     step: int = 0
@@ -128,13 +130,24 @@ def plan_restore(
     old_upload = set(ranks[0].disk.upload)
     written = [[f for f in rank.files if fingerprint(f) not in old_upload] for rank in ranks]
     own_disk = ranks[0].files if owned else ()
+    warnings = _gang_warnings(start, ranks)
+    shared = [[f for f in tree if _is_on_rank_0(start, work, f)] for tree in written]
+    if start.rank:
+        elsewhere = {entry.path for tree in shared for entry in tree if not entry.directory}
+        written = [[f for f in tree if f.path not in elsewhere] for tree in written]
+        own_disk = tuple(f for f in own_disk if f.path not in elsewhere)
     own = _merge_own(written[:owned], start)
-    others = [without_shards(tree, start) for tree in written[owned:]]
+    if collects_shared(start, ranks[0]):
+        own = _with_shared(own, shared, warnings)
+    others = []
+    if is_merged(start, ranks[0]):
+        others = [without_shards(tree, start) for tree in written[owned:]]
     own_directories = [entry for entry in own_disk if entry.directory]
     files = merge_trees([own_directories, own, *others, own_disk])
-    kept, warnings = set[str](), list[str]()
+    kept = set[str]()
     if start.checkpoint is not None and start.checkpoint.is_inherited:
-        files, kept, warnings = _with_new_upload(files, upload, old_upload)
+        files, kept, replaced = _with_new_upload(files, upload, old_upload)
+        warnings += replaced
     deleted = [path for path in ranks[0].disk.deleted if owned and not is_within(path, kept)]
     _check_inputs(work, [*deleted, *(entry.path for entry in files)])
     is_exception = exceptions(start, work)
@@ -159,6 +172,59 @@ def plan_restore(
     own_versions = set(map(fingerprint, (*own, *own_disk, *upload)))
     borrowed = tuple(entry for entry in files if fingerprint(entry) not in own_versions)
     return plan, Restored(borrowed=borrowed, warnings=tuple(warnings))
+
+
+def is_merged(start: StartRun, saved: Manifest) -> bool:
+    """Compatibility with 0.5: return whether a rank also gets the files that only others wrote.
+
+    That applies to its gangs and snapshots. The snapshot of a single node looks like one of those.
+    """
+    return start.sharing is None or saved.disk.shared is None
+
+
+def collects_shared(start: StartRun, saved: Manifest) -> bool:
+    """Return whether this is rank 0, and must fill a directory that was not shared before."""
+    return start.rank == 0 and not set(shared_entries(start)) <= set(saved.disk.shared or ())
+
+
+def _is_on_rank_0(start: StartRun, work: WorkDirectory, entry: FileRef) -> bool:
+    """A writable input stays a rank's own, also within a shared directory."""
+    return is_shared(start, entry.path) and not work.lower_layers(entry.path)[0]
+
+
+def _with_shared(
+    own: Sequence[FileRef], shared: Sequence[Sequence[FileRef]], warnings: list[str]
+) -> list[FileRef]:
+    files = merge_trees([own, *shared])
+    kept = set(map(fingerprint, files))
+    lost = {f.path for tree in shared for f in tree if f.is_file and fingerprint(f) not in kept}
+    if lost:
+        warnings.append(f"{quoted(lost)} differed between ranks; the lowest rank's is now shared")
+    return files
+
+
+def _gang_warnings(start: StartRun, ranks: Sequence[Manifest]) -> list[str]:
+    """Say where a rank's files may not be what its program expects."""
+    if start.sharing is None:
+        return [MERGE_WARNING] if start.nodes > 1 and start.rank == 0 else []
+    was_shared = ranks[0].disk.shared
+    warnings = []
+    if was_shared is None and len(ranks) > 1:
+        warnings.append("the snapshot is of a merged gang, so each rank got the others' files")
+    is_work_shared = "." in start.sharing.directories
+    for entry in sorted(set(was_shared or ()) - set(start.sharing.directories)):
+        is_in_work = snapshot_prefix(entry).startswith(WORK_PREFIX)
+        if not (is_work_shared and is_in_work):
+            warnings.append(f"{entry!r} is no longer shared, so only rank 0 got its files")
+    if start.checkpoint and start.checkpoint.has_uneven_saves and not start.sharing.is_explicit:
+        warnings.append(f"{UNEVEN_SAVES}, and each got only its own; see gang.shared")
+    if (
+        was_shared is not None
+        and start.checkpoint
+        and start.nodes > 1 + len(start.checkpoint.other_ranks)
+    ):
+        warnings.append("the gang has grown, and its new ranks have only the shared files")
+    return warnings if start.rank == 0 else []
 
 
 def _with_new_upload(

@@ -46,6 +46,8 @@ from edge_agent.staging.snapshot_capture import in_thread_to_end
 from edge_agent.staging.snapshot_restore import (
     Restored,
     RestorePlan,
+    collects_shared,
+    is_merged,
     plan_restore,
     store,
     upload_of,
@@ -159,7 +161,7 @@ class Stager:
         if snapshot is None:
             return
         async with aclosing(self._snapshot_stager(run)) as files:
-            ranks = await files.manifests(_manifests_to_restore(snapshot, start))
+            ranks = await _fetch_manifests(files, snapshot, start)
             await files.prefetch(await asyncio.to_thread(_blobs_to_restore, snapshot, ranks, start))
 
     def _snapshot_stager(self, run: StagingContext) -> SnapshotStager:
@@ -277,7 +279,7 @@ class Stager:
     ) -> Restored:
         start = run.command
         async with aclosing(self._snapshot_stager(run)) as files:
-            ranks = await files.manifests(_manifests_to_restore(snapshot, start))
+            ranks = await _fetch_manifests(files, snapshot, start)
             digests = {digest for rank in ranks for digest in rank.blobs}
             self._cache.discard({ChunkOwner(start.task, is_snapshot=True)}, keep=digests)
             if start.workspace is None:
@@ -366,11 +368,17 @@ def _own_manifests(snapshot: Snapshot, start: StartRun) -> Sequence[str]:
     return snapshot.manifests[start.rank :: start.nodes]
 
 
-def _manifests_to_restore(snapshot: Snapshot, start: StartRun) -> list[str]:
-    """Return the rank's own manifests, followed by those whose files it borrows."""
-    own = _own_manifests(snapshot, start)
+async def _fetch_manifests(
+    files: SnapshotStager, snapshot: Snapshot, start: StartRun
+) -> list[Manifest]:
+    """Return the rank's own manifests, followed by those from which it gets any files."""
+    first = _own_manifests(snapshot, start) or snapshot.manifests[:1]
+    ranks = list(await files.manifests(first))
+    if not (is_merged(start, ranks[0]) or collects_shared(start, ranks[0])):
+        return ranks
     others = snapshot.manifests[:1] if start.restores_own else snapshot.manifests
-    return [*own, *(digest for digest in dict.fromkeys(others) if digest not in own)]
+    missing = [digest for digest in dict.fromkeys(others) if digest not in first]
+    return [*ranks, *await files.manifests(missing)] if missing else ranks
 
 
 def _blobs_to_restore(
@@ -380,6 +388,8 @@ def _blobs_to_restore(
     own = len(_own_manifests(snapshot, start))
     sizes: dict[str, int] = {}
     for number, rank in enumerate(ranks):
+        if number >= own and not (is_merged(start, rank) or collects_shared(start, rank)):
+            continue
         files = rank.files if number < own else without_shards(rank.files, start)
         sizes |= changed(rank, files=tuple(files)).blobs
     return sizes
@@ -402,6 +412,6 @@ def _space_for(
             f"{format_size(needed)}."
         )
         if borrowed and not run.command.restores_own:
-            message += f" They are those of {ranks} ranks; `checkpoint.restore: own` needs less."
+            message += f" They are those of {ranks} ranks; `gang.shared` needs less."
         raise error(Reason.CACHE_FULL, message)
     return run.command.disk + borrowed

@@ -128,6 +128,7 @@ class EventLoop:
 
     def _iterate(self, ready: list[Callable[[], None]]) -> None:
         self._frozen.expire(linux.boot_ns())
+        self._children.send_heartbeats(linux.boot_ns())
         self._children.resume_output(linux.boot_ns())
         self._handle_events()
         exits = self._children.reap()

@@ -14,7 +14,9 @@ import json
 from typing import Any, Final, NamedTuple
 
 VERSION_OLDEST: Final = 3
-VERSION_NEWEST: Final = 3
+SHARING_VERSION: Final = 4
+"""The first version with the shared directories of gangs."""
+VERSION_NEWEST: Final = 4
 FREEZE: Final = "freeze"
 """A request: start to freeze a run. The result is a `FreezerState`, or empty if it cannot be."""
 THAW: Final = "thaw"

@@ -6,7 +6,7 @@ later, when the process is started.
 
 from typing import Final, NamedTuple
 
-from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.container.spec import ContainerSpec, SharingSpec
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolError
 
 MAX_ENV: Final = 4096
@@ -86,11 +86,16 @@ class StartSpec(NamedTuple):
     """The CPUs that the process starts with as its affinity. Empty means all."""
     groups: tuple[int, ...] = ()
     """Supplementary groups, through which a run without a sandbox opens its devices."""
+    sharing: SharingSpec | None = None
+    """Needs `protocol.SHARING_VERSION`."""
 
     def to_body(self) -> Body:
         """Convert to request fields."""
+        fields = self._asdict()
+        if self.sharing is None:  # A supervisor of version 0.5 refuses the field.
+            del fields["sharing"]
         return {
-            **self._asdict(),
+            **fields,
             "container": self.container._asdict() if self.container else None,
             "token": list(self.token),
             "argv": list(self.argv),
@@ -240,6 +245,15 @@ def _limits(body: Body) -> Limits:
         raise _invalid(f"limits.{error.field}", error.message) from None
 
 
+def _sharing(body: Body) -> SharingSpec | None:
+    value = body.get("sharing")
+    if value is None:
+        return None
+    if not isinstance(value, list) or len(value) != len(SharingSpec._fields):
+        raise _invalid("sharing", f"expected a list of {', '.join(SharingSpec._fields)}")
+    return SharingSpec(*value)
+
+
 def _container(body: Body) -> ContainerSpec | None:
     """Check only the shape. The launcher and the runtime report invalid content."""
     value = body.get("container")
@@ -281,6 +295,7 @@ def read_start(body: Body) -> StartSpec:
         cpus=_numbers(body, "cpus", 65_535),
         groups=_numbers(body, "groups", (1 << 32) - 2),
         container=_container(body),
+        sharing=_sharing(body),
         tmp_link=_path(body, "tmp_link") if body.get("tmp_link") is not None else None,
     )
 

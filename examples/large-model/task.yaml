@@ -6,8 +6,8 @@ run:
   workdir: .
   env: {STEPS: "16", SAVE_EVERY: "4"}
   timeout: 2h
-gang: {nodes: 2}
-resources: {cpu: 1, memory: 4GiB, disk: 2GiB}   # The disk holds two saves of one node.
+gang: {nodes: 2, shared: [$INTERTIE_CHECKPOINT_DIR]}
+resources: {cpu: 1, memory: 4GiB, disk: 4GiB}   # The disk of rank 0 holds two whole saves.
 model_weights:
   - {name: base, uri: "hf://HuggingFaceTB/SmolLM2-135M-Instruct/*.json,*.jinja,*.safetensors"}
 checkpoint: {write_time: 30s}

@@ -70,12 +70,12 @@ def resume(model: PreTrainedModel, optimizer: Optimizer, saves: Path) -> int:
 
 
 def save(model: PreTrainedModel, optimizer: Optimizer, saves: Path, step: int) -> None:
-    """Save, and then delete the other saves on every node, because each has its own disk."""
+    """Save, and then delete the other saves. All nodes see the same directory."""
     newest = saves / f"step-{step}"
     dcp.save(state_of(model, optimizer), checkpoint_id=newest)
-    if os.environ["LOCAL_RANK"] == "0":
+    if dist.get_rank() == 0:
         for old in set(saves.glob("step-*")) - {newest}:
-            shutil.rmtree(old, ignore_errors=True)  # On a volume, the nodes delete the same files.
+            shutil.rmtree(old)
     print(f"saved step {step}", flush=True)
 
 

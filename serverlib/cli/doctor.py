@@ -138,6 +138,9 @@ def _results(report: Mapping[str, Any]) -> dict[str, str]:
     results["bucket_mounts"] = "inputs can have `mode: mount`"
     if why := report["bucket_mounts"]:
         results["bucket_mounts"] = f"not offered: {why}"
+    results["shared_directories"] = "the ranks of a gang can share directories"
+    if why := report["shared_directories"]:
+        results["shared_directories"] = f"not offered, so gangs need `gang.shared: []`: {why}"
     results["conda_builds"] = "run.python can be an environment.yml"
     if why := report["conda_builds"]:
         results["conda_builds"] = f"not offered: {why}"

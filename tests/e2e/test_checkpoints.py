@@ -20,6 +20,7 @@ from intertie.model.spec import (
     CheckpointSpec,
     Estimate,
     Gang,
+    GangDirectories,
     Residency,
     RestoreScope,
 )
@@ -30,6 +31,8 @@ from tests.support.cluster import LARGE, RealCluster, User
 from tests.support.waiting import eventually
 
 CD = 'cd "$INTERTIE_CHECKPOINT_DIR"\n'
+MERGED = Gang(nodes=2, directories=GangDirectories.MERGED)
+"""A gang as in version 0.5."""
 OFTEN = CheckpointSpec(interval=200, settle=300)
 
 
@@ -142,7 +145,7 @@ async def test_every_rank_finds_the_newest_files_of_all_ranks(
     trap 'save final$INTERTIE_RUN; exit 143' TERM
     save run$INTERTIE_RUN; sleep 600 & wait
     """
-    task = await each_user.submit(CD + script, gang=Gang(nodes=2), checkpoint=OFTEN)
+    task = await each_user.submit(CD + script, gang=MERGED, checkpoint=OFTEN)
 
     def both_have_saved(found: Task) -> bool:
         ref = found.checkpoint
@@ -175,7 +178,7 @@ async def test_a_gang_restores_more_than_the_disk_of_one_rank(
     [ $rank = 0 ] && echo $INTERTIE_TASK > index; true
     """
     spec = user.spec(
-        CD + script, gang=Gang(nodes=2), checkpoint=CheckpointSpec(restore=restore, shards=shards)
+        CD + script, gang=MERGED, checkpoint=CheckpointSpec(restore=restore, shards=shards)
     )
     spec = changed(spec, resources=changed(spec.resources, disk=20 << 20))
     first = await user.wait(await user.create(spec))
@@ -274,7 +277,7 @@ async def test_hard_links_to_a_path_that_all_ranks_write_are_restored(user: User
     rank=$INTERTIE_NODE_RANK; [ -e a ] && exec cmp b$((1 - rank)) c$((1 - rank))
     head -c 12M /dev/urandom > a; ln a b$rank; ln a c$rank
     """
-    spec = user.spec(CD + script, gang=Gang(nodes=2))
+    spec = user.spec(CD + script, gang=MERGED)
     spec = changed(spec, resources=changed(spec.resources, disk=20 << 20))
     first = await user.wait(await user.create(spec))
     second = await user.wait(await user.create(changed(spec, resume_from=first.id)))
@@ -384,7 +387,7 @@ async def test_a_received_file_follows_its_writer_through_three_moves(
     """
     spec = user.spec(script)
     run = changed(spec.run, workdir=".", setup="echo setup > unpacked")
-    spec = changed(spec, run=run, gang=Gang(nodes=2), checkpoint=CheckpointSpec())
+    spec = changed(spec, run=run, gang=MERGED, checkpoint=CheckpointSpec())
     task = await user.create(spec, base=tmp_path)
     for number in (1, 2, 3):
         for rank in (0, 1):

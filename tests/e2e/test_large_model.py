@@ -32,7 +32,7 @@ hf.Trainer(
     model=hf.GPT2LMHeadModel(config),
     args=hf.TrainingArguments(
         saves, max_steps=8 if last else 4, save_steps=1, use_cpu=True,
-        save_total_limit=2, save_on_each_node=True,
+        save_total_limit=2,
     ),
     train_dataset=[{"input_ids": [1, 2, n], "labels": [1, 2, n]} for n in range(32)],
 ).train(resume_from_checkpoint=last)

@@ -68,6 +68,7 @@ def slurm(home: Path) -> Iterator[Slurm]:
     tools = filter(None, map(shutil.which, bundled))
     setup = (
         "mount -t tmpfs tmpfs /dev/net && mknod -m 666 /dev/net/tun c 10 200",
+        "mknod -m 666 /dev/net/fuse c 10 229 && mount --bind /dev/net/fuse /dev/fuse",
         f"mount --bind -o ro {home}/intertie {home}/intertie",
         f"mount -t tmpfs tmpfs {ROOT}",
         *(f"mount --bind /dev/null {tool}" for tool in tools),

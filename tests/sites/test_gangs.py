@@ -31,7 +31,9 @@ run:
   workdir: .
   shell: true
   command: |
+    touch $INTERTIE_CHECKPOINT_DIR/$INTERTIE_NODE_RANK
     torchrun train.py
+    echo sees $(ls $INTERTIE_CHECKPOINT_DIR)
     torchrun --rdzv-backend=c10d --rdzv-endpoint=$MASTER_ADDR:$MASTER_PORT --rdzv-id=1 train.py
   timeout: 3m
 gang: {nodes: 2}
@@ -54,15 +56,19 @@ def start_region(bed: Bed) -> tuple[Host, Host]:
     return head, laptop
 
 
-def train(laptop: Host) -> set[str]:
+def train(laptop: Host, *, has_sandbox: bool = True) -> set[str]:
     """Run both kinds of rendezvous, and return each rank's address and NCCL interface."""
     laptop.write("job/train.py", TRAIN)
     laptop.write("job/task.yaml", TASK)
+    if not has_sandbox:
+        assert "`gang.shared: []`" in laptop.attempt("intertie plan job/task.yaml 2>&1").stdout
+        laptop.write("job/task.yaml", TASK.replace("nodes: 2", "nodes: 2, shared: []"))
     done = laptop.attempt("intertie submit job/task.yaml --wait")
     logs = laptop.run("for rank in 0 1; do intertie task logs gang --rank $rank 2>&1; done")
     assert done.returncode == 0, done.stdout + done.stderr + logs
     found = re.findall(r"total 2.0 at (.*)", logs)
     assert len(found) == 4, logs
+    assert logs.count("sees 0 1") == (2 if has_sandbox else 0), logs
     return set(found)
 
 
@@ -85,7 +91,7 @@ def test_ranks_use_the_network_of_the_advertised_addresses(
         join_node(head, node, f"--address {address}", settings=WITH_PYTORCH | settings, wait=False)
     wait_for_nodes(head, *nodes)
 
-    used = train(laptop)
+    used = train(laptop, has_sandbox=settings is not NO_SANDBOX)
 
     if interface:
         assert used == {f"{address} {interface}" for address in addresses}

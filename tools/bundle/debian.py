@@ -32,6 +32,7 @@ PROGRAMS = {
     "rsync": ("rsync",),
     "skopeo": ("skopeo",),
     "slirp4netns": ("slirp4netns",),
+    "sshfs": ("sshfs",),
     "util-linux": ("flock", "nsenter", "setpriv"),
 }
 """The programs of each package."""

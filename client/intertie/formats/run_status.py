@@ -27,6 +27,12 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ConditionKind.DISK_FULL: "the disk is full or nearly so; delete files, or raise --disk",
     ConditionKind.OOM_KILLED: "processes killed for lack of memory",
     ConditionKind.DEVICE_UNUSED: "unused accelerators",
+    ConditionKind.SHARED_OVERWRITE: "ranks overwrite each other's files",
+    ConditionKind.SHARED_LOCK: "locks and mappings of shared files hold only within a node",
+    ConditionKind.UNEVEN_SAVES: (
+        "the ranks save different files outside their shared directories, which the others "
+        "will not see after a move; set gang.shared"
+    ),
     ConditionKind.MOVING_SOON: "it must move, and runs until its next node is prepared",
     ConditionKind.DELAYS_GANG: "the other ranks wait for it to finish staging",
     ConditionKind.HOME_NOT_SAVED: "it ended without a final save, so its last changes may be lost",

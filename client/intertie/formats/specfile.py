@@ -182,6 +182,7 @@ def _spec(root: YamlNode, source: str) -> TaskSpec:
         _wrap_shell_command(root.value.get("run"))
         _expand_python(root.value.get("run"))
         _expand_variants(root)
+        _mark_merged_gangs(root)
     try:
         spec = _Converter(violations).value(TaskSpec, _long_array(root), "")
         violations.raise_if_any()
@@ -292,6 +293,19 @@ def _expand_variants(root: YamlNode) -> None:
                     section,
                     ", ".join(sorted(lost)),
                 )
+
+
+def _mark_merged_gangs(root: YamlNode) -> None:
+    """Compatibility with 0.5: `restore: all` is the field's default, so a spec cannot show it."""
+    task = _fields_of(root)
+    restore = _fields_of(task.get("checkpoint")).get("restore")
+    if restore is None or restore.value != "all":
+        return
+    variants = _fields_of(task.get("run")).get("variants")
+    others = variants.value if variants and isinstance(variants.value, list) else []
+    for owner in (root, *others):
+        gang = _fields_of(_fields_of(owner).get("gang"))
+        gang.setdefault("directories", YamlNode("merged", restore.line))
 
 
 def _expand_python(run: YamlNode | None) -> None:

@@ -13,6 +13,7 @@ from intertie.model.health import CheckDevices, DeviceReport
 from intertie.model.pilots import PilotStatus
 from intertie.model.pool import NodeCapability
 from intertie.model.run_conditions import RunCondition, StagingProgress
+from intertie.model.sharing import GangSharing
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
@@ -150,6 +151,7 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     """The instant that the ranks of a running gang have agreed on."""
     is_torn: bool = False
     starts_clean: bool = False
+    own_saves_checksum: int = 0
     """Whether the task has no checkpoint, so that this is only its last disk."""
     write_ms: int = 0
     upload_ms: int = 0
@@ -279,6 +281,8 @@ class StartRun(Value, frozen=True, kw_only=True):
     hang_timeout_ms: int = 0
     has_other_copy: bool = False
     may_idle: bool = False
+    sharing: GangSharing | None = None
+    """None for a single node, and for a gang that is merged as in 0.5."""
     restores_own: bool = False
     workspace: WorkspaceSpec | None = None
     checkpoint_shards: tuple[str, ...] = ()

@@ -11,6 +11,8 @@ _HOST_NAME = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z][a-z0-9_-]{0,62}")
 RENDEZVOUS_PORTS = range(30_000, 32_700)
 """The ports of rank 0 on the host's network. They lie above the ports for single-node tasks and
 below Linux's ephemeral ports."""
+MASTER_PORTS = RENDEZVOUS_PORTS[: len(RENDEZVOUS_PORTS) // 2]
+"""Each has a partner in the other half, on which rank 0 serves the shared directories."""
 GANG_PORTS = range(61_000, 65_536)
 """The ports that a node forwards to ranks. They lie above Linux's ephemeral ports, so a connection
 that arrives before or after its rank finds no service of the host."""

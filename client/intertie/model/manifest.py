@@ -64,6 +64,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
         has_other_users: Whether other users of the image than the task's own had files.
         is_home: Whether it is a workspace's home, which has no work directory.
         withheld: Files that were left out because they hold a credential. The setup's are used.
+        shared: What its gang shared (`GangSharing`). None for a single node or a merged gang.
     """
 
     deleted: tuple[str, ...] = ()
@@ -71,6 +72,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
     has_other_users: bool = False
     is_home: bool = False
     withheld: tuple[str, ...] = ()
+    shared: tuple[str, ...] | None = None
 
 
 class Manifest(Value, frozen=True, kw_only=True):

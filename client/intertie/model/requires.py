@@ -36,6 +36,8 @@ SANDBOX = "task_isolation>=sandbox"
 NETWORK_NAMESPACES = "network_namespaces"
 INTERNET = "task_network in (filtered, host)"
 OWN_PORTS = "shared_ports==false"
+OWN_DIRECTORIES = "gang_directories>=own"
+SHARED_DIRECTORIES = "gang_directories>=shared"
 GANG_NETWORK = "gang_network!=none"
 """The requirements that other fields of a task imply."""
 

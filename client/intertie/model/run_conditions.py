@@ -23,6 +23,9 @@ class ConditionKind(StrEnum):
     DISK_FULL = "DISK_FULL"
     OOM_KILLED = "OOM_KILLED"
     DEVICE_UNUSED = "DEVICE_UNUSED"
+    SHARED_OVERWRITE = "SHARED_OVERWRITE"
+    UNEVEN_SAVES = "UNEVEN_SAVES"
+    SHARED_LOCK = "SHARED_LOCK"
     DELAYS_GANG = "DELAYS_GANG"
     HOME_NOT_SAVED = "HOME_NOT_SAVED"
     HOME_INCOMPLETE = "HOME_INCOMPLETE"
@@ -31,13 +34,19 @@ class ConditionKind(StrEnum):
 
 
 FINAL_KINDS = frozenset(
-    {ConditionKind.HOME_INCOMPLETE, ConditionKind.HOME_SAVED, ConditionKind.DEVICE_UNUSED}
+    {
+        ConditionKind.HOME_INCOMPLETE,
+        ConditionKind.HOME_SAVED,
+        ConditionKind.DEVICE_UNUSED,
+        ConditionKind.SHARED_LOCK,
+    }
 )
 """The kinds that an ended run keeps."""
 NODE_KINDS = FINAL_KINDS | {
     ConditionKind.CHECKPOINT_FAILING,
     ConditionKind.CHECKPOINT_BEHIND,
     ConditionKind.IDLE,
+    ConditionKind.SHARED_OVERWRITE,
     ConditionKind.DISK_FULL,
     ConditionKind.OOM_KILLED,
 }

@@ -158,12 +158,21 @@ class Topology(Value, frozen=True, kw_only=True):
     preferred: str = ""
 
 
+class GangDirectories(StrEnum):
+    """Whether each directory is shared or a rank's own, or a resume merges them as in 0.5."""
+
+    EXACT = "exact"
+    MERGED = "merged"
+
+
 class Gang(Value, frozen=True, kw_only=True):
     """Runs a task on several nodes, which are allocated all at once."""
 
     nodes: int = 1
     topology: Topology = Topology()
     rdma: bool = False
+    shared: tuple[str, ...] | None = None
+    directories: GangDirectories | None = None
 
 
 class PythonSpec(Value, frozen=True, kw_only=True):

@@ -93,6 +93,11 @@ TAGS: Mapping[str, Tag] = {
     "network_namespaces": Tag(
         Flag(), "A sandbox can have its own network, as `run.network: none` needs.", default="true"
     ),
+    "gang_directories": Tag(
+        Level((("merged",), ("own",), ("shared",))),
+        "`shared` if a gang can share directories, `own` if it needs `gang.shared: []`.",
+        default="merged",
+    ),
     "infiniband": Tag(Flag(), "The node has an active InfiniBand port.", default="false"),
     "images": Tag(Flag(), "The node can run container images.", default="true"),
     "device_images": Tag(
@@ -180,6 +185,7 @@ TAGS: Mapping[str, Tag] = {
 SANDBOX_TAGS = (
     "task_network",
     "gang_network",
+    "gang_directories",
     "network_namespaces",
     "infiniband",
     "images",

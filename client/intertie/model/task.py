@@ -81,6 +81,7 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
     other_ranks: tuple[str, ...] = ()
     previous: Snapshot | None = None
     is_torn: bool = False
+    has_uneven_saves: bool = False
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:

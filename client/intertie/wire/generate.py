@@ -138,7 +138,7 @@ def _has_explicit_zero(match: Match) -> bool:
     )
 
 
-def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
+def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:  # noqa: C901 - a table
     """Return the expression that reads one field, and whether it can raise."""
     name = match.name
     value = f"pb.{match.pb}"
@@ -166,6 +166,8 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
             return f"ms_of_timestamp({value}) if {has} else {time}", True
         case FieldKind.SCALARS:
             return f"tuple(r[:]) if (r := {value}) else ()", False
+        case FieldKind.STRING_LIST:
+            return f"tuple({value}.values) if {has} else None", False
         case FieldKind.MESSAGES:
             return f"read_each(r_{name}, r) if (r := {value}) else ()", True
         case FieldKind.MAP:
@@ -211,7 +213,7 @@ def _write_source(
     yield "    except (TypeError, ValueError) as error: raise FieldError(str(error), f) from None"
 
 
-def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:
+def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:  # noqa: C901 - a table
     """Return the statements that write one field from the variable `v`.
 
     Where an unset field means the default, defaults are skipped. That halves a typical spec.
@@ -238,6 +240,8 @@ def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:
             return (f"if v: fill_timestamp(v, {target})",)
         case FieldKind.SCALARS:
             return (f"if v: {target}.extend(v)",)
+        case FieldKind.STRING_LIST:
+            return (f"{given}{target}.SetInParent(); {target}.values.extend(v)",)
         case FieldKind.MESSAGES:
             return (f"if v: fill_each(w_{name}, v, {target})",)
         case FieldKind.MAP:

@@ -28,6 +28,7 @@ class FieldKind(StrEnum):
     DURATION = "duration"
     TIMESTAMP = "timestamp"
     SCALARS = "scalars"
+    STRING_LIST = "string_list"
     MESSAGES = "messages"
     MAP = "map"
 
@@ -201,6 +202,9 @@ def _field_kind(hint: object, descriptor: FieldDescriptor) -> tuple[FieldKind, t
         _assert_scalar(str if enum else key, entry["key"])
         _assert_scalar(value, entry["value"])
         return FieldKind.MAP, enum
+    if descriptor.message_type is not None and descriptor.message_type.name == "StringList":
+        assert hint == tuple[str, ...], descriptor.full_name
+        return FieldKind.STRING_LIST, None
     assert descriptor.is_repeated == (origin is tuple), descriptor.full_name
     if origin is tuple:
         item = get_args(hint)[0]

@@ -31,9 +31,16 @@ from edge_agent.supervisor.container import (
     links,
     overlay_mounts,
     rootfs,
+    sharing,
     veth,
 )
-from edge_agent.supervisor.container.spec import NAME, ContainerSpec, MountServer, runtime_command
+from edge_agent.supervisor.container.spec import (
+    NAME,
+    ContainerSpec,
+    MountServer,
+    SharingSpec,
+    runtime_command,
+)
 from edge_agent.supervisor.machine import linux, procfs, programs
 
 _READY_FD: Final = 3
@@ -42,6 +49,9 @@ _EXEC_TIMEOUT_S: Final = 60
 _CGROUPS: Final = "/sys/fs/cgroup"
 _SERVER_ENDED: Final = (
     "`mode: mount`: rclone ended at its start; see the task's stderr, or raise resources.memory"
+)
+_SHARING_ENDED: Final = (
+    "gang.shared: its helper ended at its start; see the task's stderr, or raise resources.memory"
 )
 
 
@@ -54,7 +64,10 @@ class ContainerCommand(NamedTuple):
 
 
 class Started(NamedTuple):
-    """The PIDs of a container's command, and of its init, network helper and mount servers."""
+    """The PIDs of a container's command, and of its init, network helper and mount servers.
+
+    The helper for shared directories, if there is one, comes last.
+    """
 
     pid: int
     helpers: tuple[int, ...]
@@ -81,6 +94,7 @@ def launch(
     uid: int | None,
     lifeline: int,
     join: Callable[[int], None],
+    before_command: Callable[[int], None] = lambda _init: None,
 ) -> Started:
     """Start a container. The command inherits this process's output streams and limits.
 
@@ -90,6 +104,7 @@ def launch(
         uid: The container's user on the host, or None for this process's own user.
         lifeline: The container's end of the lifeline.
         join: Moves a process into the run's cgroups. The setup itself is not throttled by them.
+        before_command: Gets the PID of the init process, when the container has its network.
 
     Raises:
         StageError: The command's program cannot run, namespaces are denied, or a hook or `join`
@@ -125,11 +140,40 @@ def launch(
         links.hand_over(annotation, init)
     _check_command(command, init, "in the image" if spec.image else "on the node")
     _wait_for_exec(init)
+    before_command(init)
     for pid in (*helpers, 0):
         join(pid)
     process = linux.memory_file(json.dumps(process_config(spec.config, command)))
     arguments = ("exec", "--detach", "--process", f"/proc/{os.getpid()}/fd/{process}")
     return Started(_crun(spec, arguments, {}), (*helpers, *server_pids))
+
+
+def launch_rank(
+    spec: ContainerSpec,
+    command: ContainerCommand,
+    shared: SharingSpec,
+    *,
+    uid: int | None,
+    lifeline: int,
+    join: Callable[[int], None],
+    join_helper: Callable[[int], None],
+) -> Started:
+    """Like `launch`, with shared directories. `join_helper` is `join` without the freezer."""
+    linux.become_subreaper()
+    os.makedirs(spec.state_dir, 0o700, exist_ok=True)
+    try:
+        helper = _start_server(MountServer(*shared.helper), uid, lifeline, join_helper)
+    except StageError as error:
+        raise StageError(error.stage, error.errno, _SHARING_ENDED) from None
+
+    def attach(init: int) -> None:
+        try:
+            sharing.attach(spec, shared, init, helper.channel)
+        except (ChildProcessError, ConnectionError):
+            raise StageError("exec", errno.EIO, _SHARING_ENDED) from None
+
+    started = launch(spec, command, uid=uid, lifeline=lifeline, join=join, before_command=attach)
+    return Started(started.pid, (*started.helpers, *helper.started.helpers, helper.started.pid))
 
 
 def _start_server(

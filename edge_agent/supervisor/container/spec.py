@@ -34,6 +34,22 @@ class MountServer(NamedTuple):
     env: dict[str, str]
 
 
+class SharingSpec(NamedTuple):
+    """The helper for the shared directories of a gang. `sharing.py` connects it."""
+
+    helper: MountServer
+    """It arrives as a plain list, and has no `target`."""
+    host: str
+    port: int
+    """The address of rank 0's helper."""
+    mount_points: Sequence[str]
+    """The directories in the rank's container. Rank 0 has none."""
+    gate: str
+    """Rank 0 serves nothing while this file exists. Empty if it need not wait."""
+    outlives_command: bool
+    """Whether a successful command leaves the helper time to finish."""
+
+
 class ContainerSpec(NamedTuple):
     """Everything about a container except the command, its environment and its directory."""
 

@@ -16,6 +16,8 @@ MEMORY: Final = "memory"
 PIDS: Final = "pids"
 PREFIX: Final = "intertie-"
 """Name prefix of a supervisor's directory. The supervisor's ID follows."""
+TASK_GROUP: Final = "task"
+"""The child cgroup of `RunCgroup.split_freezer`."""
 _READ_BYTES: Final = 1 << 16
 _PARTIAL_BYTES: Final = 2048
 """The kernel returns a long file in pieces of almost a page, so only a shorter read is its end."""
@@ -142,6 +144,14 @@ class RunCgroup(Protocol):
 
     def kill(self) -> list[int]:
         """Kill all processes once and return their PIDs. Repeat until the result is empty."""
+        ...
+
+    def split_freezer(self) -> tuple[str, ...]:
+        """Make `freeze` apply only to a new child cgroup, and return the files that join it.
+
+        A process that waits for a FUSE server freezes only after its answer, so that server must
+        keep running. The limits still apply to both. Raises OSError.
+        """
         ...
 
     def freeze(self) -> FreezerState | None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from edge_agent.supervisor.machine.cgroup import (
     PREFIX,
+    TASK_GROUP,
     CgroupFs,
     CgroupMount,
     FreezerState,
@@ -36,6 +37,7 @@ class GroupV1:
         self._fs = fs
         self._was_within_pids = False
         self._paths = paths
+        self._freezer = paths.get("freezer")
         self._anchor = next(paths[name] for name in _ANCHORS if name in paths)
 
     def join_paths(self) -> tuple[str, ...]:
@@ -78,9 +80,17 @@ class GroupV1:
             if state is None or state.is_frozen():
                 return
 
+    def split_freezer(self) -> tuple[str, ...]:
+        """See `RunCgroup.split_freezer`."""
+        if self._freezer is None:
+            return ()
+        self._freezer = f"{self._freezer}/{TASK_GROUP}"
+        self._fs.mkdir(self._freezer)
+        return (f"{self._freezer}/cgroup.procs",)
+
     def freeze(self) -> FreezerState | None:
         """Start to freeze all processes. Return None if there is no freezer."""
-        path = self._paths.get("freezer")
+        path = self._freezer
         if path is None:
             return None
         try:
@@ -94,10 +104,9 @@ class GroupV1:
         path = self._paths.get("freezer")
         if path is None:
             return
-        try:
-            self._fs.write(f"{path}/freezer.state", "THAWED")
-        except OSError:
-            return
+        for group in (path, f"{path}/{TASK_GROUP}"):  # An earlier supervisor may have split it.
+            with contextlib.suppress(OSError):
+                self._fs.write(f"{group}/freezer.state", "THAWED")
 
     def usage(self) -> Usage:
         """Return the counters. A counter is None if its controller is missing."""

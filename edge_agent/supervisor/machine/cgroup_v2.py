@@ -18,7 +18,13 @@ import os
 import signal
 from typing import Final
 
-from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs, FreezerState, RunCgroup
+from edge_agent.supervisor.machine.cgroup import (
+    PREFIX,
+    TASK_GROUP,
+    CgroupFs,
+    FreezerState,
+    RunCgroup,
+)
 from edge_agent.supervisor.report import Usage
 from edge_agent.supervisor.spec import Limits
 
@@ -38,6 +44,7 @@ class GroupV2:
     def __init__(self, fs: CgroupFs, path: str) -> None:
         self._fs = fs
         self._path = path
+        self._freezer = path
 
     def join_paths(self) -> tuple[str, ...]:
         """Return the single `cgroup.procs` file."""
@@ -70,18 +77,24 @@ class GroupV2:
                 continue
         self.thaw()
 
+    def split_freezer(self) -> tuple[str, ...]:
+        """See `RunCgroup.split_freezer`. Without controllers, both may have processes."""
+        self._freezer = f"{self._path}/{TASK_GROUP}"
+        self._fs.mkdir(self._freezer)
+        return (f"{self._freezer}/cgroup.procs",)
+
     def freeze(self) -> FreezerState | None:
         """Start to freeze all processes. Return None before Linux 5.2, which has no freezer."""
         try:
-            self._fs.write(f"{self._path}/cgroup.freeze", "1")
+            self._fs.write(f"{self._freezer}/cgroup.freeze", "1")
         except OSError:
             return None
-        return FreezerState(f"{self._path}/cgroup.events", "frozen 1")
+        return FreezerState(f"{self._freezer}/cgroup.events", "frozen 1")
 
     def thaw(self) -> None:
         """Undo `freeze`."""
         with contextlib.suppress(OSError):
-            self._fs.write(f"{self._path}/cgroup.freeze", "0")
+            self._fs.write(f"{self._freezer}/cgroup.freeze", "0")
 
     def usage(self) -> Usage:
         """Return the counters. All except CPU time are None if their controller is missing."""

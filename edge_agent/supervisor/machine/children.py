@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from edge_agent.supervisor.container.launcher import Started
+from edge_agent.supervisor.container.sharing import HEARTBEAT
 from edge_agent.supervisor.diagnostics import log_exception
 from edge_agent.supervisor.domain.events import (
     DiskUsed,
@@ -37,6 +38,7 @@ from edge_agent.supervisor.machine.cgroup import MEMORY, PIDS, Backend, RunCgrou
 from edge_agent.supervisor.machine.members import RunIdentity
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from edge_agent.supervisor.machine.quota import DiskMeasurement, DiskMeter
+from edge_agent.supervisor.machine.sharing_helper import SharingHelper
 from edge_agent.supervisor.machine.throttle import TURN_NS, OutputThrottle
 from edge_agent.supervisor.report import StartFailure, Usage
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE, StartSpec
@@ -49,6 +51,7 @@ _DRAIN_READS: Final = 256
 _MEMORY_INTERVAL_NS: Final = 100_000_000
 _MEMORY_REST_FACTOR: Final = 30
 """Sampling memory takes at most about 3% of a core, however many processes there are."""
+_HEARTBEAT_INTERVAL_NS: Final = 1_000_000_000
 _INTERFACES: Final = (b"tap0", b"eth0")
 """Those that count as egress. The interface between the ranks of a gang has another name."""
 _DATA_LOADER: Final = "pt_data_worker"
@@ -65,7 +68,12 @@ class RunProcess:
     def __init__(self, key: PlacementKey, spec: StartSpec, mark: str) -> None:
         self.key = key
         self.mark = mark
-        self.spec = spec._replace(env={}, masked=(), argv=spec.argv[:1], container=None)
+        self.spec = spec._replace(
+            env={}, masked=(), argv=spec.argv[:1], container=None, sharing=None
+        )
+        self.sharing: SharingHelper | None = None
+        if spec.sharing is not None:
+            self.sharing = SharingHelper(outlives_command=spec.sharing.outlives_command)
         self.stop_signal = spec.container.stop_signal if spec.container else signal.SIGTERM
         self.group: RunCgroup | None = None
         self.pid = 0
@@ -100,6 +108,15 @@ class RunProcess:
         self.reaped = False
         self.init = started.helpers[0]
         self.helpers = started.helpers
+        if self.sharing is not None:
+            self.sharing.on_started(started.helpers[-1])
+
+    def on_sharing_exit(self, sharing: SharingHelper, status: int) -> Exited | None:
+        """End the sandbox with its shared directories. Returns as `SharingHelper.on_exit`."""
+        self.helpers = tuple(each for each in self.helpers if each != sharing.pid)
+        self.read_egress()
+        self.close_lifeline()
+        return sharing.on_exit(status)
 
     def on_helper_exit(self, pid: int) -> None:
         """End the sandbox if it loses a mount, which `glob` would take for an empty directory."""
@@ -156,6 +173,7 @@ class Children:
         self._by_pid: dict[int, RunProcess] = {}
         self._unremoved: list[RunCgroup] = []
         self._memory_due_at: int | None = None
+        self._heartbeat_due_at: int | None = None
         self._throttle = OutputThrottle()
 
     @contextmanager
@@ -249,6 +267,8 @@ class Children:
         child_run.streams = dict(zip(pipes, child_run.logs, strict=True))
         self._sample_if_unlimited(child_run)
         self._runs[child_run.key] = child_run
+        if child_run.sharing is not None:
+            self._heartbeat_due_at = self._clock()
         self._by_pid[child.pid] = child_run
         if child.lifeline is None:  # A launcher's result is read when it exits.
             self._watch(child.error_fd, partial(self._read_exec_result, child_run))
@@ -265,6 +285,7 @@ class Children:
             join=child_run.group.join_paths() if child_run.group else (),
             processes=None if capped is None or user == 0 else capped + procfs.threads_of(user),
             open_files=self._task_open_files,
+            freezer=child_run.group.split_freezer() if child_run.group and spec.sharing else (),
         )
 
     @property
@@ -335,6 +356,9 @@ class Children:
             child_run = self._by_pid.pop(pid, None)
             if child_run is None:
                 continue
+            if child_run.sharing is not None and pid == child_run.sharing.pid:
+                exits += filter(None, [child_run.on_sharing_exit(child_run.sharing, status)])
+                continue
             if pid != child_run.pid:
                 with self.contained(child_run.key):
                     child_run.on_helper_exit(pid)
@@ -344,15 +368,34 @@ class Children:
             if not child_run.reaped:
                 continue
             code = os.waitstatus_to_exitcode(status)
-            exits.append(
-                Exited(
-                    child_run.key,
-                    code=code if code >= 0 else None,
-                    signal=-code if code < 0 else None,
-                    cpu_ns=int((used.ru_utime + used.ru_stime) * 1e9),
-                    max_rss_bytes=used.ru_maxrss * 1024,
-                )
+            exited = Exited(
+                child_run.key,
+                code=code if code >= 0 else None,
+                signal=-code if code < 0 else None,
+                cpu_ns=int((used.ru_utime + used.ru_stime) * 1e9),
+                max_rss_bytes=used.ru_maxrss * 1024,
             )
+            exits += filter(None, [self._on_command_exit(child_run, exited)])
+
+    def _on_command_exit(self, child_run: RunProcess, exited: Exited) -> Exited | None:
+        if child_run.sharing is None:
+            return exited
+        reported = child_run.sharing.on_command_exit(exited)
+        if reported is None:
+            with self.contained(child_run.key):
+                for proc in self._task_processes(child_run):
+                    procfs.send(proc, signal.SIGKILL)
+            child_run.sharing.on_idle()
+        return reported
+
+    def send_heartbeats(self, now: int) -> None:
+        """Show the helpers of shared directories that no stalled mount blocks this process."""
+        if self._heartbeat_due_at is None or now < self._heartbeat_due_at:
+            return
+        helpers = [each.sharing for each in self._runs.values() if each.sharing is not None]
+        for helper in helpers:
+            helper.send(HEARTBEAT)
+        self._heartbeat_due_at = now + _HEARTBEAT_INTERVAL_NS if helpers else None
 
     def resume_output(self, now: int) -> None:
         """Start an iteration of the event loop, and read again from runs whose pause has ended."""
@@ -429,7 +472,9 @@ class Children:
         """Return when a measurement is due or a paused run resumes."""
         intact = (each for each in self._runs.values() if not each.internal_error)
         due = [each.meter.due_at for each in intact if each.meter is not None]
-        due += filter(None, (self._memory_due_at, self._throttle.next_due()))
+        due += filter(
+            None, (self._memory_due_at, self._heartbeat_due_at, self._throttle.next_due())
+        )
         return min(due, default=None)
 
     def usage(self, key: PlacementKey) -> Usage:
@@ -448,11 +493,13 @@ class Children:
         return self._runs[key].group
 
     def pids(self, key: PlacementKey) -> list[int]:
-        """Return the PIDs of a run's live processes."""
+        """Return the PIDs of a run's live processes, except those that share directories."""
         child_run = self._runs.get(key)
         if child_run is None:
             return []
-        return [proc.pid for proc in members.members(child_run.identity, self._others(child_run))]
+        procs = members.members(child_run.identity, self._others(child_run))
+        sharing = child_run.sharing.pids() if child_run.sharing else ()
+        return [proc.pid for proc in procs if proc.pid not in sharing]
 
     def _usage_by_proc(self, child_run: RunProcess) -> Usage:
         procs = members.members(child_run.identity, self._others(child_run))
@@ -468,6 +515,8 @@ class Children:
         """Write the notice file, and send the notice signal if the task requested one."""
         child_run = self._runs[effect.key]
         spec = child_run.spec
+        if child_run.sharing is not None:
+            child_run.sharing.on_stop()
         if spec.control_dir is not None:
             body = {
                 "by": effect.by,
@@ -483,7 +532,7 @@ class Children:
         """Send the stop signal once to each process of the run, in any session, except helpers."""
         child_run = self._runs[key]
         number = child_run.stop_signal
-        procs = self._processes(child_run)
+        procs = self._task_processes(child_run)
         grouped = {proc.name for proc in procs if proc.pgid == child_run.pid}
         if grouped and grouped.isdisjoint(_HELPERS):
             procfs.send_group(child_run.pid, number)  # also reaches a child forked just now
@@ -494,8 +543,18 @@ class Children:
 
     def poll(self, key: PlacementKey) -> Polled:
         """Check whether a process remains that may still be writing."""
-        procs = self._processes(self._runs[key])
-        return Polled(key, busy=any(proc.name != _DATA_LOADER for proc in procs))
+        child_run = self._runs[key]
+        is_busy = any(proc.name != _DATA_LOADER for proc in self._task_processes(child_run))
+        if not is_busy and child_run.sharing is not None:
+            child_run.sharing.on_idle()
+            is_busy = child_run.sharing.pid is not None
+        return Polled(key, busy=is_busy)
+
+    def _task_processes(self, child_run: RunProcess) -> list[procfs.Proc]:
+        """Like `_processes`, without the programs that share directories."""
+        procs = self._processes(child_run)
+        sharing = child_run.sharing.pids() if child_run.sharing else ()
+        return [proc for proc in procs if proc.pid not in sharing]
 
     def _processes(self, child_run: RunProcess) -> list[procfs.Proc]:
         """Return the task's own processes, without those that implement its sandbox."""
@@ -523,6 +582,9 @@ class Children:
         child_run.read_egress()
         child_run.is_killed = True
         seen = set(child_run.group.kill()) if child_run.group else set()
+        if child_run.sharing is not None:  # Abort its mounts before any read of /proc.
+            for pid in child_run.helpers:
+                os.kill(pid, signal.SIGKILL)
         if child_run.group is None or (
             not child_run.is_confined and members.has_orphans(self._identities())
         ):

@@ -135,13 +135,28 @@ def unshare_mounts() -> None:
 def enter_namespace(path: str) -> None:
     """Move this process into the namespace of a file in /proc/PID/ns."""
     with open(path, "rb") as file:
-        _check(_LIBC.setns(file.fileno(), 0), "setns")
+        set_namespace(file.fileno())
 
 
-def mount(kind: str, target: str, options: str) -> None:
+def set_namespace(fd: int) -> None:
+    """Like `enter_namespace`, for an open file."""
+    _check(_LIBC.setns(fd, 0), "setns")
+
+
+def inotify() -> int:
+    """Return a new non-blocking inotify instance."""
+    return _check(_LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify_init1")
+
+
+def inotify_watch(fd: int, path: bytes, mask: int) -> int:
+    """Watch a path, and return the number that its events have."""
+    return _check(_LIBC.inotify_add_watch(fd, path, mask), "inotify_add_watch")
+
+
+def mount(kind: str, target: str, options: str, flags: int = 0) -> None:
     """Mount a new file system."""
     name = kind.encode()
-    _check(_LIBC.mount(name, os.fsencode(target), name, 0, options.encode()), "mount", kind)
+    _check(_LIBC.mount(name, os.fsencode(target), name, flags, options.encode()), "mount", kind)
 
 
 def mounts() -> dict[str, tuple[int, int]]:

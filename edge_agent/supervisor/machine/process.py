@@ -16,10 +16,12 @@ import resource
 import signal
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple, NoReturn
 
 from edge_agent.supervisor.container import launcher
-from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.container.spec import ContainerSpec, SharingSpec
 from edge_agent.supervisor.machine import linux, programs
 from edge_agent.supervisor.machine.procfs import MARK_LIMIT, MARK_VARIABLE
 from edge_agent.supervisor.report import StartFailure
@@ -44,6 +46,8 @@ class LaunchPlan(NamedTuple):
     """RLIMIT_NPROC, set if there is no pids controller and the user is not root."""
     open_files: int
     """Default soft RLIMIT_NOFILE of a task. The supervisor's own limit is higher."""
+    freezer: tuple[str, ...] = ()
+    """From `RunCgroup.split_freezer`. The task joins these after `join`."""
 
 
 class Child(NamedTuple):
@@ -70,6 +74,8 @@ class ExecPlan(NamedTuple):
     umask: int
     command: launcher.ContainerCommand
     cpus: tuple[int, ...] = ()
+    sharing: SharingSpec | None = None
+    freezer: tuple[str, ...] = ()
 
 
 def build_exec_plan(plan: LaunchPlan) -> ExecPlan:
@@ -91,6 +97,8 @@ def build_exec_plan(plan: LaunchPlan) -> ExecPlan:
         umask=0o077 if spec.uid is not None else 0o022,
         command=launcher.ContainerCommand(spec.argv, environment, spec.cwd),
         cpus=spec.cpus,
+        sharing=spec.sharing,
+        freezer=plan.freezer,
     )
 
 
@@ -186,6 +194,9 @@ def _run_child(
             _execute(exec_plan, supervisor, stage)
         stage[0] = "image" if exec_plan.container.image else "sandbox"
         _die_with(supervisor)
+        if exec_plan.sharing is not None:
+            # This launcher may wait for rank 0, and must not keep other runs' lifelines open.
+            _close_all_except(error_fd, lifeline[1])
         started = _launch(exec_plan, exec_plan.container, lifeline[1])
         os.write(error_fd, f"started:{started.pid}:{' '.join(map(str, started.helpers))}".encode())
     except OSError as error:
@@ -236,17 +247,36 @@ def _die_with(supervisor: int) -> None:
 def _launch(exec_plan: ExecPlan, container: ContainerSpec, lifeline: int) -> launcher.Started:
     # The launcher's namespaces hide some cgroup hierarchies, so open their files first.
     cgroups = [os.open(path, os.O_WRONLY) for path in exec_plan.join]
-
-    def join(pid: int) -> None:
-        try:
-            for fd in cgroups:
-                os.write(fd, b"%d" % pid)
-        except OSError as error:
-            raise launcher.StageError("cgroup", error.errno, error.strerror) from None
-
+    freezer = [os.open(path, os.O_WRONLY) for path in exec_plan.freezer]
+    join = partial(_join, [*cgroups, *freezer])
     container.config["mounts"] += launcher.cgroup_mounts(map(os.path.dirname, exec_plan.join))
     command, uid = exec_plan.command, exec_plan.uid
-    return launcher.launch(container, command, uid=uid, lifeline=lifeline, join=join)
+    if exec_plan.sharing is None:
+        return launcher.launch(container, command, uid=uid, lifeline=lifeline, join=join)
+    return launcher.launch_rank(
+        container,
+        command,
+        exec_plan.sharing,
+        uid=uid,
+        lifeline=lifeline,
+        join=join,
+        join_helper=partial(_join, cgroups),
+    )
+
+
+def _join(cgroups: list[int], pid: int) -> None:
+    try:
+        for fd in cgroups:
+            os.write(fd, b"%d" % pid)
+    except OSError as error:
+        raise launcher.StageError("cgroup", error.errno, error.strerror) from None
+
+
+def _close_all_except(*kept: int) -> None:
+    for fd in map(int, os.listdir("/proc/self/fd")):
+        if fd not in (0, 1, 2, *kept):
+            with suppress(OSError):  # The listing had a descriptor of its own.
+                os.close(fd)
 
 
 def _execute(exec_plan: ExecPlan, supervisor: int, stage: list[str]) -> NoReturn:

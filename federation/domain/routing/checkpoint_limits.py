@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.move_time import UNMEASURED_NODE_BYTES_PER_S, upload_time
 from intertie.model.federation_session import Offer
+from intertie.model.sharing import sharing_of, uploading_nodes
 from intertie.model.spec import CheckpointSpec, RestoreScope, TaskSpec
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis, format_size
@@ -32,13 +33,16 @@ def _warnings(spec: TaskSpec) -> tuple[str, ...]:
     if checkpoint is None:
         return ()
     warnings = []
-    rank_bytes = checkpoint.size // nodes
+    writers = uploading_nodes(spec.gang)
+    rank_bytes = checkpoint.size // writers
+    who = "each node" if writers == nodes else "rank 0, which has the shared directory,"
     if 2 * rank_bytes > disk:
         warnings.append(
-            f"resources.disk: each node saves {format_size(rank_bytes)}, and needs twice that "
+            f"resources.disk: {who} saves {format_size(rank_bytes)}, and needs twice that "
             f"while it replaces a checkpoint, but has {format_size(disk)}"
         )
-    if nodes > 1 and checkpoint.restore is RestoreScope.ALL and checkpoint.size > disk:
+    is_merged = nodes > 1 and sharing_of(spec.gang) is None
+    if is_merged and checkpoint.restore is RestoreScope.ALL and checkpoint.size > disk:
         warnings.append(
             f"checkpoint.restore: each of the {nodes} nodes restores all "
             f"{format_size(checkpoint.size)}, and needs that much free space; set it to `own` if "
@@ -64,7 +68,7 @@ def region_warnings(
     regions: dict[str, list[str]] = {}
     for region, offer in sorted(offers.items()):
         if region in members and (offer.variant >= 0 or not offer.refusal):
-            nodes = max_nodes(with_variant(spec, offer.variant))
+            nodes = uploading_nodes(with_variant(spec, offer.variant).gang)
             for warning in _exceeded(checkpoint, nodes, offer, members[region]):
                 regions.setdefault(warning, []).append(region)
     return tuple(f"in {abbreviated(names)}: {warning}" for warning, names in regions.items())

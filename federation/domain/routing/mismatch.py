@@ -16,10 +16,12 @@ from intertie.model.requires import (
     INTERNET,
     LINKS,
     NETWORK_NAMESPACES,
+    OWN_DIRECTORIES,
     OWN_PORTS,
     PYTHON_BUILDS,
     SANDBOX,
     SERVICES,
+    SHARED_DIRECTORIES,
     accepts_guests,
     parse_number,
     satisfies_requirements,
@@ -85,6 +87,15 @@ _TAG_ADVICE = {
         f"set `run.network: none`, or {_DOCTOR}"
     ),
     INTERNET: "The closest node gives tasks no internet: remove `run.network`.",
+    SHARED_DIRECTORIES: (
+        "The closest node cannot share a directory between ranks, which needs a sandbox, FUSE and "
+        "version 0.6: set `gang.shared: []`, and save to a volume if the ranks read each other's "
+        f"files, or {_DOCTOR}"
+    ),
+    OWN_DIRECTORIES: (
+        "The closest node has version 0.5, which merges the files of a gang's ranks: ask its "
+        "operator to upgrade, or replace `gang.shared` with `checkpoint.restore: own`."
+    ),
     GANG_NETWORK: (
         "The closest node runs no gangs, often because Docker's or another firewall does not "
         "forward its packets: its operator can allow the interfaces `itie*` and enable veth "

@@ -12,6 +12,7 @@ from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.values import changed
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_OVERLAP_MS, bounded_rate
+from intertie.model.requires import OWN_DIRECTORIES, SHARED_DIRECTORIES
 from intertie.model.task import Plan
 from intertie.model.units import GIB, format_millis, format_size
 
@@ -50,7 +51,9 @@ def resume_steps(
     region, rates = member.hello.region, member.rates
     if single.saves_to_s3:
         return [_step("restore", size, 0, bandwidth_of(region, facts)[0])]
-    node_bytes = size / single.requests[0].nodes if single.restores_own else size
+    request = single.requests[0]
+    is_divided = single.restores_own or OWN_DIRECTORIES in request.requires
+    node_bytes = size / request.nodes if is_divided else size
     assumed = bounded_rate(rates.upload) or UNMEASURED_NODE_BYTES_PER_S
     restore = _step("restore", node_bytes, rates.restore, assumed)
     if source == region:
@@ -66,7 +69,8 @@ def move_steps(
     """Return the steps between SIGTERM and the next start, for a class with one variant."""
     source = old.hello.region
     save = [StepTime("save", single.write_ms, is_assumed=False)] if single.write_ms else []
-    upload = upload_time(size, single.requests[0].nodes, old)
+    request = single.requests[0]
+    upload = upload_time(size, 1 if SHARED_DIRECTORIES in request.requires else request.nodes, old)
     if single.saves_to_s3:
         upload = _step("upload", size, 0, bandwidth_of(source, facts)[0])
     return [*save, upload, *resume_steps(single, size, source, new, facts)]

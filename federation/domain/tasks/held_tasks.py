@@ -6,6 +6,7 @@ task FAILED at once (see `intertie.rules.failure.recovery`).
 """
 
 from intertie.model.failure import EvidenceSource, Failure, Held
+from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY, UNEVEN_SAVES
 from intertie.model.snapshot_choice import is_torn
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Task
@@ -67,6 +68,20 @@ def fallback_hold(task: Task, now_ms: int) -> Held | None:
         reason=f"{MAX_FALLBACKS} runs in a row were stopped within a save, and made no progress",
         remedy="see which file is cut off (intertie task checkpoint --last-disk); it may need a "
         "longer checkpoint.write_time, or an entry in checkpoint.ignore",
+        since_ms=now_ms,
+    )
+
+
+def uneven_saves_hold(task: Task, now_ms: int) -> Held | None:
+    """Return a hold if a gang's ranks may miss each other's saves. A retry accepts that."""
+    saved = task.checkpoint
+    if saved is None or not saved.has_uneven_saves or saved.is_inherited or task.retried_run:
+        return None
+    return Held(
+        reason=f"{UNEVEN_SAVES}, and each would get back only its own",
+        remedy=f"repeat your `intertie submit` with `--resume-from {task.id} --set "
+        f"'gang.shared=[., {OUTPUT_DIRECTORY}, {CHECKPOINT_DIRECTORY}]'`; or if no rank reads "
+        "another's saves",
         since_ms=now_ms,
     )
 

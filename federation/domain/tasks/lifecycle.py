@@ -434,6 +434,7 @@ def _after_end(
     held = held_tasks.fallback_hold(ended, now_ms) or held_tasks.wall_time_hold(ended, now_ms)
     if (outcome not in UNCOUNTED_OUTCOMES or is_used_up) and not is_own_failure:
         held = held_tasks.evaluate_hold(ended, failure, now_ms) or held
+    held = held_tasks.uneven_saves_hold(ended, now_ms) or held
     if held is not None:
         changes |= {"held": held, "message": held_tasks.format_hold(held), "backoff": 0}
         return transition(task, TaskState.HELD, now_ms, **changes)

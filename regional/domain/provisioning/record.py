@@ -62,6 +62,8 @@ def _features(node: NodeCapability) -> set[str]:
     features |= {
         tag for tag in ("images", "device_images") if node.sandbox_tags.get(tag) != "false"
     }
+    if node.sandbox_tags.get("gang_directories") == "shared":
+        features.add("shared directories")
     if node.location.fabric:
         features.add("RDMA")
     if all(device.healthy for device in node.devices):

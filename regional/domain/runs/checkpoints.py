@@ -66,6 +66,7 @@ def choose_snapshot(
         token=run.token,
         committed_ms=now_ms,
         is_torn=not starts_clean and any(offer.is_torn for offer in offers),
+        has_uneven_saves=len({offer.own_saves_checksum for offer in offers}) > 1,
     )
     if old is not None and old.snapshots[0].manifests == manifests and len(offers) > 1:
         return SnapshotChoice()

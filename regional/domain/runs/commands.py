@@ -12,6 +12,7 @@ from intertie.model.names import TaskName
 from intertie.model.outputs import ignore_pattern
 from intertie.model.run_identity import USER_VARIABLE
 from intertie.model.runtimes import ANY_RUNTIME
+from intertie.model.sharing import sharing_of
 from intertie.model.spec import CheckpointSpec, DataItem, IfUnavailable, Kind, RestoreScope, RunSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import (
@@ -82,6 +83,7 @@ def start_command(
         skips_driver_check=run.variant_spec.resources.accelerators.runtime == ANY_RUNTIME,
         may_idle=spec.kind in (Kind.SERVICE, Kind.WORKSPACE),
         workspace=spec.workspace,
+        sharing=sharing_of(run.variant_spec.gang),
         restores_own=checkpoint.restore is RestoreScope.OWN,
         checkpoint_shards=checkpoint.shards,
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),

@@ -56,6 +56,14 @@ def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) ->
     return Cause(Outcome.FAILED, FailureClass.USER, Party.TASK, "", detail=missing_outputs(missing))
 
 
+def must_return_uneven_saves(run: RegionRun) -> bool:
+    """Return whether a gang may not restart in the region, because the federation would hold it."""
+    saved = run.checkpoint
+    if run.native or saved is None:
+        return False
+    return saved.has_uneven_saves and saved.token.epoch == run.token.epoch
+
+
 def gang_state(ranks: Sequence[RegionRun]) -> RunState:
     """Return the state of the least advanced rank. A run ends when its last rank ends.
 
@@ -163,6 +171,12 @@ def _message(ranks: Sequence[RegionRun], first: RegionRun) -> str:
 def _conditions(ranks: Sequence[RegionRun]) -> tuple[RunCondition, ...]:
     """Return the conditions of all ranks of a gang, and name the first rank that delays it."""
     conditions = [changed(each, rank=run.rank) for run in ranks for each in run.conditions]
+    saved = newest_checkpoint(ranks)
+    is_running = gang_state(ranks) is RunState.RUNNING
+    if is_running and saved and saved.has_uneven_saves and not saved.is_inherited:
+        conditions.append(
+            RunCondition(kind=ConditionKind.UNEVEN_SAVES, since_ms=ranks[0].placement.started_ms)
+        )
     staging = [run for run in ranks if run.state is RunState.STAGING]
     late = [run for run in staging if not run.placement.awaits_launch]
     if 0 < len(late) < len(staging):

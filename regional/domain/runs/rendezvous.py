@@ -8,7 +8,7 @@ placement gets a different port, in case an unrelated process was using the prev
 import zlib
 from collections.abc import Container
 
-from intertie.model.egress import RENDEZVOUS_PORTS
+from intertie.model.egress import MASTER_PORTS
 from intertie.model.states import RunState
 from regional.domain.runs.run import RegionRun
 
@@ -31,8 +31,8 @@ def rendezvous_address(run: RegionRun, address: str, in_use: Container[str]) -> 
     assert run.state is RunState.QUEUED, "the address is chosen before any rank starts"
     host = f"[{address}]" if ":" in address else address
     offset = zlib.crc32(f"{run.placement_id}/{run.attempts.count}".encode())
-    for step in range(len(RENDEZVOUS_PORTS)):
-        candidate = f"{host}:{RENDEZVOUS_PORTS[(offset + step) % len(RENDEZVOUS_PORTS)]}"
+    for step in range(len(MASTER_PORTS)):
+        candidate = f"{host}:{MASTER_PORTS[(offset + step) % len(MASTER_PORTS)]}"
         if candidate not in in_use:
             return candidate
     raise AssertionError(f"all rendezvous ports of {host} are in use")

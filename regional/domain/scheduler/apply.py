@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from intertie.model.egress import RankEndpoint, has_overlay
+from intertie.model.sharing import UNEVEN_SAVES
 from intertie.model.states import Outcome, Party
 from intertie.rules.scheduling.order import PRIORITY_NAMES
 from intertie.rules.scheduling.settings import PreemptionRule
@@ -15,6 +16,7 @@ from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs import lifecycle, usage
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.endpoints import choose_endpoints
+from regional.domain.runs.gangs import must_return_uneven_saves
 from regional.domain.runs.rendezvous import rendezvous_address
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.runs.store import RunStore
@@ -60,6 +62,10 @@ class PlanApplier:
             if not verdict.allowed:
                 self.controller.stop(run, rejection(verdict))
                 return
+        if must_return_uneven_saves(run):
+            stop = StopIntent(outcome=Outcome.EVICTED, reason=UNEVEN_SAVES, cause=Party.TASK)
+            self.controller.stop(run, stop)
+            return
         rendezvous = rendezvous_address(run, nodes[0].hello.address, self.pool.rendezvous)
         endpoints = self._endpoints(run, nodes)
         if not has_overlay(endpoints) and endpoints[0].has_range:

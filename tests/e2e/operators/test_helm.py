@@ -208,7 +208,7 @@ def test_a_gang_runs_on_two_pods(deployment: Deployment) -> None:
     shutil.copytree(ROOT / "examples" / "recovery", deployment.directory / "gang")
     short = {"workdir": "gang", "env": {"STEPS": "10", "PAUSE": "0"}}
     resources = {"cpu": 1, "memory": "1536MiB", "disk": "256MiB"}
-    fields = {"run": short, "gang": {"nodes": 2}, "checkpoint": {"interval": "1m"}}
+    fields = {"run": short, "gang": {"nodes": 2, "shared": []}, "checkpoint": {"interval": "1m"}}
     (run,) = finish(deployment, submit(deployment, TRAIN, resources=resources, **fields))
     assert len(set(run["nodes"])) == 2
 

@@ -92,7 +92,7 @@ X86_64 = Recipe(
         *("linux-image-cloud-amd64", "tiny-initramfs", "apparmor", "user-mode-linux"),
         *("systemd-sysv", "udev", "dbus", "dbus-user-session", "libpam-systemd", "login"),
         *("etcd-server", "haproxy", "skopeo", "ca-certificates", "git", "make", "sudo"),
-        *("e2fsprogs", "dropbear-bin", "libnss-wrapper"),
+        *("e2fsprogs", "dropbear-bin", "libnss-wrapper", "sshfs", "openssh-sftp-server"),
     ),
     extras=("examples", "twin"),
 )

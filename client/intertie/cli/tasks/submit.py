@@ -54,6 +54,7 @@ from intertie.cli.tasks.waiting import (
 )
 from intertie.errors import CallerError, IntertieError, invalid
 from intertie.model.names import PIPELINE_LABEL
+from intertie.model.sharing import describe_sharing
 from intertie.model.spec import CheckpointSpec, Kind, TaskSpec
 from intertie.model.task import Plan, Task
 from intertie.sdk.calls.concurrency import run_concurrently
@@ -209,6 +210,8 @@ def _select(
     if len(tasks) > 1:
         reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
     warn_about_mistakes(specs, base)
+    for line in dict.fromkeys(line for spec in specs for line in describe_sharing(spec)):
+        print_notice(line)
     return [_with_resume_options(spec, resume_from, checkpoint=checkpoint) for spec in specs]
 
 

@@ -6,6 +6,7 @@ from typing import Any
 from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.links import MAX_LINKS
 from intertie.model.secrets import MAX_SECRETS_PER_TASK
+from intertie.model.sharing import MAX_SHARED
 from intertie.model.validate import limits
 from intertie.model.validate.limits import MAX_LIST
 from intertie.model.validate.violations import Violations
@@ -55,6 +56,7 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "run.env", run.env, limits.MAX_ENV_VARIABLES
     yield "run.secrets", run.secrets, MAX_SECRETS_PER_TASK
     yield from _resource_lists("resources", spec.resources)
+    yield from _gang_lists("gang", spec.gang)
     yield "requires", spec.requires, MAX_LIST
     yield "accept_writers", spec.accept_writers, MAX_LIST
     yield "placement.only", spec.placement.only, MAX_LIST
@@ -80,6 +82,12 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
         yield "payload.regions", spec.payload.regions, PAYLOAD_COPIES
 
 
+def _gang_lists(field: str, gang: Any) -> _Lists:  # noqa: ANN401 - see check_counts
+    if gang is not None and gang.shared is not None:
+        # The message wraps the list, to tell an empty one from none.
+        yield f"{field}.shared", getattr(gang.shared, "values", gang.shared), MAX_SHARED
+
+
 def _inner_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     values = sum(len(parameter.values) for parameter in spec.matrix)
     yield "matrix.values", range(values), limits.MAX_MATRIX_VALUES
@@ -90,6 +98,7 @@ def _inner_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
         yield f"{field}.command", variant.command, limits.MAX_ARGUMENTS
         for name in ("vendor", "architecture", "software"):
             yield f"{field}.when.{name}", getattr(variant.when, name), MAX_LIST
+        yield from _gang_lists(f"{field}.gang", variant.gang)
         if variant.python is not None:
             yield from _python_lists(f"{field}.python", variant.python)
         if variant.resources is not None:

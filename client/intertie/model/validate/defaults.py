@@ -4,6 +4,7 @@
     any kind                 set checkpoint.interval to 10 minutes if it is missing
     service                  add a service section if there is none
     workspace                add a workspace section, and save the home every 5 minutes
+    gang                     set gang.directories to exact, unless checkpoint.restore is set
     indexes, matrix          set array to the number of members
 
 Every default is visible in `task show`. Defaults are applied once, when the task is accepted and
@@ -12,6 +13,7 @@ after the digest of its request is computed.
 
 from intertie.base.values import changed
 from intertie.model.arrays import with_size
+from intertie.model.sharing import with_exact_directories
 from intertie.model.spec import CheckpointSpec, Kind, ServiceSpec, TaskSpec, WorkspaceSpec
 
 CHECKPOINT_INTERVAL_MS = 600_000
@@ -27,7 +29,7 @@ _CHECKPOINTED_KINDS = frozenset({Kind.TRAINING, Kind.FINE_TUNING})
 
 def with_defaults(spec: TaskSpec) -> TaskSpec:
     """Return the spec with defaults applied. Idempotent."""
-    spec = with_size(spec)
+    spec = with_exact_directories(with_size(spec))
     if spec.kind is Kind.SERVICE and spec.service is None:
         spec = changed(spec, service=ServiceSpec())
     if spec.kind is Kind.WORKSPACE:

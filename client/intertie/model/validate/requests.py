@@ -14,14 +14,17 @@ from intertie.model.requires import (
     INTERNET,
     LINKS,
     NETWORK_NAMESPACES,
+    OWN_DIRECTORIES,
     OWN_LOOPBACK,
     OWN_PORTS,
     PRIVATE_GANG,
     PYTHON_BUILDS,
     SANDBOX,
     SERVICES,
+    SHARED_DIRECTORIES,
 )
 from intertie.model.runtimes import runtime_requirement
+from intertie.model.sharing import sharing_of
 from intertie.model.site_network import SOURCE_TAGS, sources_of
 from intertie.model.spec import Gang, Kind, TaskSpec, When
 from intertie.model.variants import with_variant
@@ -92,6 +95,8 @@ def requirements(spec: TaskSpec) -> tuple[str, ...]:
         INTERNET: run.network == "internet",
         GANG_NETWORK: spec.gang is not None and spec.gang.nodes > 1,
     }
+    if sharing := sharing_of(spec.gang):
+        implied[SHARED_DIRECTORIES if sharing.directories else OWN_DIRECTORIES] = True
     if items := items_of(spec):
         implied[BUCKET_MOUNTS] = any(item.mode == MOUNT for _, item in items)
         space_mib = rounded_mib(cached_bytes(spec))

@@ -6,8 +6,25 @@ from collections.abc import Sequence
 from intertie.model.pool import LEVELS, WHOLE
 from intertie.model.requires import parse_requirement, requirement_error
 from intertie.model.runtimes import ANY_RUNTIME, runtime_requirement
-from intertie.model.spec import Accelerators, Gang, Isolation, Resources, TaskSpec, Variant, When
+from intertie.model.sharing import (
+    CHECKPOINT_DIRECTORY,
+    OUTPUT_DIRECTORY,
+    normalized_directory,
+    sharing_of,
+)
+from intertie.model.spec import (
+    Accelerators,
+    Gang,
+    GangDirectories,
+    Isolation,
+    Resources,
+    RestoreScope,
+    TaskSpec,
+    Variant,
+    When,
+)
 from intertie.model.tags import NUMBER_FORMATS
+from intertie.model.texts import relative_path_error
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
 from intertie.model.variants import max_nodes, variant_specs
@@ -28,6 +45,7 @@ def check_resources(spec: TaskSpec, violations: Violations) -> None:
         _check_requires("requires", spec.requires, has_devices, violations)
     if spec.gang is not None:
         _check_gang("gang", spec.gang, violations)
+        _check_shared("gang.shared", spec.gang, spec, violations)
     if spec.run.network not in ("", "none", "internet"):
         violations.add("run.network", f"{spec.run.network[:40]!r} is not none or internet")
     elif spec.run.network == "none" and max_nodes(spec) > 1:
@@ -39,6 +57,7 @@ def check_resources(spec: TaskSpec, violations: Violations) -> None:
             _check_node_resources(f"{field}.resources", variant.resources, violations)
         if variant.gang is not None:
             _check_gang(f"{field}.gang", variant.gang, violations)
+            _check_shared(f"{field}.gang.shared", variant.gang, spec, violations)
         _check_condition(f"{field}.when", variant.when, violations)
         resources = variant.resources or spec.resources
         requires = variant.when.requires
@@ -68,6 +87,28 @@ def _check_gang(field: str, gang: Gang, violations: Violations) -> None:
     elif required in levels and preferred in levels[levels.index(required) + 1 :]:
         message = f"is {preferred}, which is wider than the required {required}"
         violations.contradiction(f"{field}.topology.preferred", message)
+
+
+def _check_shared(field: str, gang: Gang, spec: TaskSpec, violations: Violations) -> None:
+    restores_own = spec.checkpoint is not None and spec.checkpoint.restore is RestoreScope.OWN
+    if sharing_of(gang) and (restores_own or gang.directories is GangDirectories.MERGED):
+        remedy = "Remove checkpoint.restore and checkpoint.shards."
+        violations.contradiction(field, "replaces checkpoint.restore", remedy=remedy)
+    entries = gang.shared or ()
+    paths = list(map(normalized_directory, entries))
+    for i, path in enumerate(paths):
+        is_named = path in (CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY)
+        is_plain = path == "." or not (relative_path_error(path) or set(path) & set("$*?~"))
+        others = paths[:i] + paths[i + 1 :]
+        is_nested = any(f"{path}/".startswith(f"{other}/") for other in others)
+        if not entries[i] or not (is_named or is_plain):
+            violations.add(
+                f"{field}[{i}]",
+                f"{entries[i][:80]!r} is not {CHECKPOINT_DIRECTORY}, {OUTPUT_DIRECTORY} or a "
+                "path in the work directory, such as `out`",
+            )
+        elif is_nested or ("." in others and not is_named):
+            violations.add(f"{field}[{i}]", "is within another entry; remove it")
 
 
 def _check_node_resources(field: str, resources: Resources, violations: Violations) -> None:

@@ -18,7 +18,7 @@ MIN_CONFIDENCE = 0.5
 _SIGBUS = 7
 _CRASH_SIGNALS = frozenset({4, 6, _SIGBUS, 8, 11, 31})
 """SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS, which the program itself causes."""
-_OLD_SAVES = "each node must delete its old saves; see docs/tasks/large-models.md"
+_OLD_SAVES = "rank 0 holds all shared files, and each rank its own; see docs/tasks/large-models.md"
 KILLED_IN_SHELL = 128 + 9
 LIMITS: Mapping[Evidence, tuple[FailureClass, str]] = {
     Evidence.OOM: (FailureClass.OOM_HOST, "it needed more memory than it requested"),

@@ -18,6 +18,7 @@ from intertie.model.spec import (
     CheckpointSpec,
     DataItem,
     FileRef,
+    Gang,
     PayloadRef,
     PythonSpec,
     RunSpec,
@@ -72,6 +73,7 @@ METADATA: Mapping[type, Sequence[str]] = {
     ),
     RunSpec: ("variants", "timeout", "secrets", "secret_scope", "image_pull_secret", "network"),
     Variant: ("when", "resources", "name", "gang", "speed"),
+    Gang: ("nodes", "topology", "rdma", "directories"),
     DataItem: ("name", "size", "at", "data_class", "mode"),
     CheckpointSpec: (
         *("interval", "settle", "write_time", "size", "portable"),
@@ -98,6 +100,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
         "image": _any_image,
         "python": _any_python,
     },
+    Gang: {"shared": lambda shared: shared and (".",)},
     DataItem: {"uri": _any_uri, "path": None},
     CheckpointSpec: {
         "uri": lambda uri: uri and ANY_BUCKET,

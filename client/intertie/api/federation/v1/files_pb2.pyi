@@ -50,7 +50,7 @@ class Extent(_message.Message):
     def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class CheckpointRef(_message.Message):
-    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_torn")
+    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_torn", "has_uneven_saves")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +59,7 @@ class CheckpointRef(_message.Message):
     OTHER_RANKS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     IS_TORN_FIELD_NUMBER: _ClassVar[int]
+    HAS_UNEVEN_SAVES_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifest: str
     size_bytes: int
@@ -67,7 +68,8 @@ class CheckpointRef(_message.Message):
     other_ranks: _containers.RepeatedScalarFieldContainer[str]
     previous: Snapshot
     is_torn: bool
-    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_torn: bool = ...) -> None: ...
+    has_uneven_saves: bool
+    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_torn: bool = ..., has_uneven_saves: bool = ...) -> None: ...
 
 class Snapshot(_message.Message):
     __slots__ = ("step", "manifests", "size_bytes")

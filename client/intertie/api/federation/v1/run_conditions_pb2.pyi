@@ -27,6 +27,9 @@ class ConditionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONDITION_KIND_MOVING_SOON: _ClassVar[ConditionKind]
     CONDITION_KIND_DISK_FULL: _ClassVar[ConditionKind]
     CONDITION_KIND_OOM_KILLED: _ClassVar[ConditionKind]
+    CONDITION_KIND_SHARED_OVERWRITE: _ClassVar[ConditionKind]
+    CONDITION_KIND_SHARED_LOCK: _ClassVar[ConditionKind]
+    CONDITION_KIND_UNEVEN_SAVES: _ClassVar[ConditionKind]
 
 class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -58,6 +61,9 @@ CONDITION_KIND_CHECKPOINT_BEHIND: ConditionKind
 CONDITION_KIND_MOVING_SOON: ConditionKind
 CONDITION_KIND_DISK_FULL: ConditionKind
 CONDITION_KIND_OOM_KILLED: ConditionKind
+CONDITION_KIND_SHARED_OVERWRITE: ConditionKind
+CONDITION_KIND_SHARED_LOCK: ConditionKind
+CONDITION_KIND_UNEVEN_SAVES: ConditionKind
 PROGRESS_STEP_UNSPECIFIED: ProgressStep
 PROGRESS_STEP_RESOLVING: ProgressStep
 PROGRESS_STEP_WAITING_FOR_REGION: ProgressStep

@@ -44,6 +44,12 @@ class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ISOLATION_SOFT: _ClassVar[Isolation]
     ISOLATION_NONE: _ClassVar[Isolation]
 
+class GangDirectories(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    GANG_DIRECTORIES_UNSPECIFIED: _ClassVar[GangDirectories]
+    GANG_DIRECTORIES_EXACT: _ClassVar[GangDirectories]
+    GANG_DIRECTORIES_MERGED: _ClassVar[GangDirectories]
+
 class IfUnavailable(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     IF_UNAVAILABLE_UNSPECIFIED: _ClassVar[IfUnavailable]
@@ -87,6 +93,9 @@ ISOLATION_UNSPECIFIED: Isolation
 ISOLATION_HW: Isolation
 ISOLATION_SOFT: Isolation
 ISOLATION_NONE: Isolation
+GANG_DIRECTORIES_UNSPECIFIED: GangDirectories
+GANG_DIRECTORIES_EXACT: GangDirectories
+GANG_DIRECTORIES_MERGED: GangDirectories
 IF_UNAVAILABLE_UNSPECIFIED: IfUnavailable
 IF_UNAVAILABLE_WAIT: IfUnavailable
 IF_UNAVAILABLE_RESTART: IfUnavailable
@@ -354,14 +363,24 @@ class Accelerators(_message.Message):
     def __init__(self, count: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., model: _Optional[_Iterable[str]] = ..., vendor: _Optional[_Iterable[str]] = ..., fraction_millis: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., min_bandwidth: _Optional[int] = ..., min_tflops: _Optional[int] = ..., min_memory_bandwidth: _Optional[int] = ..., runtime: _Optional[str] = ...) -> None: ...
 
 class Gang(_message.Message):
-    __slots__ = ("nodes", "topology", "rdma")
+    __slots__ = ("nodes", "topology", "rdma", "shared", "directories")
     NODES_FIELD_NUMBER: _ClassVar[int]
     TOPOLOGY_FIELD_NUMBER: _ClassVar[int]
     RDMA_FIELD_NUMBER: _ClassVar[int]
+    SHARED_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORIES_FIELD_NUMBER: _ClassVar[int]
     nodes: int
     topology: Topology
     rdma: bool
-    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: bool = ...) -> None: ...
+    shared: StringList
+    directories: GangDirectories
+    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: bool = ..., shared: _Optional[_Union[StringList, _Mapping]] = ..., directories: _Optional[_Union[GangDirectories, str]] = ...) -> None: ...
+
+class StringList(_message.Message):
+    __slots__ = ("values",)
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    values: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Topology(_message.Message):
     __slots__ = ("required", "preferred")

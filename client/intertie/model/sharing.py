@@ -1,0 +1,78 @@
+"""Which directories the ranks of a gang share (docs/tasks/gangs.md, "Share files").
+
+A shared directory lives on rank 0's disk, and the other ranks mount it. All else is a rank's own.
+"""
+
+import posixpath
+from collections.abc import Iterator
+
+from intertie.base.values import Value, changed
+from intertie.model.spec import Gang, GangDirectories, RestoreScope, TaskSpec
+from intertie.model.variants import max_nodes, variant_specs
+
+CHECKPOINT_DIRECTORY = "$INTERTIE_CHECKPOINT_DIR"
+OUTPUT_DIRECTORY = "$INTERTIE_OUTPUT_DIR"
+MAX_SHARED = 8
+UNEVEN_SAVES = "the ranks have differently named saves outside their shared directories"
+MERGE_WARNING = (
+    "a resume gives each rank the others' files, as in version 0.5, which can mix two saves; "
+    "submit the gang without checkpoint.restore and checkpoint.shards to share a directory instead"
+)
+
+
+class GangSharing(Value, frozen=True, kw_only=True):
+    """The normalized entries of `gang.shared`, and whether the user has chosen them."""
+
+    directories: tuple[str, ...] = ()
+    is_explicit: bool = False
+
+
+def normalized_directory(entry: str) -> str:
+    """Return an entry of `gang.shared` in its shortest form."""
+    path = posixpath.normpath(entry)
+    return f"${path[2:-1]}" if path.startswith("${") and path.endswith("}") else path
+
+
+def sharing_of(gang: Gang | None) -> GangSharing | None:
+    """Return what an accepted gang shares. None for a single node, and for a merged gang."""
+    if gang is None or gang.nodes == 1:
+        return None
+    if gang.shared is not None:
+        directories = tuple(map(normalized_directory, gang.shared))
+        return GangSharing(directories=directories, is_explicit=True)
+    if gang.directories is GangDirectories.EXACT:
+        return GangSharing(directories=(CHECKPOINT_DIRECTORY,))
+    return None
+
+
+def uploading_nodes(gang: Gang | None) -> int:
+    """Return among how many nodes a save is divided. Rank 0 has all of a shared one."""
+    sharing = sharing_of(gang)
+    return 1 if gang is None or (sharing and sharing.directories) else gang.nodes
+
+
+def describe_sharing(spec: TaskSpec) -> Iterator[str]:
+    """Yield one line for each gang of a task that is about to be submitted."""
+    for each in variant_specs(with_exact_directories(spec)):
+        if sharing := sharing_of(each.gang):
+            names = ", ".join(sharing.directories) or "no directory"
+            yield f"the ranks share {names} (gang.shared)"
+        elif max_nodes(each) > 1:
+            yield f"warning: {MERGE_WARNING}"
+
+
+def with_exact_directories(spec: TaskSpec) -> TaskSpec:
+    """Mark the gangs of a new task, which would otherwise look like those that 0.5 has stored."""
+    if spec.checkpoint is not None and spec.checkpoint.restore is RestoreScope.OWN:
+        return spec
+    variants = tuple(changed(each, gang=_marked(each.gang)) for each in spec.run.variants)
+    gang = _marked(spec.gang)
+    if gang == spec.gang and variants == spec.run.variants:
+        return spec
+    return changed(spec, gang=gang, run=changed(spec.run, variants=variants))
+
+
+def _marked(gang: Gang | None) -> Gang | None:
+    if gang is None or gang.nodes == 1 or gang.directories is not None:
+        return gang
+    return changed(gang, directories=GangDirectories.EXACT)

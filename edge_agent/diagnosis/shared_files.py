@@ -1,0 +1,83 @@
+"""Report uses of a shared directory that do not mean what their program expects.
+
+Only /proc is read here, because an access to the mount itself could wait for rank 0.
+"""
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from edge_agent.domain.events import ConditionChanged, EventSink, RunKey
+from edge_agent.drivers import translate
+from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.shared import shared_entries, sharing_status
+from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.supervisor.container.sockets import init_pid
+from edge_agent.supervisor.machine import procfs
+from intertie.errors import IntertieError
+from intertie.model.agent_session import StartRun
+from intertie.model.run_conditions import ConditionKind
+
+_INTERVAL_S = 2
+_REST_FACTOR = 100
+_WRITABLE_FUSE = re.compile(rb"^\d+ \d+ (\d+):(\d+) .* - fuse fuse rw,", re.MULTILINE)
+"""A line of mountinfo (proc(5)) for a shared directory. Mounted buckets are read-only."""
+
+
+@dataclass(eq=False)
+class SharedFileMonitor:
+    """Posts the conditions about the shared directories of the `running` runs."""
+
+    running: Callable[[], Iterable[StartRun]]
+    supervisor: SupervisorSession
+    directories: Directories
+    post: EventSink
+    bulkhead: Bulkhead
+    _cpu_s: float = 0.0
+
+    async def run(self) -> None:
+        """Check the runs until cancelled."""
+        while True:
+            await asyncio.sleep(max(_INTERVAL_S, self._cpu_s * _REST_FACTOR))
+            self._cpu_s = 0
+            for command in list(filter(shared_entries, self.running())):
+                key = RunKey(command.task, command.token)
+                # The run may end at any moment.
+                with self.bulkhead.catch(key, "diagnosis"), suppress(OSError, IntertieError):
+                    await self._check(key, command)
+
+    async def _check(self, key: RunKey, command: StartRun) -> None:
+        directories = self.directories.for_run(key)
+        if command.rank == 0:
+            status = await asyncio.to_thread(sharing_status, directories)
+            self._report(key, ConditionKind.SHARED_OVERWRITE, status.overwritten)
+            return
+        reply = await self.supervisor.call("processes", translate.run_fields(key, command.run))
+        use = await asyncio.to_thread(self._find_local_use, directories.sandbox, reply["pids"])
+        self._report(key, ConditionKind.SHARED_LOCK, use)
+
+    def _report(self, key: RunKey, kind: ConditionKind, detail: str) -> None:
+        if detail:
+            self.post(ConditionChanged(key=key, kind=kind, detail=detail))
+
+    def _find_local_use(self, sandbox: str, pids: Sequence[int]) -> str:
+        """Describe a lock or a writable mapping on the rank's mounts, or return "". Blocks."""
+        started_s = time.thread_time()
+        mounts = _WRITABLE_FUSE.findall(Path(f"/proc/{init_pid(sandbox)}/mountinfo").read_bytes())
+        devices = b"|".join(b"%02x:%02x" % (int(major), int(minor)) for major, minor in mounts)
+        use = ""
+        if devices and re.search(rb" (%b):\d+ " % devices, Path("/proc/locks").read_bytes()):
+            use = "it has locked a file; use a barrier, or a volume"
+        for pid in pids if devices else ():
+            with suppress(OSError), procfs.inspecting(pid):
+                maps = Path(f"/proc/{pid}/maps").read_bytes()
+                if found := re.search(rb" rw.s \S+ (?:%b) \d+ +(.*)" % devices, maps):
+                    name = found[1].decode(errors="replace")[-200:]
+                    use = f"it has mapped {name!r} for writing; give each rank its own file"
+        self._cpu_s += time.thread_time() - started_s
+        return use

@@ -1,0 +1,102 @@
+"""The helper of any rank but 0: run sshfs for each directory, and connect it to rank 0.
+
+As on a hard NFS mount, a program waits while rank 0 is unreachable. It never sees an empty
+directory: if the helper gives up, the supervisor ends the whole rank.
+"""
+
+import os
+import select
+import socket
+import ssl
+import subprocess
+import threading
+import time
+
+from edge_agent.sharing import relay
+from edge_agent.sharing.settings import SharingSettings
+from edge_agent.supervisor.machine.linux import boot_ns
+
+_CONNECT_TIMEOUT_NS = 300 * 10**9
+_RETRY_S = 0.1
+_SAVE_GAP_NS = 10**9
+"""A save counts as going on for this long after it has begun a file."""
+_MAX_SAVE_NS = 120 * 10**9
+"""A file that stays open for longer is a log."""
+_NO_CACHES = "dir_cache=no,attr_timeout=0,entry_timeout=0,negative_timeout=0"
+_ANY_LINK = "no_contain_symlinks"
+"""A link is resolved in the task's own sandbox. Only newer versions have and need this option."""
+
+
+class MountedDirectory(relay.SftpObserver):
+    """One mount. `error` says why its connection is lost, and is empty until then."""
+
+    def __init__(self, settings: SharingSettings, index: int, device_fd: int) -> None:
+        super().__init__()
+        self.error = ""
+        self.is_connected = False
+        self._settings = settings
+        self._index = index
+        self._lock = threading.Lock()
+        self._written_ns = 0
+        self._waiting: set[bytes] = set()
+        self._local, theirs = socket.socketpair()
+        usage = subprocess.run([settings.program, "-h"], capture_output=True, check=False).stdout
+        options = ["passive", _NO_CACHES, f"uid={settings.owner}", f"gid={settings.owner}"]
+        if _ANY_LINK.encode() in usage:
+            options.append(_ANY_LINK)
+        paths = (f":{settings.directories[index]}", f"/dev/fd/{device_fd}")
+        with theirs:
+            self.sshfs = subprocess.Popen(
+                [settings.program, "-f", "-o", ",".join(options), *paths],
+                stdin=theirs.fileno(),
+                stdout=theirs.fileno(),
+                pass_fds=[device_fd],
+            )
+        # The device stays open here. If sshfs dies, the task then waits until that is reported.
+
+    def run(self, connection: socket.socket, address: tuple[str, int]) -> None:
+        """Connect, and carry packets until the connection is closed."""
+        try:
+            secured = self._connect(connection, address)
+            self.is_connected = True
+            relay.relay(self._local, secured, self, self._lock)
+        except (OSError, EOFError) as error:
+            self.error = f"{address[0]} port {address[1]}: {error}"
+
+    def _connect(self, connection: socket.socket, address: tuple[str, int]) -> ssl.SSLSocket:
+        # Rank 0 may start later. Linux lets a blocking socket try again after a failure.
+        until_ns = boot_ns() + _CONNECT_TIMEOUT_NS
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, 1)
+        while number := connection.connect_ex(address):
+            if boot_ns() > until_ns:
+                raise OSError(number, os.strerror(number))
+            time.sleep(_RETRY_S)
+        context = relay.tls_context(self._settings.identity_pem, is_server=False)
+        secured = context.wrap_socket(connection.dup(), do_handshake_on_connect=False)
+        secured.settimeout(_CONNECT_TIMEOUT_NS / 10**9)
+        secured.do_handshake()
+        secured.sendall(relay.HELLO.pack(self._settings.rank, self._index))
+        if secured.recv(1) != relay.WELCOME:
+            raise EOFError("it has refused this rank")
+        return secured
+
+    def on_rewrite(self, path: bytes) -> None:  # noqa: ARG002 - any file counts
+        """See `SftpObserver`."""
+        self._written_ns = boot_ns()
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether the rank is writing files, other than by appending to them."""
+        return boot_ns() - self._written_ns < (_MAX_SAVE_NS if self.rewritten else _SAVE_GAP_NS)
+
+    def is_drained(self) -> bool:
+        """Return whether rank 0 has all writes that have returned. sshfs sends each before that."""
+        with self._lock:
+            return not self.pending and not select.select([self._local], [], [], 0)[0]
+
+    def is_stalled(self) -> bool:
+        """Return whether a request has had no reply since the last call."""
+        with self._lock:
+            is_waiting = not self._waiting.isdisjoint(self.pending)
+            self._waiting = set(self.pending)
+        return is_waiting or bool(self.error)

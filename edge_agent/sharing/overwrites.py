@@ -1,0 +1,111 @@
+"""Notice that two ranks write the same shared file, as a script for local disks does.
+
+The server sees the requests of the other ranks. Rank 0 writes directly, so it is the author of each
+change that no request explains. inotify(7) shows such a change also while both have the file open.
+"""
+
+import os
+import struct
+import threading
+from collections import Counter
+from contextlib import suppress
+
+from edge_agent.sharing.relay import SftpObserver
+from edge_agent.supervisor.machine import linux
+
+_CLOSE_WRITE = 0x8
+_MOVED_FROM = 0x40
+_MOVED_TO = 0x80
+_DELETE = 0x200
+_EVENT = struct.Struct("=iI4xI")
+_MAX_FILES = 10_000
+_MAX_DIRECTORIES = 256
+
+
+class OverwriteDetector:
+    """Sets `warning` at the first such file. Files older than `since_ns` (UTC) were restored."""
+
+    def __init__(self, since_ns: int) -> None:
+        self.warning = ""
+        self._since_ns = since_ns
+        self._lock = threading.RLock()
+        self._writers: dict[bytes, int] = {}
+        self._completing = Counter[bytes]()
+        self._directories: dict[int, bytes] = {}
+        self._events = -1
+        with suppress(OSError):  # Without it, only a write of rank 0 that comes first is noticed.
+            self._events = linux.inotify()
+
+    def on_rewrite(self, rank: int, path: bytes) -> None:
+        """Note that a rank is about to replace the content of a file."""
+        with self._lock:
+            self.poll()
+            if len(self._writers) >= _MAX_FILES:
+                return
+            self._watch(path.rpartition(b"/")[0])
+            earlier = self._writers.get(path, 0)
+            self._writers[path] = rank
+            if earlier != rank:
+                self._report(path, earlier, rank)
+
+    def count_completing(self, path: bytes, change: int) -> None:
+        """Count a request that explains one event (1), or its reply (-1)."""
+        with self._lock:
+            self.poll()
+            self._completing += Counter({path: change})
+
+    def poll(self) -> None:
+        """Read the events that have arrived."""
+        with self._lock, suppress(OSError):
+            while data := os.read(self._events, 1 << 16):
+                while data:
+                    watch, mask, length = _EVENT.unpack_from(data)
+                    end = _EVENT.size + length
+                    name = data[_EVENT.size : end].rstrip(b"\0")
+                    self._on_event(self._directories.get(watch, b"") + b"/" + name, mask)
+                    data = data[end:]
+
+    def _on_event(self, path: bytes, mask: int) -> None:
+        if mask & (_DELETE | _MOVED_FROM):
+            self._writers.pop(path, None)
+        elif self._completing[path]:
+            self._completing[path] -= 1
+        elif path in self._writers:
+            self._report(path, 0, self._writers[path])
+
+    def _watch(self, directory: bytes) -> None:
+        if len(self._directories) < _MAX_DIRECTORIES:
+            with suppress(OSError):
+                mask = _CLOSE_WRITE | _MOVED_TO | _MOVED_FROM | _DELETE
+                self._directories[linux.inotify_watch(self._events, directory, mask)] = directory
+
+    def _report(self, path: bytes, first: int, second: int) -> None:
+        with suppress(OSError, ValueError):
+            if os.lstat(path).st_ctime_ns < self._since_ns or path.endswith(b".lock"):
+                return
+            name = path.decode(errors="replace")[-200:]
+            self.warning = self.warning or (
+                f"ranks {first} and {second} have both written {name!r}, which is one shared file; "
+                "if each rank needs its own, set `gang.shared: []`"
+            )
+
+
+class RankObserver(SftpObserver):
+    """Passes the writes of one rank to the detector."""
+
+    def __init__(self, rank: int, detector: OverwriteDetector) -> None:
+        super().__init__()
+        self._rank = rank
+        self._detector = detector
+
+    def on_rewrite(self, path: bytes) -> None:
+        """See `SftpObserver`."""
+        self._detector.on_rewrite(self._rank, path)
+
+    def on_completing(self, path: bytes) -> None:
+        """See `SftpObserver`."""
+        self._detector.count_completing(path, 1)
+
+    def on_completed(self, path: bytes) -> None:
+        """See `SftpObserver`."""
+        self._detector.count_completing(path, -1)

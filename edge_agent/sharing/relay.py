@@ -1,0 +1,217 @@
+"""Carry SFTP packets between a local program and a TLS connection, and follow their requests.
+
+The packets are those of draft-ietf-secsh-filexfer-02, and none is changed.
+"""
+
+import os
+import select
+import socket
+import ssl
+import struct
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+
+from edge_agent.supervisor.machine.linux import memory_file
+
+HELLO = struct.Struct("!BB")
+"""A client first sends its rank and the index of a directory."""
+WELCOME = b"\0"
+HANDSHAKE_TIMEOUT_S = 30
+_LINK_TIMEOUT_S = 900
+_PROBES = 30
+_BUFFER_BYTES = 1 << 20
+_HEAD_BYTES = 9000
+"""Enough for a request with two paths."""
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+_INIT = 1
+_OPEN = 3
+_CLOSE = 4
+_STATUS = 101
+_HANDLE = 102
+_EXTENDED = 200
+_FLAG_WRITE = 2
+_FLAG_APPEND = 4
+_FLAG_TRUNCATE = 16
+
+
+def tls_context(identity_pem: str, *, is_server: bool) -> ssl.SSLContext:
+    """Return a context that accepts only a peer with the same key."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
+    fd = memory_file(identity_pem)
+    context.load_cert_chain(f"/proc/self/fd/{fd}")
+    context.load_verify_locations(f"/proc/self/fd/{fd}")
+    os.close(fd)
+    return context
+
+
+class SftpObserver:
+    """Follows one session.
+
+    Attributes:
+        pending: The IDs of the requests that have no reply yet.
+        rewritten: The paths of the files that are being written from their start, by handle.
+    """
+
+    def __init__(self) -> None:
+        self.pending: set[bytes] = set()
+        self.rewritten: dict[bytes, bytes] = {}
+        self._writable: dict[bytes, bytes] = {}
+        self._opening: dict[bytes, tuple[bytes, bool]] = {}
+        self._completing: dict[bytes, bytes] = {}
+
+    def on_rewrite(self, path: bytes) -> None:
+        """Called before a file is emptied, or another is renamed to its path."""
+
+    def on_completing(self, path: bytes) -> None:
+        """Called before a writable file is closed, or another is renamed to its path."""
+
+    def on_completed(self, path: bytes) -> None:
+        """Called after that."""
+
+    def on_request(self, packet: bytes) -> None:
+        """Take the start of a packet, without its length, before the server gets all of it."""
+        kind = int.from_bytes(packet[:1])
+        request_id = packet[1:5]
+        if kind != _INIT:
+            self.pending.add(request_id)
+        first, rest = _split_string(packet[5:])
+        completed = None
+        if kind == _OPEN:
+            flags = int.from_bytes(rest[:4])
+            is_rewrite = bool(flags & _FLAG_TRUNCATE) and not flags & _FLAG_APPEND
+            if flags & _FLAG_WRITE:
+                self._opening[request_id] = (first, is_rewrite)
+            if is_rewrite:
+                self.on_rewrite(first)
+        elif kind == _CLOSE:
+            self.rewritten.pop(first, None)
+            completed = self._writable.pop(first, None)
+        elif kind == _EXTENDED and first == b"posix-rename@openssh.com":
+            _, rest = _split_string(rest)
+            completed, _ = _split_string(rest)
+            self.on_rewrite(completed)
+        if completed is not None:
+            self._completing[request_id] = completed
+            self.on_completing(completed)
+
+    def on_reply(self, packet: bytes) -> None:
+        """Like `on_request`, for a packet of the server."""
+        kind = int.from_bytes(packet[:1])
+        request_id = packet[1:5]
+        self.pending.discard(request_id)
+        if (opened := self._opening.pop(request_id, None)) and kind == _HANDLE:
+            handle, _ = _split_string(packet[5:])
+            name, is_rewrite = opened
+            self._writable[handle] = name
+            if is_rewrite:
+                self.rewritten[handle] = name
+        if (path := self._completing.pop(request_id, None)) and kind == _STATUS:
+            self.on_completed(path)
+
+
+def _split_string(data: bytes) -> tuple[bytes, bytes]:
+    end = 4 + int.from_bytes(data[:4])
+    return data[4:end], data[end:]
+
+
+class _Direction:
+    """Copies whole packets from one non-blocking socket to another."""
+
+    def __init__(
+        self, source: socket.socket, target: socket.socket, observe: Callable[[bytes], None]
+    ) -> None:
+        self.source = source
+        self.target = target
+        self._observe = observe
+        self._buffer = memoryview(bytearray(_BUFFER_BYTES))
+        self._sent = 0
+        self._observed = 0
+        self._received = 0
+
+    @property
+    def is_sending(self) -> bool:
+        return self._sent < self._observed
+
+    def advance(self) -> bool:
+        """Return False if a socket is not ready. Raises EOFError and OSError."""
+        with suppress(*_WOULD_BLOCK):
+            if not self.is_sending:
+                self._receive()
+            self._sent += self.target.send(self._buffer[self._sent : self._observed])
+            return True
+        return False
+
+    def _receive(self) -> None:
+        buffer = self._buffer
+        if self._sent:
+            rest = buffer[self._sent : self._received]
+            buffer[: len(rest)] = rest
+            self._received = len(rest)
+            self._sent = 0
+            self._observed = 0
+        while not self._observed:
+            count = self.source.recv_into(buffer[self._received :])
+            if not count:
+                raise EOFError("the connection was closed")
+            self._received += count
+            while (start := self._observed + 4) <= self._received:
+                end = start + int.from_bytes(buffer[self._observed : start])
+                if end - self._observed > _BUFFER_BYTES:
+                    raise EOFError("a packet is too large")
+                if end > self._received:
+                    break
+                self._observe(bytes(buffer[start : min(end, start + _HEAD_BYTES)]))
+                self._observed = end
+
+
+def relay(
+    client: socket.socket,
+    server: socket.socket,
+    observer: SftpObserver,
+    lock: AbstractContextManager[object],
+) -> None:
+    """Copy until a side closes (EOFError) or fails (OSError).
+
+    While `lock` is free, each complete request is either unread in `client` or known to `observer`.
+    """
+    directions = (
+        _Direction(client, server, observer.on_request),
+        _Direction(server, client, observer.on_reply),
+    )
+    for each in (client, server):
+        _configure(each)
+    while True:
+        with lock:
+            has_advanced = [each.advance() for each in directions]
+        if any(has_advanced):
+            continue
+        events = {client: 0, server: 0}
+        for direction in directions:
+            if direction.is_sending:
+                events[direction.target] |= select.POLLOUT
+            else:
+                events[direction.source] |= select.POLLIN
+        poll = select.poll()
+        for each, mask in events.items():
+            if mask:
+                poll.register(each, mask)
+        poll.poll()
+
+
+def _configure(connection: socket.socket) -> None:
+    connection.setblocking(False)
+    if connection.family != socket.AF_UNIX:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        set_link_timeout(connection, _LINK_TIMEOUT_S)
+
+
+def set_link_timeout(connection: socket.socket, timeout_s: int) -> None:
+    """Fail a connection whose peer's kernel has not answered for this long."""
+    interval_s = max(1, timeout_s // _PROBES)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, interval_s)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_s * 1000)

@@ -1,0 +1,33 @@
+"""What the agent tells the helper, and what the helper reports."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+SETTINGS_VARIABLE = "INTERTIE_SHARING"
+STATUS_BYTES = 4096
+
+
+class SharingSettings(NamedTuple):
+    """The JSON array in `SETTINGS_VARIABLE`."""
+
+    rank: int
+    nodes: int
+    directories: Sequence[str]
+    """The paths that the task sees. The server has them at the same paths."""
+    program: str
+    """The path of sftp-server for rank 0, and of sshfs for any other."""
+    identity_pem: str
+    """The key and the certificate that all ranks of this placement have."""
+    owner: int
+    """The task's user and group, as the launcher that mounts the directories knows them."""
+    reports_overwrites: bool
+
+
+class SharingStatus(NamedTuple):
+    """The JSON array in the helper's status file, padded to `STATUS_BYTES`."""
+
+    is_saving: bool = False
+    """Whether this rank is writing a shared file, other than by appending to it."""
+    outlives_command: bool = False
+    overwritten: str = ""
+    """A warning about a file that two ranks have written."""

@@ -1,0 +1,97 @@
+"""Programs on two nodes behave as in one directory of one host, whatever interrupts them."""
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from intertie.base.values import changed
+from intertie.model.spec import CheckpointSpec, Gang
+from intertie.model.states import TaskState
+from intertie.sdk.pool import PoolClient
+from tests.support.cluster import LARGE, RealCluster, User, last_run
+from tests.support.large_model import ML_PYTHON, Training
+
+DATA = Path(__file__).parents[1] / "data/checkpoints"
+TORCHRUN = str(Path(ML_PYTHON).parent / "torchrun")
+ENV = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
+
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
+
+
+def undisturbed_weights(name: str, directory: Path) -> str:
+    options = ("--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=2")
+    command = (TORCHRUN, *options, DATA / "nfs_jobs.py", name, directory)
+    env = os.environ | ENV | {"GLOO_SOCKET_IFNAME": "lo"}
+    done = subprocess.run(
+        command, cwd=directory, env=env, text=True, capture_output=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    (weights,) = set(re.findall(r"weights \w{64}", done.stdout))
+    return str(weights)
+
+
+@pytest.mark.skipif(not ML_PYTHON, reason="INTERTIE_TEST_ML_PYTHON is not set")
+@pytest.mark.parametrize(
+    "name",
+    ["trainer", "accelerate", "lightning", "dcp_best", "dcp_async", "zero_safetensors", "fabric"],
+)
+async def test_a_training_has_the_same_weights_after_two_evictions_and_a_killed_node(
+    cluster: RealCluster, user: User, name: str, tmp_path: Path
+) -> None:
+    expected = await asyncio.to_thread(undisturbed_weights, name, tmp_path)
+    command = (TORCHRUN, "nfs_jobs.py", name, "${INTERTIE_CHECKPOINT_DIR}")
+    spec = user.spec("", command=command, env=ENV | {"PAUSES": "1"}, gang=Gang(nodes=2), attempts=5)
+    spec = changed(spec, run=changed(spec.run, workdir="."), resources=changed(LARGE, cpu=1_000))
+    task = await user.create(spec, base=DATA)
+    training = Training(user, task, list)
+    async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
+        for step in (4, 8):
+            await training.wait_for_line(f"paused at {step}.")
+            await pool.evict_run(str(task.name), "test")
+    await training.wait_for_line("paused at 12.")
+    await user.client.save_checkpoint(str(task.name))
+    training.allows_failures = True
+    node = last_run(training.task).nodes[0]
+    cluster.crash(node)
+    cluster.crash_supervisor(node)
+    await asyncio.to_thread(cluster.heal)
+    assert "gang.shared" not in (await training.finish()).message
+    for rank in (0, 1):
+        assert f"from step 12, {expected}" in (await user.logs(task, rank=rank)).decode()
+
+
+def model_states(seed: str, count: int, directory: Path) -> set[str]:
+    roots = [directory / name for name in ("own-0", "own-1", "shared")]
+    for root in roots:
+        root.mkdir()
+    command = (sys.executable, DATA / "gang_writer.py", "model", seed, *roots)
+    with subprocess.Popen(list(map(str, command)), stdout=subprocess.PIPE, text=True) as model:
+        states = {line.removesuffix("\n") for line in islice(model.stdout or (), count)}
+        model.kill()
+    return states
+
+
+@pytest.mark.parametrize("seed", ["1", "2"])
+async def test_every_snapshot_restores_a_state_that_the_whole_gang_had(
+    user: User, seed: str, tmp_path: Path
+) -> None:
+    program = ("python3", "-c", (DATA / "gang_writer.py").read_text())
+    fields = {"gang": Gang(nodes=2), "checkpoint": CheckpointSpec(settle=25)}
+    writer = await user.submit("", command=(*program, "write", seed), **fields)
+    await user.wait_for_log(writer, b"\n50\n")
+    restored = set()
+    for _ in range(5):
+        await user.client.save_checkpoint(str(writer.name))
+        reader = await user.submit("", command=(*program, "read"), resume_from=writer.id, **fields)
+        assert (await user.wait(reader)).state is TaskState.SUCCEEDED
+        views = [(await user.logs(reader, rank=rank)).decode().strip() for rank in (0, 1)]
+        restored.add(" ".join(views))
+    count = int((await user.logs(writer)).split()[-2])
+    assert not restored - await asyncio.to_thread(model_states, seed, count, tmp_path)
+    assert len(restored) == 5
