@@ -5,8 +5,10 @@ from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.task import Run, Task
 from intertie.model.units import HOUR_MS
 
-MAX_LOST_MS = 6 * HOUR_MS
-"""A task that has lost this much run time since its last save waits for a safe place."""
+_MAX_LOST_MS = 24 * HOUR_MS
+_MAX_LOSSES = 4
+_MIN_LOST_MS = HOUR_MS
+"""Many losses of a few minutes are not worth a wait."""
 _RECLAIMS_BEFORE_LEAVING = 3
 
 
@@ -26,17 +28,21 @@ def is_reclaimable(spec: TaskSpec) -> bool:
 
 
 def has_lost_too_much(task: Task) -> bool:
-    """Return whether a task no longer accepts the risk. A save or a retry resets the count."""
+    """Return whether a task no longer accepts the risk of borrowing.
+
+    That is so once it has lost a day of run time, or four runs of at least an hour in all. A save
+    or a retry resets the count.
+    """
     if task.spec is None or task.spec.tolerance.reclaimable is not None:
         return False
-    lost_ms = 0
+    losses_ms: list[int] = []
     for run in task.runs:
         has_saved = run.checkpoint is not None and run.checkpoint.token.epoch == run.token.epoch
         if has_saved or run.n <= task.retried_run:
-            lost_ms = 0
-        elif run.reclaimable and was_reclaimed(run):
-            lost_ms += run.ran_ms
-    return lost_ms >= MAX_LOST_MS
+            losses_ms.clear()
+        elif run.reclaimable and was_reclaimed(run) and run.ran_ms:
+            losses_ms.append(run.ran_ms)
+    return sum(losses_ms) >= (_MAX_LOST_MS if len(losses_ms) < _MAX_LOSSES else _MIN_LOST_MS)
 
 
 def is_reclaimed_often(task: Task, region: str) -> bool:

@@ -176,11 +176,12 @@ _NEAREST_FIRST = (
 )
 
 
-def _distance(v: Verdict) -> tuple[int, int, str]:
+def _distance(v: Verdict) -> tuple[int, int, bool, str]:
     """Return a sort key: the number of failed filters, then how hard the failure is to fix."""
     assert v.reason is not None, "an infeasible region has a reason"
-    failed = sum(not check.passed for check in v.checks)
-    return failed, _NEAREST_FIRST.index(v.reason), v.region
+    failed = [check.name for check in v.checks if not check.passed]
+    # The user already knows why the task does not run in a region that its placement excludes.
+    return len(failed), _NEAREST_FIRST.index(v.reason), "placement" in failed, v.region
 
 
 def describe(v: Verdict) -> str:

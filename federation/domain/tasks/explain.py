@@ -9,7 +9,7 @@ from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.decisions import changed_inputs, replay_differences
 from federation.domain.routing.move_time import with_move_pause
-from federation.domain.routing.reclaims import MAX_LOST_MS, has_lost_too_much
+from federation.domain.routing.reclaims import has_lost_too_much
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
@@ -88,7 +88,7 @@ class Explainer:
             )
         if has_lost_too_much(task):
             notes.append(
-                f"it has lost at least {format_millis(MAX_LOST_MS)} of unsaved work as a guest, "
+                "it has lost much unsaved work as a guest, "
                 "so it no longer borrows machines that can be taken back"
             )
             if task.state is TaskState.PENDING:

@@ -1,6 +1,6 @@
 """I11: a run does not take a placement that would fit a queued run of higher priority.
 
-The priority order is: native tasks, then guaranteed, normal and opportunistic tasks. A run that
+The priority order is: native tasks, runs at home, and guests, each by priority class. A run that
 does not fit may be overtaken. So if a commit places a run of lower priority, no run of higher
 priority that stays in the queue may fit into the same resources.
 """
@@ -78,7 +78,7 @@ def _overtakes(run: RegionRun, other: RegionRun) -> bool:
     if not other.native and other.token.epoch.generation < run.token.epoch.generation:
         return False  # `other` may be waiting until a restored federation has resynced.
     # `other` may be limited by its project's share.
-    if not other.native and other.project != run.project:
+    if other.is_guest and other.project != run.project:
         return False
     needed, allocated = other.resources, run.resources
     is_smaller = (

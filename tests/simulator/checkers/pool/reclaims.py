@@ -12,6 +12,7 @@ from typing import Any
 from intertie.model.agent_session import ScheduleStop
 from intertie.model.lending import Reclaim, ReclaimState
 from intertie.model.token import Token
+from regional.domain.runs.run import RegionRun
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import (
     Committed,
@@ -44,6 +45,7 @@ class ReclaimChecker(Checker):
         self._open: dict[str, _OpenReclaim] = {}
         self._active_faults: dict[str, int] = {}
         self._seen: set[str] = set()
+        self._at_home: set[tuple[str, Token]] = set()
         self._cpu: dict[str, int] = {}
         self._guests: dict[str, dict[tuple[str, Token], int]] = {}
 
@@ -70,7 +72,7 @@ class ReclaimChecker(Checker):
         if entry.task.startswith(f"projects/{entry.region}/"):
             return  # Native task.
         guests = self._guests.setdefault(entry.region, {})
-        if entry.kind == "start":
+        if entry.kind == "start" and (entry.task, entry.token) not in self._at_home:
             guests[entry.task, entry.token] = entry.cpu
         elif entry.kind == "end":
             guests.pop((entry.task, entry.token), None)
@@ -91,6 +93,8 @@ class ReclaimChecker(Checker):
         for kind, key, value in entry.rows:
             if kind == "reclaim":
                 self._update_reclaim(entry, key, value)
+            elif isinstance(value, RegionRun) and value.request.at_home:
+                self._at_home.add((value.task, value.token))
 
     def _check(self, at_ms: int, key: str, reclaim: _OpenReclaim) -> None:
         remaining = self._cpu[reclaim.region] - reclaim.cpu

@@ -3,6 +3,8 @@
 The victim is interruptible or opportunistic. Within a priority class it has run for the quantum,
 and the project that holds the least per weight loses nothing to other projects. The rule that
 applies is inferred from the runs that wait. A preemption, move or reclaim uses no attempt.
+
+Work at home stops only guests that have accepted that, and no guest stops a run at home.
 """
 
 from collections import defaultdict
@@ -87,8 +89,7 @@ class PreemptionChecker(Checker):
             self.fail("I18", entry.at_ms, f"{victim.key} was preempted, but {problem}")
 
         spec = victim.spec
-        if not spec.tolerance.interruptible and spec.priority is not Priority.OPPORTUNISTIC:
-            fail("it is not interruptible")
+        is_preemptible = spec.tolerance.interruptible or spec.priority is Priority.OPPORTUNISTIC
         after = self._runs[entry.store]
         waiting = [
             run
@@ -96,6 +97,18 @@ class PreemptionChecker(Checker):
             if key not in before or RunState.QUEUED in (run.state, before[key].state)
         ]
         holders = victim.placement.backfill_for
+        is_home_waiting = any(run.request.at_home for run in waiting)
+        if victim.stop is not None and victim.stop.cause is Party.OWNER:
+            if not any(run.native for run in waiting):
+                self.occurrences["preemption for home"] += 1
+                has_accepted = victim.request.reclaimable or is_preemptible or holders
+                if not (is_home_waiting and victim.is_guest and has_accepted):
+                    fail("no waiting run has the owner's rights against it")
+            return
+        if not is_preemptible:
+            fail("it is not interruptible")
+        if victim.request.at_home and not is_home_waiting:
+            fail("it is at home, and only guests wait")
         if any(run.priority < victim.priority or run.key in holders for run in waiting):
             return
         rivals = {run.project for run in waiting if run.priority == victim.priority}
@@ -131,10 +144,14 @@ def _may_run_again(task: Task) -> bool:
 
 
 def _is_preempted(run: RegionRun) -> bool:
-    """Return whether this is the first rank of a run that is stopped for another guest."""
+    """Return whether this is the first rank of a run that is stopped for another run."""
     if run.stop is None or run.rank or not run.node:
         return False
-    return run.stop.outcome is Outcome.PREEMPTED and run.stop.cause is Party.REGION
+    # An owner also preempts by ending a node, which the scheduler does not decide.
+    is_scheduled = run.stop.cause is Party.REGION or run.stop.reason.startswith(
+        "preempted, because"
+    )
+    return run.stop.outcome is Outcome.PREEMPTED and is_scheduled
 
 
 def _held(project: str, ranks: Iterable[RegionRun]) -> float:

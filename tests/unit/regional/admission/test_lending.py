@@ -562,3 +562,61 @@ def test_the_owner_and_the_user_see_the_last_upload(pool: Region) -> None:
     assert [r.uploads for r in reclaims] == [{"n1": 2 * GIB}]
     pool.report_ended("n1", start, exit_code=143)
     assert [r.uploads for r in reclaims] == [{}]
+
+
+def colleague(pool: Region, devices: int) -> list[object]:
+    name = f"projects/lab/tasks/03-01890000-0000-7000-8000-{next(IDS):012x}"
+    return pool.assign(task(devices), name, at_home=True)[1]
+
+
+@pytest.mark.parametrize(
+    ("reclaimable", "is_waived", "is_stopped"),
+    [(True, False, True), (True, True, False), (None, False, False), (False, False, False)],
+)
+def test_home_stops_only_guests_that_were_admitted_under_the_term(
+    pool: Region, reclaimable: bool | None, is_waived: bool, is_stopped: bool
+) -> None:
+    (start,) = sent(pool.assign(task(), reclaimable=reclaimable)[1], StartRun)
+    pool.report_running("n1", start)
+    lend(pool, home_projects=("lab",), protect_guests=is_waived, notice=45_000)
+    pool.restart()
+    pool.connect_federation(lease_ms=10_000_000)
+    pool.attach("n1", capability=changed(NODE, devices=gpus(4)), runs=[start])
+
+    stops = sent(colleague(pool, 4), StopRun)
+
+    assert [stop.notice_ms for stop in stops] == ([45_000] if is_stopped else [])
+
+
+def test_the_region_checks_the_terms_of_an_assignment_itself(pool: Region) -> None:
+    lend(pool, home_projects=("lab",))
+    for claim in ({"at_home": True}, {"reclaimable": False}):
+        fields: dict[str, Any] = claim
+        (ack,) = sent(pool.assign(task(), **fields)[1], AssignAck)
+        assert ack.reason == "NOT_LENT"
+    assert len(guests(pool, 1)) == 1, "a federation of 0.5 cannot accept the term"
+
+
+def test_runs_at_home_use_none_of_the_lent_quantity(pool: Region) -> None:
+    lend(pool, home_projects=("lab",), share=250)
+    assert sent(colleague(pool, 3), StartRun)
+    (start,) = guests(pool, 1)
+    stops = sent(lend(pool, home_projects=("lab",), lends=False), StopRun)
+    assert [stop.task for stop in stops] == [start.task]
+
+
+@pytest.mark.parametrize("end_ms", [0, 2 * MINUTE])
+@pytest.mark.parametrize("is_reclaim", [False, True])
+def test_an_offer_says_when_a_known_end_frees_the_node(
+    pool: Region, end_ms: int, is_reclaim: bool
+) -> None:
+    if is_reclaim:
+        reclaim(pool, 4, for_ms=end_ms)
+    else:
+        guests(pool, 1, devices=4, timeout=end_ms)
+    requests = (resources_of(task()),)
+    request = OfferRequest(
+        id="o1", resource_requests=requests, count=1, hold_ms=0, wants_known_wait=True
+    )
+    (offer,) = sent(pool.from_federation(request), Offer)
+    assert end_ms <= offer.known_wait_ms <= 1.5 * end_ms
