@@ -94,7 +94,9 @@ def test_a_colleague_takes_the_machine_back_unless_the_lender_has_waived_that() 
 
 
 def test_the_guest_that_loses_least_is_stopped() -> None:
-    old = guest(DAY, 4, priority=Priority.GUARANTEED, tolerance=Tolerance(interruptible=True))
+    # Its priority protects it from the other guests.
+    guaranteed = spec(placement=ONLY_US, priority=Priority.GUARANTEED)
+    old = task(DAY, changed(guaranteed, tolerance=Tolerance(interruptible=True)))
     saves = guest(DAY, 4, checkpoint=CheckpointSpec(interval=10 * MINUTE))
     young = guest(DAY, 4, at=240)
     results = two_labs(old, saves, young, ours(90, at=305), ours(30, at=310), nodes=3)
