@@ -652,7 +652,9 @@ class RegionCore:
         for run, action in self._budgets.due(self.runs.by_key, self.now):
             self._enforce_limit(run, action)
         self._unschedulable.tick(
-            is_restoring=self.restore.in_progress, min_generation=self.session.min_generation
+            is_restoring=self.restore.in_progress,
+            is_connected=bool(self.session.id),
+            min_generation=self.session.min_generation,
         )
         self._scheduling.tick()
         self.pilot_controller.tick()

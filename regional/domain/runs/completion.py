@@ -306,7 +306,8 @@ class RunCompletion:
             return False  # The same failure on different nodes points to the task.
         if run.attempts.awaited_node:
             return True  # The federation moves it out of the queue if another region can start it.
-        return run.native or (not failure.is_only_node and self._fits(run))
+        may_wait = run.is_autonomous and not self.session.id  # Nobody else could place it now.
+        return run.native or (not failure.is_only_node and (may_wait or self._fits(run)))
 
     def _stop_other_ranks(self, run: RegionRun, cause: Cause, *, requeue: bool) -> None:
         """Make the other ranks end or requeue like this one, unless it succeeded."""

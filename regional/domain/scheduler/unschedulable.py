@@ -12,6 +12,7 @@ A run for which a provider can start pilots keeps waiting. So does, for an hour,
 save is on an unreachable node. The federation still moves it to a region that can start it.
 
 A queued run has no processes, so no proof of death is needed. Native runs always keep waiting.
+So do runs at home while the federation is unreachable, because a node may return before it does.
 """
 
 from collections.abc import Callable
@@ -56,7 +57,7 @@ class UnschedulableRuns:
         """When the next class times out (boot_ns)."""
         return min(self._since_ns.values()) + self._timeout_ns if self._since_ns else None
 
-    def tick(self, *, is_restoring: bool, min_generation: int) -> None:
+    def tick(self, *, is_restoring: bool, is_connected: bool, min_generation: int) -> None:
         """Check every class of guest runs. Runs older than `min_generation` may not start."""
         if is_restoring:
             self._since_ns.clear()
@@ -64,6 +65,9 @@ class UnschedulableRuns:
         classes = self.queue.classes
         self._since_ns = {group: at for group, at in self._since_ns.items() if group in classes}
         for group in [group for group in classes if not group.is_native]:
+            if group.is_autonomous and not is_connected:
+                self._since_ns.pop(group, None)
+                continue
             request = self._evaluate(group, is_old=group.generation < min_generation)
             if request is not None:
                 del self._since_ns[group]
