@@ -93,6 +93,19 @@ def test_a_colleague_takes_the_machine_back_unless_the_lender_has_waived_that() 
     assert runs(waived[0]) == [("us", 0, DAY, "SUCCEEDED")]
 
 
+def test_a_sweep_takes_its_home_back_within_one_notice() -> None:
+    slow = guest(DAY, checkpoint=CheckpointSpec(interval=10 * MINUTE, write_time=4 * MINUTE))
+    results = two_labs(*[slow] * 36, *[ours(30, 1, at=5)] * 36, nodes=9, notice=5 * MINUTE)
+    assert set(starts(results)[36:]) == {("us", 9)}
+
+
+def test_a_reclaimed_task_keeps_its_place_at_home() -> None:
+    owner = task(3 * DAY, at=420, project="theirs")
+    later = [ours(120, at=430 + 115 * n) for n in range(5)]
+    result = two_labs(ours(480), ours(DAY, at=1), owner, *later)[1]
+    assert [run[:2] for run in runs(result)] == [("de", 1), ("us", 480)]
+
+
 def test_the_guest_that_loses_least_is_stopped() -> None:
     # Its priority protects it from the other guests.
     guaranteed = spec(placement=ONLY_US, priority=Priority.GUARANTEED)

@@ -492,6 +492,8 @@ class SimulatedRegion:
         times = {"ended_ms": now_ms, "useful_ms": saved_ms, "lost_ms": ran_ms - saved_ms}
         # Without the cause, a run that is withdrawn from the queue would lower the region's rating.
         cause = run.stopped_by if outcome in (Outcome.EVICTED, Outcome.PREEMPTED) else None
+        if outcome is Outcome.RECLAIMED:
+            cause = Party.OWNER
         self._report(
             run, RunState.ENDED, outcome=outcome, cause=cause, checkpoint=checkpoint, **times
         )

@@ -71,7 +71,11 @@ def _reclaim_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -
     term = "takes machines back for its own people"
     if scheduling_class.has_lost_too_much:
         return f"{term}, and the task has already lost much unsaved work that way"
-    return "" if scheduling_class.reclaimable else f"{term}, which the task does not accept"
+    return (
+        ""
+        if scheduling_class.reclaimable
+        else f"{term}, which the task does not accept (`tolerance.reclaimable`)"
+    )
 
 
 def policy_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:

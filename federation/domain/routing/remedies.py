@@ -23,7 +23,7 @@ from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.variants import waits_for_best
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.position import parse_position
-from intertie.model.spec import Latency
+from intertie.model.spec import Kind, Latency
 from intertie.model.states import RegionState
 from intertie.model.task import Check, CheckReason, Verdict
 from intertie.model.units import format_bytes, format_millis
@@ -249,7 +249,12 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     if size_rejection(scheduling_class, terms):
         return f"{refusal}, so it can never run there: request less, or ask the owner to lend more."
     if scheduling_class.has_lost_too_much:
-        return f"{refusal}. It waits for a region where it is safe."
+        return f"{refusal}. No safe region can run it now. To borrow again: `intertie task retry`."
+    if scheduling_class.kind is Kind.WORKSPACE:
+        return (
+            f"{refusal}. To accept interruptions, stop the workspace, and start it with "
+            "`--set tolerance.reclaimable=true`."
+        )
     return f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`."
 
 

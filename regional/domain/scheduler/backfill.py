@@ -40,6 +40,8 @@ MAX_BLOCKED_CLASSES = 1_000
 """A pass ends after this many classes that cannot start."""
 _OVERDUE_MS = 60_000
 """A reservation is made again if its job has not started this long after `start_by_ms`."""
+_MAX_HOME_PREEMPTIONS = 256
+"""How many jobs at home can wait for their guests at once. Each further group costs a notice."""
 _LONG_SEARCH = 1_000
 _EXAMINED_PER_BACKOFF_MS = 20
 """A failed long search is repeated so rarely that it takes a few percent of the time."""
@@ -261,7 +263,10 @@ class _Pass:
             donors = self._cursor.shares.donors(job)
         count = sum(each.is_preempting for each in reservations.all)
         found = None
-        if self._state.may_preempt and count < self._policy.max_preemptions:
+        max_count = self._policy.max_preemptions
+        if job.at_home and self._state.running.reclaimable():
+            max_count = max(max_count, _MAX_HOME_PREEMPTIONS)
+        if self._state.may_preempt and count < max_count:
             found = self._search_victims(group, job, request, donors)
         if found is None:
             self._timers += preemption.next_candidates_ms(job, donors)

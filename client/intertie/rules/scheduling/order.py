@@ -131,9 +131,18 @@ def run_rate(task: Task, run: Run) -> float:
     return service_rate(requests[run.variant if 0 <= run.variant < len(requests) else 0])
 
 
+def served_time_ms(run: Run) -> int:
+    """Return how much of an ended run's time counts in the queue order.
+
+    What a guest has lost to work at home counts as waiting. A task would otherwise lose its place
+    in its own home by borrowing.
+    """
+    return run.useful_ms if run.reclaimable and run.cause is Party.OWNER else run.ran_ms
+
+
 def attained_ms(task: Task) -> int:
     """Return the service that the ended runs of a live task have attained, in device-ms."""
-    return round(sum(run.ran_ms * run_rate(task, run) for run in task.runs if run.ran_ms))
+    return round(sum(served_time_ms(run) * run_rate(task, run) for run in task.runs if run.ran_ms))
 
 
 def count_preemptions(task: Task) -> int:

@@ -29,6 +29,7 @@ from intertie.rules.scheduling.order import (
     attained_ms,
     count_preemptions,
     run_rate,
+    served_time_ms,
     with_spec,
 )
 
@@ -185,7 +186,7 @@ class Projects:
             weight=self.get(task.project).weight,
             priority=self.priority(task.project, spec.priority),
             attained_ms=attained_ms(task),
-            waited_ms=max(0, age_ms - blocked_ms - sum(run.ran_ms for run in task.runs)),
+            waited_ms=max(0, age_ms - blocked_ms - sum(map(served_time_ms, task.runs))),
             slack_ms=slack_ms,
             as_of_ms=self._effects.now.utc_ms,
             preemptions=count_preemptions(task),
