@@ -31,7 +31,11 @@ def _create_tables(connection: Connection) -> None:
     connection.execute(insert(schema_1.meta).values(name=_VERSION, value="0"))
 
 
-MIGRATIONS: tuple[Migration, ...] = (_create_tables,)
+def _allow_runs_at_home(_connection: Connection) -> None:
+    """Only raise the version. 0.5 does not know home leases, and could start such a run twice."""
+
+
+MIGRATIONS: tuple[Migration, ...] = (_create_tables, _allow_runs_at_home)
 
 
 def schema_version(connection: Connection) -> int:
