@@ -64,6 +64,7 @@ _CHANGEABLE = (
     "workspace.retention",
     "allow_submit",
     "submit_limit",
+    "tolerance.reclaimable",
 )
 _WATCH_S = 2.0
 
@@ -376,6 +377,7 @@ def _changes_of(spec: TaskSpec, fields: Mapping[str, str]) -> WorkspaceChanges:
         workspace=new.workspace,
         allow_submit=new.allow_submit,
         submit_limit=new.submit_limit,
+        reclaimable=new.tolerance.reclaimable,
     )
 
 
@@ -422,7 +424,8 @@ class _StatusPrinter:
             wait = workspace.task.wait
             if wait is not None and wait.reason is WaitReason.NO_MATCHING_REGION:
                 print_notice(
-                    "To ask for less, stop it and start it with --memory, --disk or --gpus."
+                    "To ask for less, stop it and start it with --memory, --disk or --gpus. "
+                    f"For other remedies: intertie task explain {workspace.task.id}"
                 )
         self._last = line
 

@@ -374,12 +374,15 @@ class WorkspaceChanges(Value, frozen=True, kw_only=True):
     workspace: WorkspaceSpec | None = None
     allow_submit: bool | None = None
     submit_limit: Money | None = None
+    reclaimable: bool | None = None
 
     def applied_to(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec with these sections."""
         if self.inputs is not None:
             run = changed(spec.run, env=self.inputs.env)
             spec = changed(spec, run=run, data=self.inputs.data, payload=self.inputs.payload)
+        if self.reclaimable is not None:
+            spec = changed(spec, tolerance=changed(spec.tolerance, reclaimable=self.reclaimable))
         loses_identity = spec.allow_submit and self.allow_submit is False
         return changed(
             spec,

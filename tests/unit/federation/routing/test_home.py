@@ -1,19 +1,30 @@
 """What the federation sends, and what it explains, for homes and their guests."""
 
+import re
 from typing import Any
 
 import pytest
 
 from federation.domain.effects import SendAssignment
 from federation.domain.events import SetProjectHome
+from intertie.cli.workspaces import _changes_of
 from intertie.model.federation_session import OfferRequest
 from intertie.model.pool import LendingLimit, LendingTerms
-from intertie.model.spec import CheckpointSpec
+from intertie.model.spec import CheckpointSpec, Kind, RunSpec, TaskSpec
 from intertie.model.states import Outcome, Party, TaskState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
-from tests.support.federation import PROJECT, CoreHarness, all_of, make_spec, messages, present
+from intertie.model.validate.defaults import with_defaults
+from tests.support.federation import (
+    PROJECT,
+    CoreHarness,
+    all_of,
+    make_node_class,
+    make_spec,
+    messages,
+    present,
+)
 
 
 def terms(**fields: Any) -> LendingTerms:
@@ -84,3 +95,24 @@ def test_a_task_waits_for_a_known_end_no_longer_than_its_move_would_take(
 
     assert all_of(harness.effects, SendAssignment)[-1].task.region == "away"
     assert min_s <= waited_s <= max_s
+
+
+def test_a_workspace_borrows_once_it_is_started_with_the_printed_option(
+    harness: CoreHarness,
+) -> None:
+    lending = terms(home_projects=("other",), reclaims_for_home=True)
+    harness.connect(
+        lending=lending,
+        classes=(make_node_class(tags={"task_isolation": "sandbox"}),),
+    )
+    spec = with_defaults(TaskSpec(name="desk", kind=Kind.WORKSPACE, run=RunSpec(command=("sh",))))
+    task = harness.submit(spec)
+    assert not harness.place()
+    remedy = harness.core.explainer.explain(task, harness.clock.now()).remedy
+    path, value = present(re.search("--set (.+?)=(.+?)`", remedy)).groups()
+
+    harness.cancel(task)
+    harness.retry(harness.task(task), workspace=_changes_of(spec, {path: value}))
+
+    (assignment,) = harness.place()
+    assert assignment.task.runs[-1].reclaimable

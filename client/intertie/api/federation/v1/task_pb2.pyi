@@ -151,20 +151,22 @@ class WorkspaceInputs(_message.Message):
     def __init__(self, data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., env: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class WorkspaceChanges(_message.Message):
-    __slots__ = ("inputs", "resources", "placement", "workspace", "allow_submit", "submit_limit")
+    __slots__ = ("inputs", "resources", "placement", "workspace", "allow_submit", "submit_limit", "reclaimable")
     INPUTS_FIELD_NUMBER: _ClassVar[int]
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_FIELD_NUMBER: _ClassVar[int]
     WORKSPACE_FIELD_NUMBER: _ClassVar[int]
     ALLOW_SUBMIT_FIELD_NUMBER: _ClassVar[int]
     SUBMIT_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMABLE_FIELD_NUMBER: _ClassVar[int]
     inputs: WorkspaceInputs
     resources: _task_spec_pb2.Resources
     placement: _task_spec_pb2.Placement
     workspace: _task_spec_pb2.WorkspaceSpec
     allow_submit: bool
     submit_limit: _money_pb2.Money
-    def __init__(self, inputs: _Optional[_Union[WorkspaceInputs, _Mapping]] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ...) -> None: ...
+    reclaimable: bool
+    def __init__(self, inputs: _Optional[_Union[WorkspaceInputs, _Mapping]] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., reclaimable: bool = ...) -> None: ...
 
 class SetIdleTimeout(_message.Message):
     __slots__ = ("task", "token", "timeout_ms")
