@@ -259,6 +259,13 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     logs_only: bool = False
     instant_ms: int = 0
     is_torn: bool = False
+    has_cut_save: bool = False
+    is_on_trial: bool = False
+    going_back_ms: int = 0
+    has_failed_early: bool = False
+    is_partial: bool = False
+    cut_outputs: tuple[str, ...] = ()
+    """Outputs of a successful run that an earlier run has left cut."""
     starts_clean: bool = False
     own_saves_checksum: int = 0
     write_ms: int = 0
@@ -528,6 +535,11 @@ def checkpoint_offer(
         logs_only=saved.logs_only,
         instant_ms=0 if final else saved.instant_ms,
         is_torn=saved.is_torn,
+        has_cut_save=saved.has_cut_save,
+        is_on_trial=saved.is_on_trial,
+        going_back_ms=saved.going_back_ms,
+        has_failed_early=saved.has_failed_early,
+        is_partial=saved.is_partial,
         starts_clean=saved.starts_clean,
         own_saves_checksum=saved.own_saves_checksum,
         write_ms=saved.write_ms,

@@ -13,11 +13,10 @@ from edge_agent.domain.frameworks import unfinished_saves, without_numbers
 from intertie.base.values import Value
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.spec import FileRef
-from intertie.model.texts import abbreviated
+from intertie.model.texts import abbreviated, with_parents
 
 MAX_WAIT_MS = 120_000
 """The longest wait for a quiet moment."""
-_TORN_INTERVALS, _MIN_TORN_MS = 3, 10_000
 _MAX_CONFIGURATION_BYTES = 1 << 20
 """Smaller files count as a save only when they are written again."""
 _KILLED_CODE = 128 + 9
@@ -105,18 +104,21 @@ class SnapshotPolicy:
     Attributes:
         changed_ms: The program's last change, or 0.
         saved_ms: Its last change that was more than an append, or 0.
-        unfinished: The files and directories of a save that is in progress. They tear a snapshot.
+        completed_ms: When it last completed a save, or 0.
+        cut: The files and directories whose end is missing.
+        unfinished: Those that have changed since the last snapshot: a save in progress.
         write_ms: The longest time that a save has taken, or 0 before the first one.
         names: The paths of the last save, without their numbers.
     """
 
     def __init__(self, *, settle_ms: int, interval_ms: int, rank: int, now_ms: float) -> None:
         self._settle_ms = settle_ms
-        self._interval_ms = interval_ms
         self._rank = rank
         self.max_wait_ms = min(interval_ms, MAX_WAIT_MS) + 2 * settle_ms
         self.changed_ms = 0.0
         self.saved_ms = 0.0
+        self.completed_ms = 0.0
+        self.cut: set[str] = set()
         self.unfinished: set[str] = set()
         self.write_ms = 0
         self.names: set[str] = set()
@@ -127,10 +129,15 @@ class SnapshotPolicy:
         self._written: set[str] = set()
         """The files of the current save."""
         self._interrupted_ms = math.inf
-        self._torn_ms = math.inf
-        self._active_ms = 0.0
-        """When the unfinished save last showed that it may still end."""
-        self._abandoned: set[str] = set()
+        self._stored_ms = 0.0
+        self._first_uncaptured_ms = math.inf
+        self._first_unstored_ms = math.inf
+        """The first change, other than an append, that the last snapshot lacks."""
+
+    @property
+    def unstored_ms(self) -> int:
+        """For how long the program has written files since it began the first unstored save."""
+        return int(max(0, self.changed_ms - self._first_unstored_ms))
 
     @property
     def is_quiet(self) -> bool:
@@ -149,6 +156,15 @@ class SnapshotPolicy:
             is_writing and self._at_ms - self.saved_ms < self._settle_ms
         )
 
+    def on_captured(self) -> None:
+        """Note that the last scan becomes a snapshot. Scans continue during its upload."""
+        self._first_uncaptured_ms = math.inf
+
+    def on_stored(self, at_ms: float) -> None:
+        """Note that this snapshot, whose scan began at `at_ms`, was uploaded."""
+        self._stored_ms = at_ms
+        self._first_unstored_ms = self._first_uncaptured_ms
+
     def on_end(self, end: RunEnding) -> None:
         """Note how the run ended, before its last scan."""
         if end.signal or end.forced or end.code == _KILLED_CODE:
@@ -160,13 +176,19 @@ class SnapshotPolicy:
         """Take a scan that began at `at_ms`. The arguments are attributes of `DiskScan`."""
         self._written.intersection_update(files)
         self._at_ms = at_ms
+        archives = {}
         for path, file in files.items():
             before = self._files.get(path)
             if file.is_same(before):
                 continue
             changed_ms = min(file.changed_ms, at_ms)
             self.changed_ms = max(self.changed_ms, changed_ms)
-            if self._is_being_saved(path) or not _has_grown(before, file):
+            is_archive = file.is_zip or path.endswith(".safetensors")
+            if is_archive and not file.is_truncated:
+                archives[path] = changed_ms
+            if file.is_truncated or self._is_being_saved(path) or not _has_grown(before, file):
+                self._first_uncaptured_ms = min(self._first_uncaptured_ms, changed_ms)
+                self._first_unstored_ms = min(self._first_unstored_ms, changed_ms)
                 self.saved_ms = max(self.saved_ms, changed_ms)
                 if file.entry.is_file:
                     self._written.add(path)
@@ -174,6 +196,9 @@ class SnapshotPolicy:
         self._opened_ms = {path: self._opened_ms.get(path, at_ms) for path in opened}
         self._files = files
         self._find_unfinished(finished)
+        for path, changed_ms in archives.items():
+            if not self._cut_parts(path):
+                self.completed_ms = max(self.completed_ms, changed_ms)
         if self.is_quiet:
             self._end_save()
 
@@ -183,11 +208,13 @@ class SnapshotPolicy:
 
     def _end_save(self) -> None:
         """A save counts from the last scan before it, because too short a time loses work."""
+        self._written = {path for path in self._written if not self._cut_parts(path)}
         if self._written:
             size = sum(self._files[path].entry.size for path in self._written)
             names = set(map(without_numbers, self._written))
             if size >= _MAX_CONFIGURATION_BYTES or not self.names.isdisjoint(names):
                 self.write_ms = max(self.write_ms, math.ceil(self.saved_ms - self._quiet_ms), 1)
+                self.completed_ms = self.saved_ms
             self.names = names
             self._written = set()
         self._quiet_ms = self._at_ms
@@ -204,34 +231,15 @@ class SnapshotPolicy:
             leaves = (file for path, file in files.items() if path not in parents)
             changed_ms = {file.entry: file.changed_ms for file in leaves}
             found |= unfinished_saves(changed_ms, finished, self._interrupted_ms)
-        self._abandoned &= found
-        self.unfinished = found - self._abandoned
-        if self.unfinished and self._has_gone_on():
-            self._abandoned = found
-            self.unfinished = set()
-        if not self.unfinished:
-            self._torn_ms = math.inf
+        self.cut = found
+        self.unfinished = set()
+        for path, file in files.items() if found else ():
+            if file.changed_ms >= self._stored_ms:
+                self.unfinished |= self._cut_parts(path)
 
-    def _has_gone_on(self) -> bool:
-        """Return whether the program works beside the unfinished files, so that they are no save.
-
-        That takes several intervals, unless it has closed them and has saved other files since.
-        """
-        inside, beside = list[float](), list[float]()
-        for path, file in self._files.items():
-            if not self.unfinished.isdisjoint((path, path.rpartition("/")[0])):
-                inside.append(file.changed_ms)
-                is_closed_archive = file.is_truncated and not file.is_open
-                active_ms = file.changed_ms if is_closed_archive else self._at_ms
-                self._active_ms = max(self._active_ms, active_ms)
-            elif file.entry.is_file:
-                beside.append(file.changed_ms)
-        self._torn_ms = min(self._torn_ms, max(inside, default=self._at_ms))
-        save_ms = max(2 * self.write_ms, _MIN_TORN_MS)
-        if self.saved_ms > self._active_ms + save_ms:
-            return True
-        limit_ms = max(_TORN_INTERVALS * self._interval_ms, save_ms)
-        return max(beside, default=0) > self._torn_ms + limit_ms
+    def _cut_parts(self, path: str) -> set[str]:
+        """Return those of a path and its parents that are cut."""
+        return self.cut.intersection(with_parents([path])) if self.cut else set()
 
 
 def _has_grown(before: ChangedFile | None, file: ChangedFile) -> bool:

@@ -2,13 +2,15 @@
 
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.directories import has_entries
 from edge_agent.run_files.disk_rules import exceptions, recorded_upload
 from edge_agent.run_files.results import WorkDirectory
@@ -16,7 +18,8 @@ from edge_agent.run_files.snapshot_tree import SnapshotReader, prefix_of, snapsh
 from edge_agent.supervisor.container.layers import follow, is_whiteout, names_in, status_of
 from edge_agent.supervisor.machine import linux
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import MAX_SNAPSHOT_FILES, DiskNotes
+from intertie.model.manifest import MAX_SNAPSHOT_FILES, OUTPUTS_PREFIX, WORK_PREFIX, DiskNotes
+from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.secrets import secret_names
 from intertie.model.spec import FileRef
 from intertie.model.texts import relative_path_error
@@ -27,6 +30,15 @@ from intertie.tree.reader import RefusedError, directory_entry, portable_mtime
 _MAX_PROBLEMS = 100
 _MAX_HOLE_BYTES = 2 << 40
 """A manifest also lists the chunks of holes, and has room for about this much."""
+
+
+class TooManyFilesError(RefusedError):
+    """A disk has too many entries. `directory` has most of them, or is "" if none does."""
+
+    def __init__(self, directory: str) -> None:
+        where = f", mostly in {quoted([directory])}" if directory else ""
+        super().__init__(f"there are more than {MAX_SNAPSHOT_FILES} files{where}")
+        self.directory = directory
 
 
 class DiskEntry(NamedTuple):
@@ -44,6 +56,8 @@ class _Walk:
     entries_left: int
     is_exception: Callable[[str, str], bool]
     mount_points: set[str] = field(default_factory=set)
+    counts: Counter[str] = field(default_factory=Counter)
+    """The number of entries in each directory below the top."""
     hole_bytes: int = 0
     has_other_users: bool = False
     deleted: list[str] = field(default_factory=list)
@@ -60,6 +74,10 @@ class TaskDisk:
         self.directories = work.directories
         self.is_home = command.workspace is not None
         self.withholds_credentials = not self.is_home and bool(secret_names(command.execution))
+        self.left_out: set[str] = set()
+        """Directories that are listed as empty, so that the rest of a last disk can be kept."""
+        self.top_changed_ns = 0
+        """The latest change time of the top directories, which are no entries."""
         self.notes = DiskNotes()
         """Those of the last complete walk."""
         places = snapshot_places(work.place) | {work.upload_prefix: ("work/", "")}
@@ -78,6 +96,14 @@ class TaskDisk:
         )
         return is_declared or has_entries(self.directories.checkpoint)
 
+    def outputs_among(self, paths: Iterable[str]) -> tuple[str, ...]:
+        """Return the paths that become outputs if the run ends now."""
+        declared = self._command.outputs or ("*",)
+        patterns = [OUTPUTS_PREFIX + each for each in declared]
+        has_output = has_entries(self.directories.out)
+        patterns += [WORK_PREFIX + each for each in declared if each.strip("*/") or not has_output]
+        return tuple(sorted(filter(OutputPatterns(patterns, MAX_MATCH_STEPS).selects, paths)))
+
     def mount_points(self) -> set[str]:
         """Return where the host has mounted something. Those files are not the task's."""
         root = self.reader.root.resolve()
@@ -92,7 +118,7 @@ class TaskDisk:
         """Yield all entries, the shallow ones first. Add to `problems` what cannot be stored.
 
         Raises:
-            RefusedError: A task has too many entries. A home keeps as many as it can.
+            TooManyFilesError: A task has too many entries. A home keeps as many as it can.
             IntertieError: TOO_LARGE if matching `checkpoint.ignore` takes too long.
             OSError: The disk cannot be read.
         """
@@ -105,7 +131,7 @@ class TaskDisk:
         pending = [(prefix, "") for prefix in self.reader.places]
         for prefix, directory in pending:
             for found in self._list(walk, prefix, directory):
-                if found.entry.directory:
+                if found.entry.directory and found.entry.path not in self.left_out:
                     pending.append((prefix, f"{found.entry.path.removeprefix(prefix)}/"))
                 yield found
         self.notes = DiskNotes(
@@ -123,11 +149,13 @@ class TaskDisk:
                 paths = ((directory + portable_name(each.name), each.name) for each in found)
                 kept = (each for each in paths if not walk.is_exception(prefix, each[0]))
                 names = sorted(islice(kept, walk.entries_left + 1))
+            if not directory:
+                self.top_changed_ns = max(self.top_changed_ns, os.fstat(fd).st_ctime_ns)
+            elif not self.is_home:
+                walk.counts[prefix + directory.removesuffix("/")] = len(names)
             if len(names) > walk.entries_left:
                 if not self.is_home:
-                    raise RefusedError(
-                        f"there are more than {MAX_SNAPSHOT_FILES} files, at {directory!r}"
-                    )
+                    raise TooManyFilesError(_fullest_directory(walk.counts))
                 _report(walk, f"the home has over {MAX_HOME_ENTRIES} entries, at '~/{directory}'")
                 names.pop()
             walk.entries_left -= len(names)
@@ -208,6 +236,16 @@ class TaskDisk:
         if target.startswith(f"{root}/"):
             return os.path.relpath(target, Path(root, self.reader.on_disk(link.entry).path).parent)
         return target
+
+
+def _fullest_directory(counts: Counter[str]) -> str:
+    """Return the deepest directory that has nearly as many entries below it as any other."""
+    totals = counts.copy()
+    for path in reversed(counts):  # A directory is listed before those in it.
+        if (parent := path.rpartition("/")[0]) in totals:
+            totals[parent] += totals[path]
+    enough = 0.9 * max(totals.values(), default=0)
+    return max((path for path in totals if totals[path] > enough), key=len, default="")
 
 
 @contextmanager

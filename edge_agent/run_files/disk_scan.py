@@ -56,6 +56,8 @@ class DiskScan:
         files: The entries that the program has written, by path.
         tracked: The entries that a capture must watch. These are `files`, unless the file system's
             times are unreliable. Then every file is here, and is volatile.
+        still_cut: The files that were restored cut, and that the program has not changed.
+        top_changed_ms: When the program last added or deleted a top-level entry (UTC), or 0.
         finished: The directories that have the last file of a framework's save.
         digest: Changes with any entry, except for writes to a volatile file.
         newest_ns: The latest change time.
@@ -68,6 +70,8 @@ class DiskScan:
     at_ns: int
     files: dict[str, ChangedFile] = field(default_factory=dict)
     tracked: dict[str, ChangedFile] = field(default_factory=dict)
+    still_cut: set[str] = field(default_factory=set)
+    top_changed_ms: float = 0.0
     finished: set[str] = field(default_factory=set)
     batches: list[bytes] = field(default_factory=list)
     digest: bytes = b""
@@ -94,11 +98,18 @@ class DiskScanner:
         started_ns: Entries with an earlier change time were staged or restored.
         borrowed: The paths that belong to other ranks, unless this one changes them.
         clock: The time source.
+        cut: The paths that were restored cut.
     """
 
     def __init__(
-        self, disk: TaskDisk, started_ns: int, borrowed: Container[str], clock: Clock
+        self,
+        disk: TaskDisk,
+        started_ns: int,
+        borrowed: Container[str],
+        clock: Clock,
+        cut: Container[str] = (),
     ) -> None:
+        self._cut = cut
         self._disk = disk
         self._started_ns = started_ns
         self._since_ns = started_ns
@@ -126,6 +137,8 @@ class DiskScanner:
                 digest.update(data)
                 scan.batches.append(zlib.compress(data, level=1))
             digest.update(msgspec.msgpack.encode(scan.notes.deleted))
+            if (top_ns := self._disk.top_changed_ns) >= self._started_ns:
+                scan.top_changed_ms = top_ns / NS_PER_MS
             scan.digest = digest.digest()
             scan.cpu_s = cpu.used_s
             self._files = scan.files
@@ -146,7 +159,9 @@ class DiskScanner:
                 withheld.append(entry.path)
                 continue
             before = self._files.get(entry.path)
-            is_followed = before is not None and (before.is_volatile or before.is_overwritten)
+            is_followed = before is not None and (
+                before.is_volatile or before.is_overwritten or before.is_truncated
+            )
             if is_followed or status.st_ctime_ns >= self._since_ns:
                 scan.files[entry.path] = _examine(found, before, scan.at_ms, writers, pace)
             if not trusts_times:
@@ -155,6 +170,8 @@ class DiskScanner:
                 )
                 file = scan.files.get(entry.path, unwritten)
                 scan.tracked[entry.path] = changed(file, is_fresh=True)
+            if status.st_ctime_ns < self._started_ns and entry.path in self._cut:
+                scan.still_cut.add(entry.path)
             if found.name in END_MARKERS:
                 scan.finished.add(entry.path.rpartition("/")[0])
             size = 0

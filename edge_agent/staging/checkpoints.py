@@ -20,6 +20,7 @@ from edge_agent.domain.events import (
     RunKey,
     SavedCheckpoint,
     SnapshotBehind,
+    SnapshotBlocked,
     SnapshotTaken,
     SnapshotWanted,
     TakeSnapshot,
@@ -30,10 +31,11 @@ from edge_agent.domain.snapshot import (
     SnapshotStep,
     quoted,
 )
+from edge_agent.domain.torn import SaveVerdict, TornSnapshots
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.disk import TaskDisk
+from edge_agent.run_files.disk import TaskDisk, TooManyFilesError
 from edge_agent.run_files.disk_rules import started_ns
 from edge_agent.run_files.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.run_files.image_users import run_tree
@@ -76,6 +78,7 @@ _REPORT_AFTER = 3
 """An attempt can fail once or twice before the agent knows which files the program overwrites."""
 _MIN_REPORTED_MS = 30_000
 _EARLY_SNAPSHOTS = 3
+_MAX_LEFT_OUT = 8
 _SOON_MS = 300_000
 _HOME_RETRIES_S = (0, 5, 15, 45, 120)
 _ERRORS = (RefusedError, IntertieError, OSError)
@@ -170,6 +173,7 @@ class Snapshotter:
         policy: What the scans have shown of the program's saves.
         kept: The snapshots below `checkpoint.uri` that the federation still needs, if it has said.
         has_lost_disk: Whether `upload_final` has failed.
+        cut_outputs: See `SavedCheckpoint`. They are also known if its upload has failed.
     """
 
     def __init__(
@@ -199,6 +203,8 @@ class Snapshotter:
             rank=command.rank,
             now_ms=clock.now().utc_ms,
         )
+        self._torn = TornSnapshots(self.policy, command.checkpoint_interval_ms, command.checkpoint)
+        self.cut_outputs: tuple[str, ...] = ()
         self.kept: KeepSnapshots | None = None
         self.has_lost_disk = False
         self._delete_error = ""
@@ -247,8 +253,11 @@ class Snapshotter:
             self._scanner is None
             and (since_ns := started_ns(self._command, directories)) is not None
         ):
-            borrowed = {entry.path for entry in Restored.read(directories).borrowed}
-            self._scanner = DiskScanner(self._disk, since_ns, borrowed, self._clock)
+            restored = Restored.read(directories)
+            borrowed = {entry.path for entry in restored.borrowed}
+            self._scanner = DiskScanner(
+                self._disk, since_ns, borrowed, self._clock, set(restored.cut)
+            )
             self._capture = DiskCapture(
                 self._key,
                 self._scanner,
@@ -275,6 +284,8 @@ class Snapshotter:
         if not self._disk.is_home:
             with self._following:
                 self.policy.on_scan(scan.at_ms, scan.files, scan.finished)
+                cut = {path for path in self.policy.cut if _is_cut_file(scan, path)}
+            scan.notes = changed(scan.notes, cut=tuple(sorted(cut | scan.still_cut)))
         return scan
 
     async def _watch(self) -> None:
@@ -284,8 +295,12 @@ class Snapshotter:
             while not self._disk.is_home:
                 await asyncio.sleep(max(POLL_S, self._rest_s * _IDLE_REST_FACTOR))
                 async with self._scanning:
-                    with suppress(*_ERRORS):  # The next snapshot reports it.
+                    try:
                         await asyncio.to_thread(self._poll)
+                    except TooManyFilesError as exc:
+                        self._post(SnapshotBlocked(key=self._key, reason=self._with_remedy(exc)))
+                    except _ERRORS:
+                        pass  # It may not last, and the next snapshot reports it.
                 is_new = self.policy.is_quiet and not self.policy.names <= self._stored_names
                 if is_new and early_left and not self._is_requested:
                     early_left -= 1
@@ -312,6 +327,8 @@ class Snapshotter:
             except _ERRORS as exc:
                 _log.warning("snapshot failed", run=str(request.key), why=str(exc))
                 saved, problem = None, self._with_remedy(exc)
+                if isinstance(exc, TooManyFilesError):
+                    report_blocked(problem)
             if saved is not None or not problem or (failures > _REPORT_AFTER and request.is_forced):
                 break
             if failures >= _REPORT_AFTER:
@@ -333,9 +350,12 @@ class Snapshotter:
                 pins = await in_thread_to_end(self._open_pins, cleanup)
                 if (scan := await self._take(first, pins, deadline)) is None:
                     continue
-                saved = self._describe(request, scan)
+                verdict = self._torn.verdict()
+                saved = self._describe(request, scan, verdict)
+                self.policy.on_captured()
                 try:
                     saved = await self._upload(saved, scan, pins, replace=replace)
+                    self._torn.on_stored(verdict, scan.at_ms)
                 except _ERRORS as exc:
                     # The S3 helper reads by path, and reports a missing file like any other error.
                     if self._command.checkpoint_uri or not isinstance(exc, IntertieError):
@@ -383,17 +403,17 @@ class Snapshotter:
                 if policy.is_quiet and not is_wanted:
                     deadline.at_ms = math.inf
                 deadline.has_passed = scan.at_ms >= deadline.at_ms
-                is_good = policy.is_quiet or (deadline.has_passed and not policy.unfinished)
-                if is_good and await self._meet_ready(is_wanted=is_wanted):
+                if self._is_good_moment(deadline) and await self._meet_ready(is_wanted=is_wanted):
                     return scan
-                usual_ms = max(2 * policy.write_ms, self._command.checkpoint_interval_ms)
-                if policy.unfinished and scan.at_ms > deadline.at_ms + usual_ms + _MIN_REPORTED_MS:
-                    report_blocked(f"{quoted(policy.unfinished)} is still being written")
             rest_s = self._rest_s * _REST_FACTOR
             # With many files, a rest takes minutes.
             if scan is not None and scan.at_ms < deadline.at_ms:
                 rest_s = min(rest_s, (deadline.at_ms - scan.at_ms) / 1000)
             await asyncio.sleep(rest_s)
+
+    def _is_good_moment(self, deadline: _Deadline) -> bool:
+        """A snapshot that would be skipped is not worth its pause."""
+        return (self.policy.is_quiet or deadline.has_passed) and not self._torn.verdict().is_skipped
 
     def _has_changed(self, scan: DiskScan) -> bool:
         if self._stored_digest is None and not (scan.files or self._disk.is_home):
@@ -415,8 +435,7 @@ class Snapshotter:
             if scan is None:
                 return None
             await asyncio.to_thread(self._follow, scan)
-            is_good = self.policy.is_quiet or (deadline.has_passed and not self.policy.unfinished)
-            if not is_good or os.path.lexists(self._notice):
+            if not self._is_good_moment(deadline) or os.path.lexists(self._notice):
                 return None
             if not await self._meet(SnapshotStep.CAPTURED):
                 return None
@@ -513,9 +532,12 @@ class Snapshotter:
 
         def look() -> tuple[DiskScan, bool, list[str]]:
             scanner = self._open_scanner()
-            scan = (scanner or DiskScanner(self._disk, 0, (), self._clock)).scan(is_urgent=True)
+            scan = self._scan_what_fits(scanner or DiskScanner(self._disk, 0, (), self._clock))
             is_restorable = scanner is not None and self._disk.has_checkpoint()
             warnings = () if self._disk.is_home else Restored.read(self._disk.directories).warnings
+            if end.is_success:
+                self.cut_outputs = self._disk.outputs_among(scan.still_cut)
+                scan.notes = changed(scan.notes, removed=self.cut_outputs)
             return self._follow(scan), is_restorable, list(warnings)
 
         scan, is_restorable, warnings = await asyncio.to_thread(look)
@@ -528,28 +550,48 @@ class Snapshotter:
             in_gang or has_written or (is_restorable and self._is_not_as_started(scan, request))
         ):
             return None, warnings
-        is_torn = bool(self.policy.unfinished) and not end.is_success
-        has_failed = not end.is_success and end.stopped_ms is None
-        fails_at_once = (
-            has_failed and not request.offered and scan.at_ms < self._created_ms + _SOON_MS
-        )
-        saved = self._describe(request, scan)
-        saved = changed(
-            saved,
-            # The other ranks must not resume beside one that never got its disk.
-            is_torn=is_torn or (in_gang and self._scanner is None),
-            starts_clean=not is_restorable,
-            logs_only=saved.logs_only or (fails_at_once and not self._disk.is_home),
-        )
-        saved = await self._upload(saved, scan, self._disk.reader, may_be_torn=is_torn or in_gang)
+        saved = self._describe_last(request, scan, end, is_restorable=is_restorable)
+        may_be_torn = saved.has_cut_save or in_gang
+        saved = await self._upload(saved, scan, self._disk.reader, may_be_torn=may_be_torn)
         if not is_restorable or (end.is_success and not self._disk.is_home):
             self._uploader.keep_cached(())
-        if is_restorable and is_torn:
-            warnings.append(f"the run ended while it was writing {quoted(self.policy.unfinished)}")
+        if is_restorable and saved.has_cut_save:
+            warnings.append(f"the run ended while it was writing {quoted(self.policy.cut)}")
+        if left_out := self._disk.left_out:
+            warnings.append(f"too many files to save in {quoted(left_out)} (use checkpoint.ignore)")
         if is_restorable:
             warnings += _omissions(scan)
         is_offered = saved.manifest == request.offered and not (in_gang or self._disk.is_home)
-        return None if is_offered else saved, warnings
+        return None if is_offered and not saved.is_partial else saved, warnings
+
+    def _scan_what_fits(self, scanner: DiskScanner) -> DiskScan:
+        """A data set with too many files must not cost the saves beside it. Blocks."""
+        while True:
+            try:
+                return scanner.scan(is_urgent=True)
+            except TooManyFilesError as exc:
+                if not exc.directory or len(self._disk.left_out) >= _MAX_LEFT_OUT:
+                    raise
+                self._disk.left_out.add(exc.directory)
+
+    def _describe_last(
+        self, request: TakeSnapshot, scan: DiskScan, end: RunEnding, *, is_restorable: bool
+    ) -> SavedCheckpoint:
+        is_whole = end.is_success or self._disk.is_home
+        verdict = SaveVerdict() if is_whole else self._torn.verdict()
+        is_partial = is_restorable and bool(self._disk.left_out)
+        # The other ranks must not resume beside one that never got its disk, or lacks a part of it.
+        spoils_gang = self._command.nodes > 1 and (self._scanner is None or is_partial)
+        is_soon = not request.offered and scan.at_ms < self._created_ms + _SOON_MS
+        has_failed = not is_whole and end.stopped_ms is None
+        return changed(
+            self._describe(request, scan, verdict),
+            is_torn=verdict.is_skipped or spoils_gang,
+            is_partial=is_partial,
+            starts_clean=is_partial or not is_restorable,
+            has_failed_early=has_failed and (is_soon or not self.policy.completed_ms),
+            cut_outputs=self.cut_outputs,
+        )
 
     def _is_not_as_started(self, scan: DiskScan, request: TakeSnapshot) -> bool:
         """A deletion at the top of a directory changes no entry, only the digest."""
@@ -572,16 +614,18 @@ class Snapshotter:
 
     # -- storing -----------------------------------------------------------------------------------
 
-    def _describe(self, request: TakeSnapshot, scan: DiskScan) -> SavedCheckpoint:
+    def _describe(
+        self, request: TakeSnapshot, scan: DiskScan, verdict: SaveVerdict
+    ) -> SavedCheckpoint:
         """Return the snapshot of the last scan, without its manifest."""
         policy = self.policy
-        has_saved = policy.saved_ms > self._stored_ms
+        has_saved = max(policy.saved_ms, scan.top_changed_ms) > self._stored_ms
         # A program that saves loses the work since its last save, whatever it has logged since.
         written_ms = policy.saved_ms if policy.write_ms else policy.changed_ms
         if self._disk.is_home:
             has_saved = scan.digest != self._stored_digest
             written_ms = scan.at_ms
-        if len(self._stored_names) < MAX_FOLLOWED:
+        if not verdict.has_cut_save and len(self._stored_names) < MAX_FOLLOWED:
             self._stored_names |= policy.names
         return SavedCheckpoint(
             step=request.above_step + 1,
@@ -593,6 +637,9 @@ class Snapshotter:
             starts_clean=not self._disk.has_checkpoint(),
             write_ms=policy.write_ms,
             own_saves_checksum=own_saves_checksum(self._command, scan.files),
+            has_cut_save=verdict.has_cut_save,
+            is_on_trial=verdict.is_on_trial,
+            going_back_ms=verdict.going_back_ms,
         )
 
     async def _upload(
@@ -621,6 +668,10 @@ class Snapshotter:
         if isinstance(error, RefusedError) and not self._disk.is_home:
             return f"{error} (checkpoint.ignore leaves files out)"
         return str(error) or type(error).__name__
+
+
+def _is_cut_file(scan: DiskScan, path: str) -> bool:
+    return path in scan.files and scan.files[path].is_truncated
 
 
 def _omissions(scan: DiskScan) -> list[str]:

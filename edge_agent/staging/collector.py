@@ -13,6 +13,7 @@ from contextlib import nullcontext, suppress
 from edge_agent.data.exports import export_outputs
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import Collect, Collected, EventSink, SavedCheckpoint, SnapshotTaken
+from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs, fail_if_full
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories, has_entries
 from edge_agent.run_files.image_users import run_tree
@@ -101,6 +102,12 @@ class Collector:
                 warnings += filter(None, [status.overwritten])
                 await asyncio.to_thread(self._checkpoints.for_run(request.snapshot).remove_borrowed)
             found = await self._link_results(request, directories, tree.uid)
+            if cut := (result.saved or self._checkpoints.for_run(request.snapshot)).cut_outputs:
+                found.errors.append(
+                    f"an interruption has cut off {quoted(cut)}, and the program has not written "
+                    "it again. `intertie task retry` removes it and continues; `intertie task "
+                    "outputs` has the files as they are"
+                )
             if request.command.outputs or not os.path.lexists(directories.no_outputs):
                 outputs = await self._export(tree, request)
             else:
@@ -184,7 +191,12 @@ class Collector:
         (tree,) = files.trees
         step = request.snapshot.above_step + 1
         return SavedCheckpoint(
-            step=step, manifest=tree.sha256, size=tree.size, written_ns=0, starts_clean=True
+            step=step,
+            manifest=tree.sha256,
+            size=tree.size,
+            written_ns=0,
+            starts_clean=True,
+            is_partial=True,
         )
 
     async def _link_results(

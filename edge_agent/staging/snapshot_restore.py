@@ -43,6 +43,8 @@ class Restored(Value, frozen=True, kw_only=True):
 
     step: int = 0
     borrowed: tuple[FileRef, ...] = ()
+    cut: tuple[str, ...] = ()
+    """The restored files whose end is missing."""
     warnings: tuple[str, ...] = ()
     home_bytes: int = 0
     """The disk usage of a workspace's home, as the supervisor counts it."""
@@ -155,7 +157,9 @@ def plan_restore(
     def is_on_disk(path: str) -> bool:
         return not is_exception(prefix_of(path), path.removeprefix(prefix_of(path)))
 
-    files = [entry for entry in files if is_on_disk(entry.path)]
+    removed = {path for rank in ranks for path in rank.disk.removed}
+    files = [entry for entry in files if is_on_disk(entry.path) and entry.path not in removed]
+    cut = {path for rank in ranks[:owned] for path in rank.disk.cut} - removed - kept
     # A new rank has no work directory to get back, and neither has a task that starts from a home.
     if not owned or ranks[0].disk.is_home:
         kept.add(WORK_PREFIX.removesuffix("/"))
@@ -171,7 +175,7 @@ def plan_restore(
     )
     own_versions = set(map(fingerprint, (*own, *own_disk, *upload)))
     borrowed = tuple(entry for entry in files if fingerprint(entry) not in own_versions)
-    return plan, Restored(borrowed=borrowed, warnings=tuple(warnings))
+    return plan, Restored(borrowed=borrowed, cut=tuple(sorted(cut)), warnings=tuple(warnings))
 
 
 def is_merged(start: StartRun, saved: Manifest) -> bool:

@@ -146,10 +146,21 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     final: bool = False
     """Whether the snapshot was taken after the processes ended."""
     logs_only: bool = False
-    """Whether the program has only appended, or has failed at once. The fallback is then kept."""
+    """Whether the program has only appended. The fallback is then kept."""
     instant_ms: int = 0
     """The instant that the ranks of a running gang have agreed on."""
     is_torn: bool = False
+    """Whether the run ended within a save, and should resume from the snapshot before."""
+    has_cut_save: bool = False
+    """Whether a save in the snapshot is cut off."""
+    is_on_trial: bool = False
+    """Whether the run has restored a torn snapshot, and has completed no save since."""
+    going_back_ms: int = 0
+    """The work that returning to the last whole snapshot discards, with earlier returns to it."""
+    has_failed_early: bool = False
+    """Whether the run has failed at once, or before it completed a save."""
+    is_partial: bool = False
+    """Whether a part of the disk was left out, so that it is restored only on request."""
     starts_clean: bool = False
     own_saves_checksum: int = 0
     """Whether the task has no checkpoint, so that this is only its last disk."""

@@ -65,6 +65,8 @@ class DiskNotes(Value, frozen=True, kw_only=True):
         is_home: Whether it is a workspace's home, which has no work directory.
         withheld: Files that were left out because they hold a credential. The setup's are used.
         shared: What its gang shared (`GangSharing`). None for a single node or a merged gang.
+        cut: Files whose end is missing.
+        removed: Cut outputs that made the run fail. A retry does not get them back.
     """
 
     deleted: tuple[str, ...] = ()
@@ -73,6 +75,8 @@ class DiskNotes(Value, frozen=True, kw_only=True):
     is_home: bool = False
     withheld: tuple[str, ...] = ()
     shared: tuple[str, ...] | None = None
+    cut: tuple[str, ...] = ()
+    removed: tuple[str, ...] = ()
 
 
 class Manifest(Value, frozen=True, kw_only=True):

@@ -17,6 +17,26 @@ _MIN_LOST_MS = 60_000
 """A run that is stopped in order always repeats its work since its last save. Less is normal."""
 _INTERRUPTIONS = frozenset({Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED, Outcome.LOST})
 _PROGRAM_FAILURES = frozenset({FailureClass.USER, FailureClass.UNKNOWN})
+_GOING_BACK_INTERVALS = 3
+_MIN_GOING_BACK_MS = 10_000
+
+
+def max_going_back_ms(interval_ms: int) -> int:
+    """Return the most work that may be discarded to avoid a torn snapshot."""
+    return max(_GOING_BACK_INTERVALS * interval_ms, _MIN_GOING_BACK_MS)
+
+
+def has_failed_trial(run: Run) -> bool:
+    """Return whether a program has failed after it restored a torn snapshot, and before a save."""
+    ref = run.checkpoint
+    has_failed = run.outcome is Outcome.FAILED and run.failure_class in _PROGRAM_FAILURES
+    if ref is None or ref.is_inherited or not (has_failed and run.resumed_step and run.started_ms):
+        return False
+    if run.exit_code == 0 and not run.signal:  # Only its outputs have failed.
+        return False
+    if ref.token == run.token:
+        return ref.is_on_trial
+    return ref.is_torn and run.last_disk is None  # A setup that fails leaves a last disk.
 
 
 def as_of_run(task: Task, n: int, *, last_disk: bool = False) -> Task:
@@ -26,7 +46,7 @@ def as_of_run(task: Task, n: int, *, last_disk: bool = False) -> Task:
     """
     if not n and not last_disk:
         return task
-    refs = {run.n: run.last_disk if last_disk else _written_by(run) for run in task.runs}
+    refs = {run.n: run.last_disk if last_disk else written_by(run) for run in task.runs}
     numbers = [number for number, ref in refs.items() if ref is not None]
     ref = refs.get(n or max(numbers, default=0))
     if ref is None:
@@ -43,7 +63,7 @@ def has_only_last_disk(task: Task, n: int) -> bool:
     """Return whether run `n`, or for 0 the task, has a last disk and no checkpoint."""
     if not n:
         return task.checkpoint is None and any(run.last_disk for run in task.runs)
-    return any(run.n == n and run.last_disk and not _written_by(run) for run in task.runs)
+    return any(run.n == n and run.last_disk and not written_by(run) for run in task.runs)
 
 
 def with_selected(task: Task, selector: str) -> Task:
@@ -75,7 +95,9 @@ def snapshot_notices(task: Task) -> list[tuple[str, str]]:
     for run in task.runs:
         if is_torn(run):
             notices.append(("CHECKPOINT_TORN", _torn_text(task, run)))
-        elif run.outcome in _INTERRUPTIONS and (text := _lost_text(task, run)):
+        elif text := _trial_text(task, run):
+            notices.append(("CHECKPOINT_TORN", text))
+        if not is_torn(run) and run.outcome in _INTERRUPTIONS and (text := _lost_text(task, run)):
             notices.append(("WORK_LOST", text))
     if hint := _load_hint(task):
         notices.append(("CHECKPOINT_SUSPECT", hint))
@@ -90,7 +112,8 @@ def is_torn(run: Run) -> bool:
     return run.state is RunState.ENDED or disk.token < run.token  # Before that, `lost_ms` is open.
 
 
-def _written_by(run: Run) -> CheckpointRef | None:
+def written_by(run: Run) -> CheckpointRef | None:
+    """Return the checkpoint of a run, unless it has only restored it."""
     ref = run.checkpoint
     return ref if ref is not None and ref.token.epoch.n == run.n else None
 
@@ -113,6 +136,21 @@ def _torn_text(task: Task, run: Run) -> str:
     )
 
 
+def _trial_text(task: Task, run: Run) -> str:
+    if has_failed_trial(run):
+        return (
+            f"run {run.n} failed on torn snapshot {run.resumed_step}, so the task goes back to "
+            "before the cut save, unless that discards too much work."
+        )
+    ref = written_by(run)
+    if ref is None or not ref.is_torn or run.outcome not in _INTERRUPTIONS:
+        return ""
+    text = f"run {run.n} left a cut save. No whole one is recent, so the next run tries it."
+    if ref.previous is not None:
+        text += f" To go back: `intertie submit FILE --resume-from {task.id}@{run.n}:previous`."
+    return text
+
+
 def _lost_text(task: Task, run: Run) -> str:
     is_normal = run.checkpoint is not None and run.outcome is not Outcome.LOST
     if run.lost_ms < (_MIN_LOST_MS if is_normal else 1000):
@@ -130,16 +168,22 @@ def _load_hint(task: Task) -> str:
     run = task.run
     if task.state not in (TaskState.FAILED, TaskState.HELD) or run is None:
         return ""
-    if not run.resumed_step or run.failure_class not in _PROGRAM_FAILURES:
+    if not run.resumed_step or run.failure_class not in _PROGRAM_FAILURES or has_failed_trial(run):
         return ""
-    text = f"run {run.n} failed after it restored snapshot {run.resumed_step}. If that is the cause"
+    restored = f"run {run.n} failed after it restored snapshot {run.resumed_step}"
+    text = f"{restored}. If that is the cause"
+    has_failed_early = task.checkpoint is not None and task.checkpoint.has_failed_early
     previous = task.checkpoint.previous if task.checkpoint else None
     if previous is not None and previous.step < run.resumed_step:
         command = f"intertie task retry {task.id} --previous-checkpoint"
         return f"{text}, go back to snapshot {previous.step}: `{command}`."
+    if previous is not None and previous.step == run.resumed_step and has_failed_early:
+        command = f"intertie task retry {task.id} --previous-checkpoint"
+        undo = f"To undo what the run has changed since: `{command}`"
+        text = f"{restored}. {undo}. If that snapshot is the cause"
     # The failed run may have saved again, but the run that wrote the snapshot keeps its own two.
     for earlier in reversed(task.runs):
-        written = _written_by(earlier)
+        written = written_by(earlier)
         if written and written.step == run.resumed_step and written.previous:
             command = f"intertie submit FILE --resume-from {task.id}@{earlier.n}:previous"
             return f"{text}, go back to snapshot {written.previous.step}: `{command}`."

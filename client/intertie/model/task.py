@@ -81,6 +81,15 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
     other_ranks: tuple[str, ...] = ()
     previous: Snapshot | None = None
     is_torn: bool = False
+    """Whether a save in it is cut off. `previous` is then the last whole snapshot."""
+    is_on_trial: bool = False
+    """Whether the run has restored a torn snapshot, and has completed no save since."""
+    going_back_ms: int = 0
+    """The work that returning to the last whole snapshot discards, with earlier returns to it."""
+    has_failed_early: bool = False
+    """Whether the run has failed at once, or before it completed a save."""
+    is_partial: bool = False
+    """Whether a part of the disk was left out, so that it is restored only on request."""
     has_uneven_saves: bool = False
 
     @property

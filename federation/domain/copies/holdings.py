@@ -122,10 +122,17 @@ def is_superseded(task: Task, n: int, manifest: str) -> bool:
     """Return whether a task has continued from the last snapshot of run `n`, and saved again.
 
     It has not if it started from the beginning, or from an older copy while that region was lost.
+    A program may catch the error of a cut save and start afresh, so a run that left one keeps its
+    snapshots until the task ends.
     """
     ref = task.checkpoint
     following = next((run for run in task.runs if run.n > n and run.started_ms), None)
     if ref is None or ref.token.epoch.n <= n or following is None or not following.resumed_step:
+        return False
+    own = next((run.checkpoint for run in task.runs if run.n == n), None)
+    may_go_back = own is not None and own.is_torn and own.previous is not None
+    has_ended = task.state in (TaskState.SUCCEEDED, TaskState.CANCELLED)
+    if (may_go_back or ref.has_failed_early) and not has_ended:
         return False
     reported = {run.checkpoint.manifest for run in task.runs if run.checkpoint is not None}
     return manifest in reported or all(run.n != n for run in task.runs)

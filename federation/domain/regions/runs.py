@@ -168,11 +168,13 @@ class RunTracker:
             for other in self._tasks.live.values()
             if other.resumed_from is not None and other.resumed_from.task == update.task
         )
+        torn = (run.checkpoint for run in task.runs if run.checkpoint and run.checkpoint.is_torn)
+        kept = manifests_of(task.checkpoint, update.last_disk, *inherited, *torn)
         message = KeepSnapshots(
             task=update.task,
             token=update.token,
             written_by=task.checkpoint.token,
-            manifests=tuple(sorted(manifests_of(task.checkpoint, update.last_disk, *inherited))),
+            manifests=tuple(sorted(kept)),
         )
         self._effects.send(region, message)
 

@@ -86,6 +86,20 @@ def uneven_saves_hold(task: Task, now_ms: int) -> Held | None:
     )
 
 
+def partial_disk_hold(task: Task, now_ms: int) -> Held | None:
+    """Return a hold if the last run's saves are only in a disk that lacks other files."""
+    run = task.run
+    if run is None or run.last_disk is None or not run.last_disk.is_partial:
+        return None
+    command = f"intertie submit FILE --resume-from {task.id}@{run.n}:last-disk"
+    return Held(
+        reason=f"only a part of the disk of run {run.n} could be saved. To continue with its "
+        f"saves, list the rest in checkpoint.ignore, and run `{command}`",
+        remedy="accept that it restarts without those saves",
+        since_ms=now_ms,
+    )
+
+
 def wall_time_hold(task: Task, now_ms: int) -> Held | None:
     """Return a hold if several runs have used up a pilot's wall time since the last snapshot."""
     count = 0

@@ -4,13 +4,14 @@
 task's last run is its current run, which determines its state and region.
 """
 
-from federation.domain.tasks import held_tasks
+from federation.domain.tasks import held_tasks, torn_checkpoints
 from intertie.base.values import changed
 from intertie.model.disconnect import disconnect_policy, is_autonomous
-from intertie.model.failure import Attestation, Failure
+from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import MAX_EXCLUDED
 from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.snapshot_choice import has_failed_trial
 from intertie.model.spec import TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
@@ -194,11 +195,13 @@ def _kept_runs(task: Task, runs: tuple[Run, ...]) -> tuple[Run, ...]:
 
 def give_up_checkpoint(task: Task, now_ms: int) -> Task:
     """Make the next run start from the beginning. The work of the ended runs counts as lost."""
+    return transition(task, task.state, now_ms, **_without_checkpoint(task))
+
+
+def _without_checkpoint(task: Task) -> dict[str, object]:
     runs = tuple(changed(r, useful_ms=0, lost_ms=r.lost_ms + r.useful_ms) for r in task.runs)
     copies = tuple(changed(copy, is_primary=False, is_abandoned=True) for copy in task.copies)
-    return transition(
-        task, task.state, now_ms, runs=runs, checkpoint=None, resumed_from=None, copies=copies
-    )
+    return {"runs": runs, "checkpoint": None, "resumed_from": None, "copies": copies}
 
 
 def with_grant(task: Task, grant_sha256: str, max_share: int = 0) -> Task:
@@ -419,6 +422,10 @@ def _after_end(
     if outcome is Outcome.TIMED_OUT:
         changes["failure_class"] = FailureClass.TIME_LIMIT
         return transition(task, TaskState.FAILED, now_ms, **changes)
+    ended = changed(task, **changes)
+    if ended.checkpoint is not None and has_failed_trial(_current_run(ended)):
+        return _go_back(task, changes, now_ms)
+    changes["checkpoint"] = torn_checkpoints.counting_skipped_work(ended)
     is_own_failure = outcome is Outcome.FAILED and recovery.action is Action.STOP
     if is_own_failure and not _asks_for_retry(task, changes.get("exit_code")):
         changes |= _recovery_changes(task, failure, recovery)
@@ -435,10 +442,25 @@ def _after_end(
     if (outcome not in UNCOUNTED_OUTCOMES or is_used_up) and not is_own_failure:
         held = held_tasks.evaluate_hold(ended, failure, now_ms) or held
     held = held_tasks.uneven_saves_hold(ended, now_ms) or held
+    held = held_tasks.partial_disk_hold(ended, now_ms) or held
     if held is not None:
         changes |= {"held": held, "message": held_tasks.format_hold(held), "backoff": 0}
         return transition(task, TaskState.HELD, now_ms, **changes)
     changes["exit_code"] = None
+    return transition(task, TaskState.PENDING, now_ms, **changes)
+
+
+def _go_back(task: Task, changes: dict[str, object], now_ms: int) -> Task:
+    """End a run whose program has failed on a torn snapshot. That uses no attempt."""
+    ended = changed(task, **changes)
+    changes |= {"attempts": max(0, ended.attempts - 1), "region": "", "backoff": 0}
+    choice = torn_checkpoints.after_failed_trial(ended, now_ms)
+    if isinstance(choice, Held):
+        changes |= {"held": choice, "message": held_tasks.format_hold(choice)}
+        return transition(task, TaskState.HELD, now_ms, **changes)
+    changes |= {"checkpoint": choice.checkpoint, "exit_code": None, "backoff": task.backoff + 1}
+    if choice.checkpoint is None:
+        changes |= _without_checkpoint(ended)
     return transition(task, TaskState.PENDING, now_ms, **changes)
 
 

@@ -224,6 +224,8 @@ def _check_update(update: RunUpdate) -> None:
 
 def _check_checkpoint(checkpoint: CheckpointRef) -> None:
     """The next region of the task receives this checkpoint and trusts its form."""
+    if not 0 <= checkpoint.going_back_ms <= _MAX_TIME_MS:
+        raise _protocol_error("run_update.checkpoint: going_back_ms is out of range")
     for snapshot in checkpoint.snapshots:
         if min(snapshot.step, snapshot.size) < 0:
             raise _protocol_error("run_update.checkpoint: step and size must not be negative")

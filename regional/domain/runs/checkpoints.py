@@ -46,7 +46,7 @@ def choose_snapshot(
 ) -> SnapshotChoice:
     """Combine one snapshot from each rank, and decide whether the task resumes from it.
 
-    The current checkpoint stays if any rank was in the middle of a save, if a gang has saved
+    The current checkpoint stays if any rank asks to skip a torn snapshot, if a gang has saved
     nothing new, or if a later run of the task wrote it. The last can happen after the region is
     restored from a backup.
     """
@@ -58,6 +58,12 @@ def choose_snapshot(
         step = max(step, old.step + 1)
     manifests = tuple(offer.manifest for offer in offers)
     starts_clean = all(offer.starts_clean for offer in offers)
+    is_partial = any(offer.is_partial for offer in offers)
+    is_skipped = any(offer.is_torn for offer in offers)
+    is_on_trial = all(offer.is_on_trial for offer in offers)
+    is_torn = is_skipped or is_on_trial or any(offer.has_cut_save for offer in offers)
+    # A rank that never saves does not notice that its gang has made progress.
+    combine = max if is_torn else min
     new = CheckpointRef(
         step=step,
         manifest=manifests[0],
@@ -65,27 +71,45 @@ def choose_snapshot(
         size=sum(offer.size for offer in offers),
         token=run.token,
         committed_ms=now_ms,
-        is_torn=not starts_clean and any(offer.is_torn for offer in offers),
         has_uneven_saves=len({offer.own_saves_checksum for offer in offers}) > 1,
+        is_torn=is_torn and not (starts_clean or is_partial),
+        is_on_trial=is_on_trial,
+        going_back_ms=min(combine(offer.going_back_ms for offer in offers), now_ms),
+        has_failed_early=any(offer.has_failed_early for offer in offers),
+        is_partial=is_partial,
     )
     if old is not None and old.snapshots[0].manifests == manifests and len(offers) > 1:
         return SnapshotChoice()
-    if new.is_torn or starts_clean:
+    if is_skipped or is_partial or starts_clean:
         return SnapshotChoice(None, None if set(manifests) == {EMPTY_MANIFEST} else new)
     if old is None:
         return SnapshotChoice(new)
     previous = _restored_snapshot(old, run.placement.resumed_step)
+    if old.is_torn and previous != old.previous:
+        previous = None  # The other region keeps the last whole snapshot.
     if is_local_checkpoint(run, region):
-        previous = _fallback(run, old, logs_only=all(offer.logs_only for offer in offers))
+        previous = _fallback(run, old, new, logs_only=all(offer.logs_only for offer in offers))
     return SnapshotChoice(changed(new, previous=previous))
 
 
-def _fallback(run: RegionRun, old: CheckpointRef, *, logs_only: bool) -> Snapshot:
+def _fallback(
+    run: RegionRun, old: CheckpointRef, new: CheckpointRef, *, logs_only: bool
+) -> Snapshot | None:
     """Return the snapshot of `old` that stays as the previous one."""
     older = old.previous
-    if older is not None and old.token != run.token and older.step == run.placement.resumed_step:
+    if old.is_torn:
+        return older
+    if older is None:
+        return old.snapshots[0]
+    has_restored_older = older.step == run.placement.resumed_step
+    if has_restored_older and old.token != run.token:
         return older  # The newer one could not be restored.
-    return older if older is not None and logs_only else old.snapshots[0]
+    if new.is_torn:
+        return old.snapshots[0]
+    # A failing program may have destroyed its saves, so what it began with must outlast retries.
+    if new.has_failed_early and (old.has_failed_early or has_restored_older):
+        return older
+    return older if logs_only else old.snapshots[0]
 
 
 def with_choice(rank: RegionRun, choice: SnapshotChoice) -> RegionRun:
@@ -109,7 +133,7 @@ def has_saved_since(ranks: Sequence[RegionRun], since_ms: int) -> bool:
         ref = rank.checkpoint
         if rank.state is not RunState.RUNNING or offer is None or ref is None:
             return False
-        if offer.manifest not in ref.snapshots[0].manifests:
+        if ref.is_torn or offer.manifest not in ref.snapshots[0].manifests:
             return False
         if not offer.logs_only and offer.manifest != EMPTY_MANIFEST:
             written_ms = max(written_ms, rank.placement.started_ms + offer.written_boot_ms)

@@ -294,6 +294,8 @@ class RunCompletion:
             return False  # It finished before the stop command reached it.
         if run.stop is not None and (run.stop.requeue or not run.stop.allows_retry):
             return run.stop.requeue
+        if run.placement.offer is not None and run.placement.offer.is_partial:
+            return False  # It would restart without its saves, so its user must decide.
         if failure is None or run.attempts.retries_left <= 0:
             return False
         action = action_for(failure.failure_class, failure.diagnosis)

@@ -5,18 +5,30 @@ from typing import Any
 import pytest
 
 from edge_agent.domain.snapshot import ChangedFile, RunEnding, SnapshotPolicy
+from edge_agent.domain.torn import SaveVerdict, TornSnapshots
 from intertie.model.spec import FileRef
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Epoch, Token
 
 
 class Program:
     """Each write is followed by a scan. `settle` is 2 s, and the interval 60 s."""
 
-    def __init__(self, rank: int = 0) -> None:
+    def __init__(self, rank: int = 0, restored: CheckpointRef | None = None) -> None:
         self.now_ms = 1e6
         self.files: dict[str, ChangedFile] = {}
         self.policy = SnapshotPolicy(
             settle_ms=2_000, interval_ms=60_000, rank=rank, now_ms=self.now_ms
         )
+        self.torn = TornSnapshots(self.policy, 60_000, restored)
+
+    def snapshot(self) -> SaveVerdict:
+        self.wait(3)
+        verdict = self.torn.verdict()
+        if not verdict.is_skipped:
+            self.policy.on_captured()
+            self.torn.on_stored(verdict, self.now_ms)
+        return verdict
 
     def write(self, path: str, size: int = 1, **facts: Any) -> SnapshotPolicy:
         at_ns = int(self.now_ms * 1e6)
@@ -91,24 +103,45 @@ def test_an_early_stage_of_a_save_is_known_from_earlier_saves_or_from_a_kill(
     assert bool(policy.unfinished) == is_torn
 
 
-@pytest.mark.parametrize("keeps_writing", [False, True])
-def test_an_archive_stops_counting_when_the_program_goes_on_beside_it(keeps_writing: bool) -> None:
-    program = Program()
-    program.write("frames.zip", is_truncated=True, is_open=True)
-    for seconds, is_torn in ((170, True), (20, False)):
-        program.wait(seconds)
-        if keeps_writing:
-            program.write("frames.zip", seconds, is_truncated=True)
-        assert bool(program.write("position").unfinished) == is_torn
-    assert program.write("model.pt", is_truncated=True).unfinished == {"model.pt"}
+def restored(**fields: Any) -> CheckpointRef:
+    token = Token(Epoch(1, 1), 1)
+    return CheckpointRef(step=1, manifest="", size=1, token=token, committed_ms=1, **fields)
 
 
-def test_a_closed_archive_stops_counting_at_a_later_save_but_not_at_a_log_line() -> None:
+@pytest.mark.parametrize("has_save", [False, True])
+def test_a_cut_save_is_skipped_only_for_a_whole_save_of_any_age(has_save: bool) -> None:
     program = Program()
+    program.write("first", is_zip=has_save)
+    program.snapshot()
+    program.wait(86_400)
+    program.write("last.pt", is_truncated=True)
+    assert program.snapshot().is_skipped == has_save
+
+
+@pytest.mark.parametrize(("earlier_ms", "skipped"), [(0, 3), (150_000, 1)])
+def test_a_stream_of_archives_loses_at_most_three_intervals(earlier_ms: int, skipped: int) -> None:
+    program = Program(restored=restored(going_back_ms=earlier_ms))
+    for n in range(6):
+        program.write(f"{n}.npz", 2, is_zip=True)
+        program.write(f"{n + 1}.npz", is_zip=True, is_truncated=True)
+        assert program.snapshot().is_skipped == (n < skipped)
+        program.wait(60)
+
+
+def test_an_abandoned_archive_does_not_hide_a_later_cut_save() -> None:
+    program = Program()
+    program.write("samples.zip", 2 << 20, is_truncated=True)
+    assert program.snapshot().has_cut_save
+    assert program.snapshot().has_cut_save
+    program.write("last.pt", is_zip=True)
+    assert not program.snapshot().has_cut_save
+    program.write("last.pt", is_truncated=True)
+    assert program.snapshot().is_skipped
+
+
+def test_the_trial_of_a_torn_snapshot_ends_with_a_save() -> None:
+    program = Program(restored=restored(is_torn=True))
     program.write("log")
-    program.write("samples.zip", is_truncated=True)
-    program.wait(9)
-    assert program.write("position").unfinished
-    program.wait(2)
-    assert program.write("log", 2).unfinished
-    assert not program.write("position").unfinished
+    assert program.snapshot().is_on_trial
+    program.write("last.pt", is_zip=True)
+    assert not program.snapshot().is_on_trial

@@ -2,7 +2,8 @@
 
 import pytest
 
-from intertie.model.states import Outcome, RunState, TaskState, WaitReason
+from intertie.base.values import changed
+from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Token
 from tests.support.federation import CoreHarness
@@ -66,3 +67,35 @@ def test_an_unreachable_node_wakes_those_who_watch_the_task() -> None:
     before = len(harness.events(task))
     harness.update(task, RunState.RUNNING, wait=Wait(reason=WaitReason.STALE, detail="n1"))
     assert len(harness.events(task)) == before + 1
+
+
+@pytest.mark.parametrize("has_whole", [False, True])
+@pytest.mark.parametrize("minutes", [30, 31])
+def test_a_failed_trial_in_another_region_goes_back_within_the_bound(
+    has_whole: bool, minutes: int
+) -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    whole = snapshot(task, 1).snapshots[0] if has_whole else None
+    torn = changed(snapshot(task, 2, is_torn=True), previous=whole)
+    harness.end(task, Outcome.EVICTED, started_ms=1, checkpoint=torn)
+    harness.place_after_backoff()
+    task = harness.core.tasks.live[task.id]
+    tried = changed(
+        snapshot(task, 3, is_torn=True), is_on_trial=True, going_back_ms=minutes * 60_000
+    )
+    harness.end(
+        task,
+        Outcome.FAILED,
+        failure=FailureClass.USER,
+        started_ms=1,
+        resumed_step=2,
+        checkpoint=tried,
+    )
+    task = harness.core.tasks.live[task.id]
+    assert task.attempts == 0
+    if minutes == 30:
+        assert (task.state, task.checkpoint) == (TaskState.PENDING, torn.rolled_back())
+    else:
+        assert (task.state, task.checkpoint) == (TaskState.HELD, tried)
+        assert ("@1:previous" if has_whole else "--from-start") in task.message

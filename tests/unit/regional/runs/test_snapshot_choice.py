@@ -60,8 +60,14 @@ def test_one_torn_rank_keeps_all_at_the_last_snapshot(region: Region, is_torn: b
     assert (run.placement.checkpointed_ms == before.placement.checkpointed_ms) == is_torn
 
 
-def test_a_torn_first_snapshot_is_not_restored(region: Region) -> None:
-    assert Job(region).offer({"is_torn": True}, final=True).checkpoint is None
+def test_torn_checkpoints_keep_the_last_whole_snapshot(region: Region) -> None:
+    job = Job(region)
+    job.offer()
+    whole = present(job.offer().checkpoint).snapshots[0]
+    for _ in range(3):
+        ref = present(job.offer({"has_cut_save": True}).checkpoint)
+        assert (ref.step, ref.is_torn, ref.previous) == (job.step, True, whole)
+    assert not present(job.offer({"is_on_trial": True}).checkpoint).is_torn
 
 
 def test_snapshots_without_a_save_keep_the_previous_one(region: Region) -> None:

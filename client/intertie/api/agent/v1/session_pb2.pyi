@@ -243,7 +243,7 @@ class UsageSample(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
-    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum")
+    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "has_cut_save", "is_on_trial", "going_back_ms", "has_failed_early", "is_partial", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
@@ -254,6 +254,11 @@ class CheckpointOffer(_message.Message):
     LOGS_ONLY_FIELD_NUMBER: _ClassVar[int]
     INSTANT_MS_FIELD_NUMBER: _ClassVar[int]
     IS_TORN_FIELD_NUMBER: _ClassVar[int]
+    HAS_CUT_SAVE_FIELD_NUMBER: _ClassVar[int]
+    IS_ON_TRIAL_FIELD_NUMBER: _ClassVar[int]
+    GOING_BACK_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_FAILED_EARLY_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
     STARTS_CLEAN_FIELD_NUMBER: _ClassVar[int]
     WRITE_MS_FIELD_NUMBER: _ClassVar[int]
     UPLOAD_MS_FIELD_NUMBER: _ClassVar[int]
@@ -269,12 +274,17 @@ class CheckpointOffer(_message.Message):
     logs_only: bool
     instant_ms: int
     is_torn: bool
+    has_cut_save: bool
+    is_on_trial: bool
+    going_back_ms: int
+    has_failed_early: bool
+    is_partial: bool
     starts_clean: bool
     write_ms: int
     upload_ms: int
     upload_bytes_per_s: int
     own_saves_checksum: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., has_cut_save: bool = ..., is_on_trial: bool = ..., going_back_ms: _Optional[int] = ..., has_failed_early: bool = ..., is_partial: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ...) -> None: ...
 
 class DeviceError(_message.Message):
     __slots__ = ("id", "device", "code", "message", "fatal")

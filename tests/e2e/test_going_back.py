@@ -1,0 +1,130 @@
+"""No guess about a program's saves discards its work."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from intertie.base.values import changed
+from intertie.model.spec import CheckpointSpec, Gang, Resources
+from intertie.model.states import TaskState
+from intertie.model.task import Task
+from tests.e2e.test_checkpoints import CD, cli, evict, output
+from tests.e2e.test_interrupted_results import WAIT, task_file
+from tests.support.cluster import RealCluster, User
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.heavy
+CUT = r"printf 'PK\003\004'"
+WHOLE = r"printf 'PK\003\004PK\005\006'"
+
+
+async def has_checkpoint(user: User, task: Task) -> bool:
+    return (await user.client.get_task(str(task.name))).checkpoint is not None
+
+
+async def held(user: User, task: Task) -> str:
+    task = await user.client.get_task(str(task.name))
+    return task.message if task.state is TaskState.HELD else ""
+
+
+def printed_command(text: str) -> list[str]:
+    return str(re.findall(r"`intertie (.*?)`", text)[0]).split()
+
+
+async def test_a_stream_of_archives_keeps_its_files_and_a_cut_one_is_no_result(
+    cluster: RealCluster, user: User
+) -> None:
+    script = f"""
+    [ $INTERTIE_RUN = 1 ] && {CUT} > 3.npz
+    for n in 1 2 3; do [ -e $n.npz ] || {{ echo $n; {WHOLE} > $n.npz; }}; done
+    [ $INTERTIE_RUN = 1 ] || exit 0
+    {WAIT}"""
+    task = await user.submit(script, checkpoint=CheckpointSpec(interval=1000, settle=500))
+    await eventually(lambda: has_checkpoint(user, task))
+    await evict(cluster, task)
+    task = await user.wait(task)
+    assert task.state is TaskState.FAILED
+    assert "cut off '3.npz'" in task.message
+    await cli(cluster, *printed_command(task.message), task.id)
+    assert await output(user, task) == ["3"]
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+async def test_a_program_that_fails_on_its_cut_first_save_starts_clean(
+    cluster: RealCluster, user: User, nodes: int
+) -> None:
+    script = f"""
+    [ -e last.pt ] && exit 1
+    [ $INTERTIE_RUN = 1 ] || exec echo clean
+    [ $INTERTIE_NODE_RANK = 0 ] && {CUT} > last.pt
+    {WAIT}"""
+    task = await user.submit(CD + script, gang=Gang(nodes=nodes), checkpoint=CheckpointSpec())
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    assert await output(user, task) == ["clean"]
+    task = await user.wait(task)
+    assert (len(task.runs), task.attempts) == (3, 1)
+
+
+@pytest.mark.parametrize("is_far", [False, True])
+async def test_going_back_far_needs_the_user(
+    cluster: RealCluster, user: User, is_far: bool
+) -> None:
+    script = f"""
+    [ -e last.pt ] && exit 1
+    [ -e state ] && exec cat state
+    echo good > state; until [ -e $TMPDIR/go ]; do sleep 0.1; done
+    {CUT} > last.pt; sleep {11 if is_far else 0}; touch later
+    {WAIT}"""
+    task = await user.submit(CD + script, checkpoint=CheckpointSpec(interval=1000, settle=500))
+    await eventually(lambda: has_checkpoint(user, task))
+    await cli(cluster, "task", "exec", task.id, "--", "sh", "-c", "touch $TMPDIR/go")
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    if is_far:
+        await cli(cluster, *printed_command(await eventually(lambda: held(user, task))))
+    assert await output(user, task) == ["good"]
+
+
+@pytest.mark.parametrize("damage", ["rm -f state", ": > state"])
+async def test_a_run_that_empties_its_saves_and_fails_displaces_no_good_snapshot(
+    cluster: RealCluster, user: User, damage: str
+) -> None:
+    script = f"""
+    case $INTERTIE_RUN in
+    1) echo old > state; exit 1;;
+    2) echo good > state; {WAIT};;
+    3|4) {damage}; exit 1;;
+    5) cat state;;
+    esac"""
+    task = await user.wait(await user.submit(CD + script))
+    await user.client.retry_task(str(task.name))
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    await user.wait(task)
+    await user.client.retry_task(str(task.name))
+    await user.wait(task)
+    await user.client.retry_task(str(task.name), previous_checkpoint=True)
+    assert await output(user, task) == ["good"]
+
+
+async def test_a_task_with_too_many_files_is_held_with_its_saves(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = f"""
+    [ -e repo/state ] && exec cat repo/state
+    mkdir -p repo/data; (cd repo/data; seq 202599 | xargs touch); echo good > repo/state
+    {WAIT}"""
+    resources = Resources(cpu=1000, memory=512 << 20, disk=2 << 30)
+    task = await user.create(
+        changed(user.spec(script, checkpoint=CheckpointSpec()), resources=resources)
+    )
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    command = printed_command(await eventually(lambda: held(user, task)))
+    assert "'repo/data'" in (await user.client.get_task(str(task.name))).runs[0].message
+    file = task_file(tmp_path, script, checkpoint={"ignore": ["repo/data"]})
+    command[command.index("FILE")] = str(file)
+    assert await cli(cluster, *command, "--follow") == "good\n"
