@@ -220,7 +220,7 @@ class RunLifecycle:
         )
         exit_ = RunEnding(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
         command, snapshot = self._store.commands[run.key], self._checkpoints.next_request(run)
-        request = Collect(run.key, command, run.slot, snapshot, exit_, end.succeeded)
+        request = Collect(run.key, command, run.slot, snapshot, exit_, _has_results(run))
         request = changed(request, is_moving=bool(run.term_at_ns), log_bytes=end.log_bytes)
         is_evicted = run.stop is not None and run.stop.outcome in _EVICTIONS
         self._step.emit(
@@ -242,7 +242,7 @@ class RunLifecycle:
         for condition in event.conditions:
             run = with_condition(run, condition.kind, True, condition.detail)
         evidence = dict(end.evidence)
-        if event.output_error and end.succeeded:
+        if event.output_error and _has_results(run):
             evidence[Evidence.OUTPUT] = event.output_error
         if event.internal_error:
             evidence.setdefault(Evidence.INTERNAL, event.internal_error)
@@ -265,3 +265,9 @@ class RunLifecycle:
         self._store.erase(run)
         self._outbox.purge(run.key)
         self._step.emit(PurgeRun(run.key, run.n))
+
+
+def _has_results(run: NodeRun) -> bool:
+    """Return whether a run has succeeded, or was stopped because its rank 0 has."""
+    ends_with_rank0 = run.stop is not None and run.stop.outcome is Outcome.SUCCEEDED
+    return ends_with_rank0 or (run.end is not None and run.end.succeeded)

@@ -9,6 +9,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, DataItem, Gang
+from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.e2e.test_checkpoints import CD, cli, evict, output
 from tests.support.cluster import RealCluster, User
@@ -167,3 +168,31 @@ async def test_a_token_in_a_git_remote_is_in_no_snapshot_and_git_works_after_a_r
     await cli(cluster, "task", "checkpoint", task.id, "--run", "1", "--download", tmp_path)
     assert (tmp_path / "work/repo/save").exists()
     assert not (tmp_path / "work/repo/.git/config").exists()
+
+
+@pytest.mark.heavy
+async def test_a_gang_can_end_with_rank_0_and_keeps_the_outputs_of_the_others(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = f"""
+    [ $INTERTIE_NODE_RANK = 0 ] && {{
+        echo head; until [ -e $TMPDIR/go ]; do sleep 0.1; done; sleep 1; exit
+    }}
+    echo 1 > result; {WAIT}"""
+
+    async def end_rank_0(gang: Gang) -> Task:
+        task = await user.submit(script, gang=gang, outputs=["result"])
+        await user.wait_for_log(task, b"head")
+        await eventually(lambda: user.logs(task, rank=1))
+        await cli(cluster, "task", "exec", task.id, "--", "sh", "-c", "touch $TMPDIR/go")
+        return task
+
+    task = await user.wait(await end_rank_0(Gang(nodes=2, shared=(), end_with_rank0=True)))
+    assert (task.state, task.exit_code) == (TaskState.SUCCEEDED, 0)
+    assert (await download(cluster, tmp_path, "outputs", task.id))[0] == {"result": "1"}
+
+    async def names_the_option() -> bool:
+        return "gang.end_with_rank0" in await cli(cluster, "task", "show", waiting.id)
+
+    waiting = await end_rank_0(Gang(nodes=2, shared=()))
+    await eventually(names_the_option)

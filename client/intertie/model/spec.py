@@ -173,6 +173,7 @@ class Gang(Value, frozen=True, kw_only=True):
     rdma: bool = False
     shared: tuple[str, ...] | None = None
     directories: GangDirectories | None = None
+    end_with_rank0: bool = False
 
 
 class PythonSpec(Value, frozen=True, kw_only=True):

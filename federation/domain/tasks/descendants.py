@@ -39,7 +39,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "Resources": "cpu memory disk shm architecture accelerators",
     "Accelerators": "count memory model vendor fraction isolation min_bandwidth min_tflops "
     "min_memory_bandwidth runtime",
-    "Gang": "nodes topology rdma shared directories",
+    "Gang": "nodes topology rdma shared directories end_with_rank0",
     "Placement": "only never prefer spill_after spread",
     "Link": "task port local_port max_rtt keep_running",
     "DataItem": "name uri size at data_class mode path",

@@ -74,6 +74,9 @@ def classify(
     evidence = {name: text[:MAX_EVIDENCE] for name, text in update.evidence.items()}
     if evidence.get(Evidence.UNKILLABLE) and evidence.get(Evidence.LOST):
         return _UNKILLABLE
+    lacks_outputs = evidence.get(Evidence.OUTPUT) or evidence.get(Evidence.INTERNAL)
+    if stop is not None and stop.outcome is Outcome.SUCCEEDED and lacks_outputs:
+        return _unforced_cause(update, evidence)
     if stop is not None and not _succeeded(update):
         return stop_cause(stop)
     for name, cause in _EVIDENCE_CAUSES.items():

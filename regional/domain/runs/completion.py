@@ -171,7 +171,8 @@ class RunCompletion:
             The new state of the rank, which may already be closed.
         """
         assert run.node, "only a placed run can be lost"
-        if run.stop is not None and not run.stop.requeue:
+        # A rank that ends with rank 0 has not succeeded before its outputs are stored.
+        if run.stop is not None and not (run.stop.requeue or run.stop.outcome is Outcome.SUCCEEDED):
             cause = stop_cause(run.stop)
             if run.stop.allows_retry:
                 return self._complete(run, run, cause, _failure(run, cause, None))
@@ -313,7 +314,11 @@ class RunCompletion:
 
     def _stop_other_ranks(self, run: RegionRun, cause: Cause, *, requeue: bool) -> None:
         """Make the other ranks end or requeue like this one, unless it succeeded."""
-        if run.resources.nodes == 1 or (cause.outcome is Outcome.SUCCEEDED and not requeue):
+        if run.resources.nodes == 1:
+            return
+        if cause.outcome is Outcome.SUCCEEDED and not requeue:
+            if run.rank == 0 and run.spec.gang is not None and run.spec.gang.end_with_rank0:
+                self._end_with_rank0(run)
             return
         source = f"rank {run.rank} on {run.node or 'no node'}"
         request = StopIntent(
@@ -329,6 +334,13 @@ class RunCompletion:
             is_requeued = requeue and other.state is RunState.QUEUED
             is_stopping = other.stop is not None and (requeue or not other.stop.requeue)
             if other.rank != run.rank and other.is_live and not is_requeued and not is_stopping:
+                self.controller.stop_rank(other, request)
+
+    def _end_with_rank0(self, head: RegionRun) -> None:
+        reason = "stopped because rank 0 has succeeded"
+        request = StopIntent(outcome=Outcome.SUCCEEDED, reason=reason, cause=Party.TASK)
+        for other in self.runs.ranks(head)[1:]:
+            if other.is_live and other.stop is None:
                 self.controller.stop_rank(other, request)
 
     def _mark_unkillable(self, run: RegionRun) -> None:

@@ -1,8 +1,8 @@
 """Combine the ranks of a run into one view. The federation sees one run, whatever its size.
 
 All ranks are placed together. If one is lost and retried, the others are stopped and requeued with
-it. If one fails, the others end with the same outcome. If one succeeds, the others continue. A
-single-node run is a gang of one.
+it. If one fails, the others end with the same outcome. If one succeeds, the others continue,
+except with `gang.end_with_rank0`. A single-node run is a gang of one.
 """
 
 from collections.abc import Container, Sequence
@@ -162,6 +162,12 @@ def excluded_nodes(ranks: Sequence[RegionRun]) -> tuple[str, ...]:
 
 def _message(ranks: Sequence[RegionRun], first: RegionRun) -> str:
     """Return the status message of a gang, prefixed with the rank that it comes from."""
+    running = [run.rank for run in ranks if run.state is RunState.RUNNING]
+    if running and ranks[0].result.outcome is Outcome.SUCCEEDED:
+        return (
+            f"rank 0 has succeeded, and rank {running[0]} still runs; to stop the others when "
+            "rank 0 ends, set gang.end_with_rank0"
+        )
     source = first if first.message else next((run for run in ranks if run.message), first)
     if not source.message or not source.node:
         return source.message

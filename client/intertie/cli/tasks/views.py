@@ -48,6 +48,8 @@ def state_reason(task: Task) -> str:
 def _own_reason(task: Task) -> str:
     if task.wait is not None:
         return f"{task.wait.reason}: {task.wait.detail}" if task.wait.detail else task.wait.reason
+    if task.state is TaskState.RUNNING and task.run is not None and len(task.run.nodes) > 1:
+        return task.run.message  # It says if a rank has already ended.
     if task.state in _ACTIVE_STATES:
         return ""
     if task.state is TaskState.CANCELLED:

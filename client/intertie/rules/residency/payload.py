@@ -73,7 +73,7 @@ METADATA: Mapping[type, Sequence[str]] = {
     ),
     RunSpec: ("variants", "timeout", "secrets", "secret_scope", "image_pull_secret", "network"),
     Variant: ("when", "resources", "name", "gang", "speed"),
-    Gang: ("nodes", "topology", "rdma", "directories"),
+    Gang: ("nodes", "topology", "rdma", "end_with_rank0", "directories"),
     DataItem: ("name", "size", "at", "data_class", "mode"),
     CheckpointSpec: (
         *("interval", "settle", "write_time", "size", "portable"),

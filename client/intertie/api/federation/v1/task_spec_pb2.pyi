@@ -363,18 +363,20 @@ class Accelerators(_message.Message):
     def __init__(self, count: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., model: _Optional[_Iterable[str]] = ..., vendor: _Optional[_Iterable[str]] = ..., fraction_millis: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., min_bandwidth: _Optional[int] = ..., min_tflops: _Optional[int] = ..., min_memory_bandwidth: _Optional[int] = ..., runtime: _Optional[str] = ...) -> None: ...
 
 class Gang(_message.Message):
-    __slots__ = ("nodes", "topology", "rdma", "shared", "directories")
+    __slots__ = ("nodes", "topology", "rdma", "end_with_rank0", "shared", "directories")
     NODES_FIELD_NUMBER: _ClassVar[int]
     TOPOLOGY_FIELD_NUMBER: _ClassVar[int]
     RDMA_FIELD_NUMBER: _ClassVar[int]
+    END_WITH_RANK0_FIELD_NUMBER: _ClassVar[int]
     SHARED_FIELD_NUMBER: _ClassVar[int]
     DIRECTORIES_FIELD_NUMBER: _ClassVar[int]
     nodes: int
     topology: Topology
     rdma: bool
+    end_with_rank0: bool
     shared: StringList
     directories: GangDirectories
-    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: bool = ..., shared: _Optional[_Union[StringList, _Mapping]] = ..., directories: _Optional[_Union[GangDirectories, str]] = ...) -> None: ...
+    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: bool = ..., end_with_rank0: bool = ..., shared: _Optional[_Union[StringList, _Mapping]] = ..., directories: _Optional[_Union[GangDirectories, str]] = ...) -> None: ...
 
 class StringList(_message.Message):
     __slots__ = ("values",)
