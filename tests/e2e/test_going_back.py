@@ -128,3 +128,29 @@ async def test_a_task_with_too_many_files_is_held_with_its_saves(
     file = task_file(tmp_path, script, checkpoint={"ignore": ["repo/data"]})
     command[command.index("FILE")] = str(file)
     assert await cli(cluster, *command, "--follow") == "good\n"
+
+
+WORKERS = """
+import glob, itertools, os, time, zipfile
+if os.environ["INTERTIE_RUN"] != "1":
+    print(sum(map(zipfile.is_zipfile, glob.glob("*.npz"))))
+    raise SystemExit
+os.fork(); os.fork()
+for n in itertools.count():
+    with zipfile.ZipFile(f"{os.getpid()}-{n}.npz", "w") as archive:
+        archive.writestr("a", os.urandom(20_000))
+        time.sleep(0.2)
+    os.write(1, b"done\\n")
+"""
+
+
+async def test_workers_that_always_have_an_open_archive_keep_their_results(
+    cluster: RealCluster, user: User
+) -> None:
+    task = await user.submit(
+        "", command=("python3", "-c", WORKERS), large=True, checkpoint=CheckpointSpec()
+    )
+    await user.wait_for_log(task, b"done\n" * 40)
+    await evict(cluster, task)
+    (count,) = await output(user, task)
+    assert int(count) >= 40
