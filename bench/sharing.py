@@ -173,7 +173,7 @@ def _snapshot(scenario: Scenario, jobs: Sequence[LabJob]) -> TwinSnapshot:
 
 def simulate(scenario: Scenario) -> Results:
     """Simulate each fortnight until its last job has ended."""
-    results = {}
+    results: dict[LabJob, TaskResult] = {}
     for week in sorted({job.week for job in scenario.jobs}):
         jobs = [job for job in scenario.jobs if job.week == week]
         snapshot = _snapshot(scenario, jobs)

@@ -328,7 +328,7 @@ class RegionCore:
             self._preparations,
         )
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
-        running, estimator = RunningJobs(site.queue), self._estimator
+        running = RunningJobs(site.queue)
         loop = self._scheduling = SchedulingLoop(
             BackfillScheduler(site.queue),
             timing,
@@ -349,6 +349,16 @@ class RegionCore:
         self.pilot_controller = PilotController(
             site, effects, pool, loop, self.forecasts.expected_pilots
         )
+        self._init_estimates(site, timing)
+
+    def _init_estimates(self, site: Site, timing: Timing) -> None:
+        """Create the components that predict whether and when a run can start."""
+        effects = self._effects
+        pool = self.pool
+        runs = self.runs
+        loop = self._scheduling
+        estimator = self._estimator
+        controller = self._controller
         outlook = self.pilot_controller.startable.outlook
         self._offers = Offers(
             site,
@@ -356,8 +366,8 @@ class RegionCore:
             pool,
             loop,
             estimator,
-            lender,
-            residency,
+            self.lender,
+            self.residency,
             runs.storage_refusal,
             outlook,
             self._imports.arriving,
@@ -366,7 +376,7 @@ class RegionCore:
             site.region,
             effects,
             runs,
-            restore,
+            self.restore,
             controller,
             loop,
             estimator,
@@ -374,7 +384,7 @@ class RegionCore:
             self._preparations.prepare_queue,
         )
         self._unschedulable = UnschedulableRuns(
-            timing, effects, runs, pool, queue, controller.stop, outlook
+            timing, effects, runs, pool, self.queue, controller.stop, outlook
         )
 
     @property

@@ -374,9 +374,8 @@ class SchedulingClasses:
         self.lookups += 1
         work = self._expected_work(spec, project, ran_ms)
         attempts = max(1, spec.tolerance.max_attempts - used_attempts)
-        inputs, residency = self._inputs_of(spec), constraints_of(spec, self._places)
-        if self._cached.by_key:
-            inputs = _with_cached(inputs, spec, project, source_digests, self._cached)
+        inputs = self._inputs_of(spec, project, source_digests)
+        residency = constraints_of(spec, self._places)
         links = self.link_peers(project, spec, task_id)
         key = (
             self.trust_of(project),
@@ -410,16 +409,14 @@ class SchedulingClasses:
                 price_epoch,
                 pinned,
             )
-            scheduling_class = replace(
-                scheduling_class,
-                links=links,
-                trust=self.trust_of(project),
-                home=self.home_of(project),
-            )
+            scheduling_class = self._with_project(replace(scheduling_class, links=links))
             self._interned.put(key, scheduling_class)
             self.created += 1
         self._last = key, scheduling_class
         return scheduling_class
+
+    def _with_project(self, new: SchedulingClass) -> SchedulingClass:
+        return replace(new, trust=self.trust_of(new.project), home=self.home_of(new.project))
 
     def _expected_work(self, spec: TaskSpec, project: str, ran_ms: int) -> Work:
         work = _work(spec, self._history, project)
@@ -429,10 +426,15 @@ class SchedulingClasses:
             work = changed(work, ms=spec.run.timeout)
         return work
 
-    def _inputs_of(self, spec: TaskSpec) -> tuple[Input, ...]:
+    def _inputs_of(
+        self, spec: TaskSpec, project: str, digests: Mapping[str, str] | None
+    ) -> tuple[Input, ...]:
         if spec is not self._last_inputs[0]:  # The members of an array share a spec and its files.
             self._last_inputs = (spec, _inputs(spec))
-        return self._last_inputs[1]
+        inputs = self._last_inputs[1]
+        if self._cached.by_key:
+            return _with_cached(inputs, spec, project, digests, self._cached)
+        return inputs
 
 
 def _has_failed_at_home(task: Task) -> bool:

@@ -19,7 +19,9 @@ from federation.domain.tasks.billing.ledger import RESERVATION, RunTimeReservati
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.model.disconnect import disconnect_policy, waits_for_destination
+from intertie.model.lending import Lending
 from intertie.model.pool import NodeCapability, ResourceRequest
+from intertie.model.project import Project
 from intertie.model.spec import IfUnavailable, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState, RunState, TaskState
 from intertie.model.task import Task
@@ -62,6 +64,8 @@ class LivenessChecker(Checker):
         self._runs: dict[tuple[str, str], RegionRun] = {}
         self._reservations: dict[str, RunTimeReservation] = {}
         self._regions: dict[str, RegionState] = {}
+        self._policies: dict[str, Lending] = {}
+        self._homes: dict[str, str] = {}
         self._nodes: dict[str, NodeJoined] = {}
         self._unschedulable: set[tuple[str, str]] = set()
         self._running: dict[tuple[str, str, Token], str] = {}
@@ -109,6 +113,8 @@ class LivenessChecker(Checker):
                 self._update_task(key, value)
             elif isinstance(value, TaskSpec):
                 self._specs[key] = value
+            elif isinstance(value, Project):
+                self._homes[key] = value.home
             elif kind == RESERVATION:
                 self._reservations.pop(key, None)
                 if isinstance(value, RunTimeReservation):
@@ -126,6 +132,8 @@ class LivenessChecker(Checker):
     def _update_region_row(self, region: str, kind: str, key: str, value: object) -> None:
         if kind in ("removed", "quarantined"):
             (self._unschedulable.discard if value is None else self._unschedulable.add)((kind, key))
+        elif isinstance(value, Lending):
+            self._policies[region] = value
         elif kind == "run" and region not in self._nodes:
             self._runs.pop((region, key), None)
             if isinstance(value, RegionRun):
@@ -237,6 +245,10 @@ class LivenessChecker(Checker):
         spec = self._spec(task)
         if self._regions.get(region) is not RegionState.ACTIVE or region in task.excluded:
             return False
+        policy = self._policies.get(region, Lending())
+        is_home = self._homes.get(task.project) == region and task.project in policy.home_projects
+        if spec.workspace is not None and policy.reclaims_for_home and not is_home:
+            return False  # A workspace does not borrow machines that can be taken back.
         excluded = {n for run in task.runs if run.region == region for n in run.excluded}
         residency = spec.residency
         eligible = []

@@ -5,6 +5,7 @@ does not fit may be overtaken. So if a commit places a run of lower priority, no
 priority that stays in the queue may fit into the same resources.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from types import NoneType
 from typing import Any
@@ -28,6 +29,8 @@ class PriorityChecker(Checker):
         super().__init__()
         self._waiting: dict[str, dict[str, RegionRun]] = {}
         self._tokens: dict[tuple[str, str], object] = {}
+        self._failures: defaultdict[tuple[str, str], set[tuple[str, int]]] = defaultdict(set)
+        """The failed placements by project and node. After two, the project avoids the node."""
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -45,6 +48,9 @@ class PriorityChecker(Checker):
         before, placed = dict(waiting), []
         for key, run in rows:
             waiting.pop(key, None)
+            if isinstance(run, RegionRun):
+                for failure in run.attempts.failures:
+                    self._failures[run.project, failure.node].add((key, failure.placement))
             if not isinstance(run, RegionRun) or run.resources.nodes > 1:
                 continue
             if run.state is RunState.QUEUED and not run.node and not run.restore.in_doubt:
@@ -55,6 +61,10 @@ class PriorityChecker(Checker):
                 self._tokens[entry.store, key] = run.token
         for run in placed:
             for key in before.keys() & waiting.keys():
+                project = waiting[key].project
+                is_home_against_other = waiting[key].request.at_home and project != run.project
+                if is_home_against_other and len(self._failures[project, run.node]) > 1:
+                    continue
                 if not run.is_replayed and _overtakes(run, waiting[key]):
                     text = (
                         f"{run.key} was placed on {run.node} before {key}, which has higher "
