@@ -56,6 +56,9 @@ class SharedFileMonitor:
         if command.rank == 0:
             status = await asyncio.to_thread(sharing_status, directories)
             self._report(key, ConditionKind.SHARED_OVERWRITE, status.overwritten)
+            if status.outlives_command:
+                remedy = "to stop them when rank 0 ends, set gang.end_with_rank0"
+                self._report(key, ConditionKind.ONLY_SERVING, remedy)
             return
         reply = await self.supervisor.call("processes", translate.run_fields(key, command.run))
         use = await asyncio.to_thread(self._find_local_use, directories.sandbox, reply["pids"])

@@ -80,7 +80,7 @@ def with_sharing(
         port=port,
         mount_points=() if is_server else targets,
         gate=directories.restore_plan if restores_after_setup(command) else "",
-        outlives_command=True,
+        outlives_command=not (is_server and command.sharing.ends_with_rank0),
     )
     return spec._replace(sharing=shared)
 

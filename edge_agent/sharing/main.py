@@ -89,7 +89,8 @@ def _serve(node: _Node, server: DirectoryServer) -> None:
         if node.is_stopping and not was_stopping:
             server.on_stop()
         is_done = node.has_command_ended and server.is_done(is_stopping=node.is_stopping)
-        node.report(server.status()._replace(outlives_command=node.has_command_ended))
+        only_serves = node.has_command_ended and not node.is_stopping
+        node.report(server.status()._replace(outlives_command=only_serves))
 
 
 def _mount(
@@ -125,11 +126,12 @@ def _follow(node: _Node, mounts: Sequence[MountedDirectory]) -> str:
         has_connected = all(mount.is_connected for mount in mounts)
         if node.has_command_ended and (has_connected or node.is_stopping):
             return ""
-        if error := next((mount.error for mount in mounts if mount.error), ""):
+        # Rank 0 may have ended first, which harms no rank that leaves the directories alone.
+        lost = [m for m in mounts if m.error and not (m.is_connected and m.is_drained())]
+        if lost:
             lost_ticks += 1
-            is_needed = not all(mount.is_drained() for mount in mounts)
-            if lost_ticks > _LOST_TICKS or (node.is_stopping and is_needed):
-                return error
+            if lost_ticks > _LOST_TICKS or node.is_stopping:
+                return lost[0].error
         # execve(2) closes files while it holds a lock that readers of /proc/PID/stat need. A
         # stalled mount can thus block the supervisor, and with it the deadlines of all runs.
         stalled = [mount for mount in mounts if mount.is_stalled()]

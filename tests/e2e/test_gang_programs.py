@@ -92,6 +92,7 @@ async def test_every_snapshot_restores_a_state_that_the_whole_gang_had(
         assert (await user.wait(reader)).state is TaskState.SUCCEEDED
         views = [(await user.logs(reader, rank=rank)).decode().strip() for rank in (0, 1)]
         restored.add(" ".join(views))
+    await user.clear()
     count = int((await user.logs(writer)).split()[-2])
     assert not restored - await asyncio.to_thread(model_states, seed, count, tmp_path)
     assert len(restored) == 5

@@ -171,8 +171,9 @@ async def test_a_token_in_a_git_remote_is_in_no_snapshot_and_git_works_after_a_r
 
 
 @pytest.mark.heavy
+@pytest.mark.parametrize("shared", [None, ()])
 async def test_a_gang_can_end_with_rank_0_and_keeps_the_outputs_of_the_others(
-    cluster: RealCluster, user: User, tmp_path: Path
+    cluster: RealCluster, user: User, tmp_path: Path, shared: tuple[str, ...] | None
 ) -> None:
     script = f"""
     [ $INTERTIE_NODE_RANK = 0 ] && {{
@@ -187,12 +188,12 @@ async def test_a_gang_can_end_with_rank_0_and_keeps_the_outputs_of_the_others(
         await cli(cluster, "task", "exec", task.id, "--", "sh", "-c", "touch $TMPDIR/go")
         return task
 
-    task = await user.wait(await end_rank_0(Gang(nodes=2, shared=(), end_with_rank0=True)))
+    task = await user.wait(await end_rank_0(Gang(nodes=2, shared=shared, end_with_rank0=True)))
     assert (task.state, task.exit_code) == (TaskState.SUCCEEDED, 0)
     assert (await download(cluster, tmp_path, "outputs", task.id))[0] == {"result": "1"}
 
     async def names_the_option() -> bool:
         return "gang.end_with_rank0" in await cli(cluster, "task", "show", waiting.id)
 
-    waiting = await end_rank_0(Gang(nodes=2, shared=()))
+    waiting = await end_rank_0(Gang(nodes=2, shared=shared))
     await eventually(names_the_option)

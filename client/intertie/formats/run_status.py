@@ -33,6 +33,7 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
         "the ranks save different files outside their shared directories, which the others "
         "will not see after a move; set gang.shared"
     ),
+    ConditionKind.ONLY_SERVING: "it has succeeded, and serves files to the ranks that still run",
     ConditionKind.MOVING_SOON: "it must move, and runs until its next node is prepared",
     ConditionKind.DELAYS_GANG: "the other ranks wait for it to finish staging",
     ConditionKind.HOME_NOT_SAVED: "it ended without a final save, so its last changes may be lost",

@@ -25,6 +25,7 @@ class GangSharing(Value, frozen=True, kw_only=True):
 
     directories: tuple[str, ...] = ()
     is_explicit: bool = False
+    ends_with_rank0: bool = False
 
 
 def normalized_directory(entry: str) -> str:
@@ -37,11 +38,12 @@ def sharing_of(gang: Gang | None) -> GangSharing | None:
     """Return what an accepted gang shares. None for a single node, and for a merged gang."""
     if gang is None or gang.nodes == 1:
         return None
+    sharing = GangSharing(ends_with_rank0=gang.end_with_rank0)
     if gang.shared is not None:
         directories = tuple(map(normalized_directory, gang.shared))
-        return GangSharing(directories=directories, is_explicit=True)
+        return changed(sharing, directories=directories, is_explicit=True)
     if gang.directories is GangDirectories.EXACT:
-        return GangSharing(directories=(CHECKPOINT_DIRECTORY,))
+        return changed(sharing, directories=(CHECKPOINT_DIRECTORY,))
     return None
 
 

@@ -317,7 +317,8 @@ class RunCompletion:
         if run.resources.nodes == 1:
             return
         if cause.outcome is Outcome.SUCCEEDED and not requeue:
-            if run.rank == 0 and run.spec.gang is not None and run.spec.gang.end_with_rank0:
+            gang = run.variant_spec.gang
+            if run.rank == 0 and gang is not None and gang.end_with_rank0:
                 self._end_with_rank0(run)
             return
         source = f"rank {run.rank} on {run.node or 'no node'}"

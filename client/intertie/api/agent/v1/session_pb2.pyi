@@ -535,12 +535,14 @@ class StartRun(_message.Message):
     def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: bool = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., has_home_lease: bool = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., needs_rdma: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ..., sharing: _Optional[_Union[GangSharing, _Mapping]] = ...) -> None: ...
 
 class GangSharing(_message.Message):
-    __slots__ = ("directories", "is_explicit")
+    __slots__ = ("directories", "is_explicit", "ends_with_rank0")
     DIRECTORIES_FIELD_NUMBER: _ClassVar[int]
     IS_EXPLICIT_FIELD_NUMBER: _ClassVar[int]
+    ENDS_WITH_RANK0_FIELD_NUMBER: _ClassVar[int]
     directories: _containers.RepeatedScalarFieldContainer[str]
     is_explicit: bool
-    def __init__(self, directories: _Optional[_Iterable[str]] = ..., is_explicit: bool = ...) -> None: ...
+    ends_with_rank0: bool
+    def __init__(self, directories: _Optional[_Iterable[str]] = ..., is_explicit: bool = ..., ends_with_rank0: bool = ...) -> None: ...
 
 class StopRun(_message.Message):
     __slots__ = ("task", "token", "outcome", "reason", "notice_ms")

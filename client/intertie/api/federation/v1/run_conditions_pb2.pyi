@@ -30,6 +30,7 @@ class ConditionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONDITION_KIND_SHARED_OVERWRITE: _ClassVar[ConditionKind]
     CONDITION_KIND_SHARED_LOCK: _ClassVar[ConditionKind]
     CONDITION_KIND_UNEVEN_SAVES: _ClassVar[ConditionKind]
+    CONDITION_KIND_ONLY_SERVING: _ClassVar[ConditionKind]
 
 class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -64,6 +65,7 @@ CONDITION_KIND_OOM_KILLED: ConditionKind
 CONDITION_KIND_SHARED_OVERWRITE: ConditionKind
 CONDITION_KIND_SHARED_LOCK: ConditionKind
 CONDITION_KIND_UNEVEN_SAVES: ConditionKind
+CONDITION_KIND_ONLY_SERVING: ConditionKind
 PROGRESS_STEP_UNSPECIFIED: ProgressStep
 PROGRESS_STEP_RESOLVING: ProgressStep
 PROGRESS_STEP_WAITING_FOR_REGION: ProgressStep
