@@ -40,6 +40,12 @@ class PriorityChecker(Checker):
         self._waiting.pop(entry.host, None)
         self._on_commit(entry.as_commit)
 
+    def _avoids_node(self, queued: RegionRun, placed: RegionRun) -> bool:
+        """Return whether a run at home may leave a node that has failed it to another project."""
+        if not queued.request.at_home or queued.project == placed.project:
+            return False
+        return len(self._failures[queued.project, placed.node]) > 1
+
     def _on_commit(self, entry: Committed) -> None:
         rows = [(key, run) for kind, key, run in entry.rows if kind == "run"]
         if not rows:
@@ -61,11 +67,8 @@ class PriorityChecker(Checker):
                 self._tokens[entry.store, key] = run.token
         for run in placed:
             for key in before.keys() & waiting.keys():
-                project = waiting[key].project
-                is_home_against_other = waiting[key].request.at_home and project != run.project
-                if is_home_against_other and len(self._failures[project, run.node]) > 1:
-                    continue
-                if not run.is_replayed and _overtakes(run, waiting[key]):
+                is_excused = run.is_replayed or self._avoids_node(waiting[key], run)
+                if not is_excused and _overtakes(run, waiting[key]):
                     text = (
                         f"{run.key} was placed on {run.node} before {key}, which has higher "
                         "priority"
