@@ -47,5 +47,9 @@ def test_three_projects_submit_specs_that_the_server_would_accept() -> None:
             validate(request.spec)
 
 
-def test_features_do_not_change_the_faults() -> None:
-    assert all(generate_plan(seed).faults == generate_base_plan(seed).faults for seed in range(20))
+def test_features_keep_the_faults_and_only_homes_add_some() -> None:
+    for seed in range(20):
+        plan = generate_plan(seed)
+        base = generate_base_plan(seed).faults
+        assert tuple(fault for fault in plan.faults if fault in base) == base
+        assert plan.faults == base or any(each.kind == "name_home" for each in plan.requests)
