@@ -45,6 +45,11 @@ class TornSnapshots:
                 going_back_ms=restored.going_back_ms,
             )
 
+    @property
+    def recent_ms(self) -> int:
+        """For how long a whole snapshot stays recent after the next save has begun."""
+        return self._max_ms + self._policy.write_ms
+
     def verdict(self) -> SaveVerdict:
         """Evaluate the last scan."""
         policy = self._policy
@@ -56,7 +61,7 @@ class TornSnapshots:
         has_saved_since = policy.completed_ms >= self._cut_ms
         if policy.unfinished or (policy.cut and not has_saved_since):
             return SaveVerdict(
-                is_skipped=last.is_good and going_back_ms <= self._max_ms + policy.write_ms,
+                is_skipped=last.is_good and going_back_ms <= self.recent_ms,
                 has_cut_save=True,
                 is_on_trial=is_on_trial,
                 going_back_ms=going_back_ms,

@@ -13,9 +13,9 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import RunDirectories, has_entries
-from edge_agent.run_files.snapshot_tree import prefix_of
 from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import Masker

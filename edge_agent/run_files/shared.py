@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 
 from edge_agent.domain.snapshot import ChangedFile
+from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.snapshot_tree import prefix_of
 from edge_agent.sharing.settings import STATUS_BYTES, SharingStatus
 from edge_agent.supervisor.container.sharing import DRAIN_SOCKET, STATUS_FILE
 from edge_agent.supervisor.launch import short_address

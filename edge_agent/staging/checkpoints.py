@@ -96,6 +96,8 @@ class _Deadline:
 
     at_ms: float = math.inf
     has_passed: bool = False
+    allows_torn: bool = False
+    """Whether the longer wait for the end of a save has passed too."""
 
 
 class CheckpointUploader:
@@ -403,6 +405,8 @@ class Snapshotter:
                 if policy.is_quiet and not is_wanted:
                     deadline.at_ms = math.inf
                 deadline.has_passed = scan.at_ms >= deadline.at_ms
+                save_wait_ms = policy.max_wait_ms if request.is_forced else self._torn.recent_ms
+                deadline.allows_torn = scan.at_ms >= deadline.at_ms + save_wait_ms
                 if self._is_good_moment(deadline) and await self._meet_ready(is_wanted=is_wanted):
                     return scan
             rest_s = self._rest_s * _REST_FACTOR
@@ -412,8 +416,10 @@ class Snapshotter:
             await asyncio.sleep(rest_s)
 
     def _is_good_moment(self, deadline: _Deadline) -> bool:
-        """A snapshot that would be skipped is not worth its pause."""
-        return (self.policy.is_quiet or deadline.has_passed) and not self._torn.verdict().is_skipped
+        """While a whole snapshot is recent, a torn one would not be restored, so it can wait."""
+        if self._torn.verdict().is_skipped:
+            return deadline.allows_torn
+        return self.policy.is_quiet or deadline.has_passed
 
     def _has_changed(self, scan: DiskScan) -> bool:
         if self._stored_digest is None and not (scan.files or self._disk.is_home):

@@ -103,11 +103,11 @@ class Collector:
                 await asyncio.to_thread(self._checkpoints.for_run(request.snapshot).remove_borrowed)
             found = await self._link_results(request, directories, tree.uid)
             if cut := (result.saved or self._checkpoints.for_run(request.snapshot)).cut_outputs:
-                found.errors.append(
-                    f"an interruption has cut off {quoted(cut)}, and the program has not written "
-                    "it again. `intertie task retry` removes it and continues; `intertie task "
-                    "outputs` has the files as they are"
-                )
+                condition = RunCondition(kind=ConditionKind.CUT_OUTPUTS, detail=quoted(cut))
+                result = changed(result, conditions=(*result.conditions, condition))
+                # Only the federation holds tasks, so a native one fails.
+                texts = found.warnings if request.command.is_guest else found.errors
+                texts.append(f"an interruption has cut off {quoted(cut)}")
             if request.command.outputs or not os.path.lexists(directories.no_outputs):
                 outputs = await self._export(tree, request)
             else:

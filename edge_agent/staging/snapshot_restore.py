@@ -3,20 +3,20 @@
 import heapq
 import os
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from edge_agent.domain import compatibility
 from edge_agent.domain.snapshot import quoted
+from edge_agent.domain.snapshot_paths import moved, prefix_of
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.disk_rules import exceptions, fingerprint
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.shared import is_shared, shared_entries, snapshot_prefix
-from edge_agent.run_files.snapshot_tree import moved, prefix_of
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
-from intertie.base.values import Value
-from intertie.errors import IntertieError, Reason, error
+from intertie.base.values import Value, changed
+from intertie.errors import Reason, error
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import (
@@ -28,16 +28,16 @@ from intertie.model.manifest import (
     tree_size,
 )
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
-from intertie.model.sharing import MERGE_WARNING, UNEVEN_SAVES
+from intertie.model.sharing import OUTPUT_DIRECTORY, UNEVEN_SAVES
 from intertie.model.spec import FileRef
-
-_MAX_SHARD_STEPS = 20_000_000
+from intertie.model.task import Snapshot
+from intertie.model.texts import with_parents
 
 
 class Restored(Value, frozen=True, kw_only=True):
     """The snapshot that a run restored. It survives a restart of the agent.
 
-    `borrowed` are files of other ranks (`is_merged`). They stay out of its snapshots and outputs
+    `borrowed` are files of other ranks (0.5 only). They stay out of its snapshots and outputs
     unless it changes them, or its stale copies would hide the owner's newer versions.
     """
 
@@ -109,12 +109,17 @@ def upload_of(start: StartRun, work: WorkDirectory, files: Sequence[FileRef]) ->
     return [moved(entry, "", work.upload_prefix) for entry in (*files, *links)]
 
 
+def own_manifests(snapshot: Snapshot, start: StartRun) -> Sequence[str]:
+    """Return a rank's manifest if it has one, and those of removed ranks whose outputs it keeps."""
+    return snapshot.manifests[start.rank :: start.nodes]
+
+
 def plan_restore(
     start: StartRun,
     work: WorkDirectory,
     upload: Sequence[FileRef],
     ranks: Sequence[Manifest],
-    owned: int,
+    snapshot: Snapshot,
 ) -> tuple[RestorePlan, Restored]:
     """Select the entries for one rank.
 
@@ -122,28 +127,30 @@ def plan_restore(
         start: The run.
         work: Its working directory.
         upload: From `upload_of`.
-        ranks: The manifests, with all entries in `files`. The rank's own comes first, and then
-            those that it takes over because the gang has shrunk.
-        owned: How many those are. A rank that is new in its gang has none.
+        ranks: The manifests, with all entries in `files`. Those of `own_manifests` come first.
+        snapshot: The snapshot that they belong to.
 
     Raises:
         IntertieError: SPEC_CONTRADICTION if this node cannot change an input as the snapshot does.
     """
+    owned = len(own_manifests(snapshot, start))
+    ranks = [_without_removed(rank) for rank in ranks]
     old_upload = set(ranks[0].disk.upload)
     written = [[f for f in rank.files if fingerprint(f) not in old_upload] for rank in ranks]
     own_disk = ranks[0].files if owned else ()
-    warnings = _gang_warnings(start, ranks)
+    warnings = _gang_warnings(start, snapshot, ranks[0]) if start.rank == 0 else []
     shared = [[f for f in tree if _is_on_rank_0(start, work, f)] for tree in written]
     if start.rank:
         elsewhere = {entry.path for tree in shared for entry in tree if not entry.directory}
         written = [[f for f in tree if f.path not in elsewhere] for tree in written]
         own_disk = tuple(f for f in own_disk if f.path not in elsewhere)
-    own = _merge_own(written[:owned], start)
+    if compatibility.is_merged(start, snapshot, ranks[0]):
+        own, others = compatibility.merged_files(start, written, owned)
+    else:
+        own = _own_files(start, written[:owned], warnings)
+        others = []
     if collects_shared(start, ranks[0]):
         own = _with_shared(own, shared, warnings)
-    others = []
-    if is_merged(start, ranks[0]):
-        others = [without_shards(tree, start) for tree in written[owned:]]
     own_directories = [entry for entry in own_disk if entry.directory]
     files = merge_trees([own_directories, own, *others, own_disk])
     kept = set[str]()
@@ -157,9 +164,8 @@ def plan_restore(
     def is_on_disk(path: str) -> bool:
         return not is_exception(prefix_of(path), path.removeprefix(prefix_of(path)))
 
-    removed = {path for rank in ranks for path in rank.disk.removed}
-    files = [entry for entry in files if is_on_disk(entry.path) and entry.path not in removed]
-    cut = {path for rank in ranks[:owned] for path in rank.disk.cut} - removed - kept
+    files = [entry for entry in files if is_on_disk(entry.path)]
+    cut = tuple(sorted(_cut_among(own, ranks) - kept))
     # A new rank has no work directory to get back, and neither has a task that starts from a home.
     if not owned or ranks[0].disk.is_home:
         kept.add(WORK_PREFIX.removesuffix("/"))
@@ -175,15 +181,58 @@ def plan_restore(
     )
     own_versions = set(map(fingerprint, (*own, *own_disk, *upload)))
     borrowed = tuple(entry for entry in files if fingerprint(entry) not in own_versions)
-    return plan, Restored(borrowed=borrowed, cut=tuple(sorted(cut)), warnings=tuple(warnings))
+    return plan, Restored(borrowed=borrowed, cut=cut, warnings=tuple(warnings))
 
 
-def is_merged(start: StartRun, saved: Manifest) -> bool:
-    """Compatibility with 0.5: return whether a rank also gets the files that only others wrote.
+def _without_removed(rank: Manifest) -> Manifest:
+    removed = set(rank.disk.removed)
+    return changed(rank, files=tuple(entry for entry in rank.files if entry.path not in removed))
 
-    That applies to its gangs and snapshots. The snapshot of a single node looks like one of those.
-    """
-    return start.sharing is None or saved.disk.shared is None
+
+def _cut_among(files: Sequence[FileRef], ranks: Sequence[Manifest]) -> set[str]:
+    """A file of another rank can be in another directory now, so its path does not identify it."""
+
+    def identity(entry: FileRef) -> tuple[str, str, int]:
+        return entry.path.rpartition("/")[2], entry.sha256, entry.mtime_ns
+
+    paths = [set(rank.disk.cut) for rank in ranks]
+    cut = {identity(f) for n, rank in enumerate(ranks) for f in rank.files if f.path in paths[n]}
+    return {entry.path for entry in files if identity(entry) in cut}
+
+
+def _own_files(start: StartRun, trees: list[list[FileRef]], warnings: list[str]) -> list[FileRef]:
+    """Return what a rank wrote, and the outputs of each removed rank in a directory of its own."""
+    own = list(trees[0]) if trees else []
+    patterns = [f"{OUTPUTS_PREFIX}*", *(WORK_PREFIX + pattern for pattern in start.outputs)]
+    outputs = OutputPatterns(patterns, MAX_MATCH_STEPS)
+    for number, tree in enumerate(trees[1:], 1):
+        rank = start.rank + number * start.nodes
+        files = [f for f in tree if not (f.directory or is_shared(start, f.path))]
+        same = set(map(fingerprint, own))
+        if lost := [
+            f.path for f in files if not (outputs.selects(f.path) or fingerprint(f) in same)
+        ]:
+            warnings.append(
+                f"the gang has shrunk, and {quoted(lost)} of rank {rank} was not restored; "
+                "see gang.shared"
+            )
+        name = f"rank-{rank}"
+        taken = with_parents(entry.path for entry in own)
+        while OUTPUTS_PREFIX + name in taken:
+            name += "_"
+        directory = f"{OUTPUTS_PREFIX}{name}/"
+        kept = {OUTPUTS_PREFIX: list[FileRef](), WORK_PREFIX: list[FileRef]()}
+        for entry in files:
+            if outputs.selects(entry.path):
+                prefix = prefix_of(entry.path)
+                kept[prefix].append(moved(entry, prefix, directory))
+        if any(kept.values()):
+            own += merge_trees(list(kept.values()))
+            warnings.append(
+                f"the outputs of rank {rank} are now in {OUTPUT_DIRECTORY}/{name}; if `outputs` "
+                "does not select that, `intertie task checkpoint` has them"
+            )
+    return own
 
 
 def collects_shared(start: StartRun, saved: Manifest) -> bool:
@@ -207,28 +256,23 @@ def _with_shared(
     return files
 
 
-def _gang_warnings(start: StartRun, ranks: Sequence[Manifest]) -> list[str]:
+def _gang_warnings(start: StartRun, snapshot: Snapshot, saved: Manifest) -> list[str]:
     """Say where a rank's files may not be what its program expects."""
+    if compatibility.is_merged(start, snapshot, saved):
+        return [compatibility.merge_warning(start)]
     if start.sharing is None:
-        return [MERGE_WARNING] if start.nodes > 1 and start.rank == 0 else []
-    was_shared = ranks[0].disk.shared
+        return []
     warnings = []
-    if was_shared is None and len(ranks) > 1:
-        warnings.append("the snapshot is of a merged gang, so each rank got the others' files")
     is_work_shared = "." in start.sharing.directories
-    for entry in sorted(set(was_shared or ()) - set(start.sharing.directories)):
+    for entry in sorted(set(saved.disk.shared or ()) - set(start.sharing.directories)):
         is_in_work = snapshot_prefix(entry).startswith(WORK_PREFIX)
         if not (is_work_shared and is_in_work):
             warnings.append(f"{entry!r} is no longer shared, so only rank 0 got its files")
     if start.checkpoint and start.checkpoint.has_uneven_saves and not start.sharing.is_explicit:
         warnings.append(f"{UNEVEN_SAVES}, and each got only its own; see gang.shared")
-    if (
-        was_shared is not None
-        and start.checkpoint
-        and start.nodes > 1 + len(start.checkpoint.other_ranks)
-    ):
-        warnings.append("the gang has grown, and its new ranks have only the shared files")
-    return warnings if start.rank == 0 else []
+    if start.nodes > len(snapshot.manifests):
+        warnings.append("the gang has grown, and its new ranks have only the files in gang.shared")
+    return warnings
 
 
 def _with_new_upload(
@@ -264,31 +308,3 @@ def _in_order(files: Sequence[FileRef], ranks: Sequence[Manifest]) -> tuple[File
         *sorted(older.values(), key=lambda entry: entry.mtime_ns),
         *heapq.merge(*newest, key=lambda entry: entry.mtime_ns),
     )
-
-
-def _merge_own(trees: list[list[FileRef]], start: StartRun) -> list[FileRef]:
-    """Where the outputs of a removed rank conflict, they move to `rank-N/`, as in a download."""
-    if len(trees) == 1:
-        return trees[0]  # Merging only this part would cut its hard links to uploaded files.
-    merged = merge_trees(trees)
-    kept = {(entry.path, entry.sha256) for entry in merged}
-    patterns = [f"{OUTPUTS_PREFIX}*", *(WORK_PREFIX + pattern for pattern in start.outputs)]
-    outputs = OutputPatterns(patterns, MAX_MATCH_STEPS)
-    renamed = []
-    for number, tree in enumerate(trees[1:], 1):
-        directory = f"{OUTPUTS_PREFIX}rank-{start.rank + number * start.nodes}/"
-        lost = (entry for entry in tree if entry.is_file and (entry.path, entry.sha256) not in kept)
-        renamed += [moved(f, prefix_of(f.path), directory) for f in lost if outputs.selects(f.path)]
-    return merge_trees([merged, renamed]) if renamed else merged
-
-
-def without_shards(files: Sequence[FileRef], start: StartRun) -> Sequence[FileRef]:
-    """Return the files of a rank that other ranks may need.
-
-    Names do not tell: `torch.distributed.checkpoint` puts shared tensors into any rank's file.
-    """
-    if start.checkpoint_shards:
-        shards = OutputPatterns(start.checkpoint_shards, _MAX_SHARD_STEPS)
-        with suppress(IntertieError):  # Matching takes too long, and more files are also correct.
-            return [f for f in files if not shards.selects(f.path.removeprefix(prefix_of(f.path)))]
-    return files

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from edge_agent.data.checkpoints import SnapshotStager
 from edge_agent.data.transfers import Transfers
+from edge_agent.domain.compatibility import is_merged, without_shards
 from edge_agent.domain.events import (
     EventSink,
     ImageResolved,
@@ -47,11 +48,10 @@ from edge_agent.staging.snapshot_restore import (
     Restored,
     RestorePlan,
     collects_shared,
-    is_merged,
+    own_manifests,
     plan_restore,
     store,
     upload_of,
-    without_shards,
 )
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.staging.uploads import write_uploads
@@ -304,8 +304,7 @@ class Stager:
         start = run.command
         ranks = [changed(r, files=tuple(await stager.add(r, MAX_SNAPSHOT_FILES))) for r in ranks]
         work = await asyncio.to_thread(self._find_work, start, run.directories, run.uid)
-        owned = len(_own_manifests(snapshot, start))
-        plan, restored = await asyncio.to_thread(plan_restore, start, work, upload, ranks, owned)
+        plan, restored = await asyncio.to_thread(plan_restore, start, work, upload, ranks, snapshot)
         if any(rank.disk.has_other_users for rank in ranks):
             plan = await asyncio.to_thread(_for_all_users, plan, run.directories)
         # Only the snapshot's own size leaves holes out.
@@ -363,18 +362,13 @@ def _out_of_space(request: Stage, why: str) -> StagingFailed:
     return StagingFailed(key=request.key, message=message, evidence=Evidence.STAGING_SPACE)
 
 
-def _own_manifests(snapshot: Snapshot, start: StartRun) -> Sequence[str]:
-    """A smaller gang divides the removed ranks among the rest, so every file keeps an owner."""
-    return snapshot.manifests[start.rank :: start.nodes]
-
-
 async def _fetch_manifests(
     files: SnapshotStager, snapshot: Snapshot, start: StartRun
 ) -> list[Manifest]:
     """Return the rank's own manifests, followed by those from which it gets any files."""
-    first = _own_manifests(snapshot, start) or snapshot.manifests[:1]
+    first = own_manifests(snapshot, start) or snapshot.manifests[:1]
     ranks = list(await files.manifests(first))
-    if not (is_merged(start, ranks[0]) or collects_shared(start, ranks[0])):
+    if not (is_merged(start, snapshot, ranks[0]) or collects_shared(start, ranks[0])):
         return ranks
     others = snapshot.manifests[:1] if start.restores_own else snapshot.manifests
     missing = [digest for digest in dict.fromkeys(others) if digest not in first]
@@ -385,10 +379,10 @@ def _blobs_to_restore(
     snapshot: Snapshot, ranks: Sequence[Manifest], start: StartRun
 ) -> dict[str, int]:
     """Return the sizes of the blobs that a rank needs, by digest. Blocks."""
-    own = len(_own_manifests(snapshot, start))
+    own = len(own_manifests(snapshot, start))
     sizes: dict[str, int] = {}
     for number, rank in enumerate(ranks):
-        if number >= own and not (is_merged(start, rank) or collects_shared(start, rank)):
+        if number >= own and not (is_merged(start, snapshot, rank) or collects_shared(start, rank)):
             continue
         files = rank.files if number < own else without_shards(rank.files, start)
         sizes |= changed(rank, files=tuple(files)).blobs

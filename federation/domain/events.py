@@ -97,6 +97,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
     limits: RetryLimits = RetryLimits()
     previous_checkpoint: bool = False
     from_start: bool = False
+    accept_outputs: bool = False
     is_dependent: bool = False
     accept_writers: tuple[str, ...] = ()
     workspace: WorkspaceChanges = WorkspaceChanges()

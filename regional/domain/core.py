@@ -340,7 +340,9 @@ class RegionCore:
             session,
             restore,
             quota=lender.quota,
-            apply=PlanApplier(site, effects, runs, pool, residency, controller, lender).apply,
+            apply=PlanApplier(
+                site, effects, runs, pool, residency, controller, lender, self.session
+            ).apply,
         )
         self._tracker = JobTracker(
             site.region, effects, runs, queue, running, pool.mix, loop, timing.notice_ms

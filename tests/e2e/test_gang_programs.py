@@ -14,6 +14,7 @@ from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, Gang
 from intertie.model.states import TaskState
 from intertie.sdk.pool import PoolClient
+from tests.e2e.test_shared_directories import evict
 from tests.support.cluster import LARGE, RealCluster, User, last_run
 from tests.support.large_model import ML_PYTHON, Training
 
@@ -64,6 +65,33 @@ async def test_a_training_has_the_same_weights_after_two_evictions_and_a_killed_
     assert "gang.shared" not in (await training.finish()).message
     for rank in (0, 1):
         assert f"from step 12, {expected}" in (await user.logs(task, rank=rank)).decode()
+
+
+@pytest.mark.skipif(not ML_PYTHON, reason="INTERTIE_TEST_ML_PYTHON is not set")
+@pytest.mark.parametrize("directory", ["./out", "${INTERTIE_OUTPUT_DIR}"])
+async def test_a_trainer_that_saves_elsewhere_is_held_and_then_has_the_same_weights(
+    cluster: RealCluster, user: User, directory: str, tmp_path: Path
+) -> None:
+    command = (TORCHRUN, "nfs_jobs.py", "trainer", directory)
+    spec = user.spec(
+        "",
+        command=command,
+        env=ENV | {"PAUSES": "1"},
+        gang=Gang(nodes=2),
+        checkpoint=CheckpointSpec(),
+    )
+    spec = changed(spec, run=changed(spec.run, workdir="."), resources=changed(LARGE, cpu=1_000))
+    task = await user.create(spec, base=DATA)
+    await Training(user, task, list).wait_for_line("paused at 4.")
+    await evict(cluster, task)
+    held = await user.wait_until(task, lambda found: found.held is not None, "the hold", 120)
+    (shared,) = re.findall(r"gang\.shared=\[(.*?)\]", held.message)
+    gang = Gang(nodes=2, shared=tuple(shared.split(", ")))
+    spec = changed(spec, run=changed(spec.run, env=ENV), gang=gang, resume_from=task.id)
+    task = await Training(user, await user.create(spec, base=DATA), list).finish()
+    expected = await asyncio.to_thread(undisturbed_weights, "trainer", tmp_path)
+    for rank in (0, 1):
+        assert f"from step 4, {expected}" in (await user.logs(task, rank=rank)).decode()
 
 
 def model_states(seed: str, count: int, directory: Path) -> set[str]:

@@ -6,12 +6,14 @@ from pathlib import Path
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.spec import CheckpointSpec, Gang, Resources
+from intertie.errors import CallerError
+from intertie.model.spec import CheckpointSpec, Gang, Resources, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.e2e.test_checkpoints import CD, cli, evict, output
 from tests.e2e.test_interrupted_results import WAIT, task_file
 from tests.support.cluster import RealCluster, User
+from tests.support.federation import present
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.heavy
@@ -28,27 +30,64 @@ async def held(user: User, task: Task) -> str:
     return task.message if task.state is TaskState.HELD else ""
 
 
-def printed_command(text: str) -> list[str]:
-    return str(re.findall(r"`intertie (.*?)`", text)[0]).split()
+def printed_command(text: str, index: int = 0) -> list[str]:
+    return str(re.findall(r"`intertie (.*?)`", text)[index]).split()
 
 
-async def test_a_stream_of_archives_keeps_its_files_and_a_cut_one_is_no_result(
-    cluster: RealCluster, user: User
+@pytest.mark.parametrize(("nodes", "accepts"), [(1, False), (1, True), (2, False)])
+async def test_a_cut_output_holds_the_task_until_it_is_removed_or_accepted(
+    cluster: RealCluster, user: User, nodes: int, accepts: bool
 ) -> None:
     script = f"""
-    [ $INTERTIE_RUN = 1 ] && {CUT} > 3.npz
+    [ $INTERTIE_RUN$INTERTIE_NODE_RANK = 10 ] && {CUT} | tee 3.npz > 4.npz
     for n in 1 2 3; do [ -e $n.npz ] || {{ echo $n; {WHOLE} > $n.npz; }}; done
     [ $INTERTIE_RUN = 1 ] || exit 0
     {WAIT}"""
-    task = await user.submit(script, checkpoint=CheckpointSpec(interval=1000, settle=500))
+    gang = Gang(nodes=nodes, shared=()) if nodes > 1 else None
+    task = await user.submit(
+        script, gang=gang, checkpoint=CheckpointSpec(interval=1000, settle=500)
+    )
     await eventually(lambda: has_checkpoint(user, task))
+    with pytest.raises(CallerError, match="not held"):
+        await user.client.retry_task(str(task.name), accept_outputs=True)
     await evict(cluster, task)
-    task = await user.wait(task)
-    assert task.state is TaskState.FAILED
-    assert "cut off '3.npz'" in task.message
-    await cli(cluster, *printed_command(task.message), task.id)
-    assert await output(user, task) == ["3"]
+    message = await eventually(lambda: held(user, task))
+    assert "cut off '3.npz'" in message
+    await cli(cluster, *printed_command(message, 1 if accepts else 0))
+    assert await output(user, task) == ([] if accepts else ["3"])
     assert (await user.wait(task)).state is TaskState.SUCCEEDED
+    sizes = {each.path: each.size async for each in user.client.list_outputs(str(task.name))}
+    rest = {"3.npz": 4, "4.npz": 4} if accepts else {"3.npz": 8}
+    assert sizes == {"1.npz": 8, "2.npz": 8, **rest}
+
+
+STARTS_AFRESH = f"""
+    if [ -e last.pt ]; then while :; do date +%N > state; {WHOLE} > last.pt; sleep 1; done; fi
+    [ -e state ] && exec cat state
+    echo good > state; until [ -e $TMPDIR/go ]; do sleep 0.1; done
+    {CUT} > last.pt
+    {WAIT}"""
+
+
+async def check_the_whole_snapshot_stays(cluster: RealCluster, user: User, spec: TaskSpec) -> None:
+    """Crash `STARTS_AFRESH` within a save, let it save again and again, and then go back."""
+    task = await user.create(spec)
+    await eventually(lambda: has_checkpoint(user, task))
+    await cli(cluster, "task", "exec", task.id, "--", "sh", "-c", "touch $TMPDIR/go")
+    task = await user.wait_until(task, lambda t: present(t.checkpoint).is_torn, "a cut save", 90)
+    step = present(task.checkpoint).step
+    cluster.crash_supervisor(task.runs[0].node)
+    await user.wait_until(task, lambda t: present(t.checkpoint).step > step + 3, "new saves", 150)
+    events = await cli(cluster, "task", "events", task.id, "-o", "json")
+    (selector,) = re.findall(r"--resume-from (\S+)`", events)
+    assert await output(user, await user.create(changed(spec, resume_from=selector))) == ["good"]
+
+
+async def test_the_last_whole_snapshot_outlasts_a_program_that_starts_afresh(
+    cluster: RealCluster, user: User
+) -> None:
+    spec = user.spec(CD + STARTS_AFRESH, checkpoint=CheckpointSpec(interval=1000, settle=300))
+    await check_the_whole_snapshot_stays(cluster, user, spec)
 
 
 @pytest.mark.parametrize("nodes", [1, 2])

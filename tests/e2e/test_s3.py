@@ -17,8 +17,16 @@ from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
-from tests.e2e.test_interrupted_results import SHARDS
+from tests.e2e.test_checkpoints import CD, cli, output
+from tests.e2e.test_going_back import (
+    CUT,
+    STARTS_AFRESH,
+    check_the_whole_snapshot_stays,
+    has_checkpoint,
+)
+from tests.e2e.test_interrupted_results import SHARDS, WAIT
 from tests.support.cluster import SMALL, RealCluster, User, last_run, make_cluster, separate_regions
+from tests.support.federation import present
 from tests.support.s3_server import SECRET, S3Server
 from tests.support.waiting import eventually
 
@@ -260,6 +268,33 @@ async def test_superseded_snapshots_of_all_runs_are_deleted(user: User, s3: S3Se
         await user.wait(task, 120)
         task = await user.client.retry_task(str(task.name))
     assert await user.logs(await user.wait(task, 60)) == b"kept\n"
+
+
+async def test_the_last_whole_snapshot_stays_in_the_bucket(
+    user: User, s3: S3Server, cluster: RealCluster
+) -> None:
+    checkpoint = CheckpointSpec(uri=s3.uri("afresh"), interval=1_000, settle=300)
+    spec = spec_for(user, s3, CD + STARTS_AFRESH, checkpoint=checkpoint)
+    await check_the_whole_snapshot_stays(cluster, user, spec)
+
+
+async def test_a_program_that_fails_on_a_cut_save_gets_the_whole_one_from_the_bucket(
+    user: User, s3: S3Server, cluster: RealCluster
+) -> None:
+    script = f"""
+    [ -e last.pt ] && exit 1
+    [ -e state ] && exec cat state
+    echo good > state; until [ -e $TMPDIR/go ]; do sleep 0.1; done
+    {CUT} > last.pt
+    {WAIT}"""
+    checkpoint = CheckpointSpec(uri=s3.uri("back"), interval=1_000, settle=300)
+    task = await user.create(spec_for(user, s3, CD + script, checkpoint=checkpoint))
+    await eventually(lambda: has_checkpoint(user, task))
+    await cli(cluster, "task", "exec", task.id, "--", "sh", "-c", "touch $TMPDIR/go")
+    task = await user.wait_until(task, lambda t: present(t.checkpoint).is_torn, "a cut save", 90)
+    cluster.crash_supervisor(last_run(task).node)
+    await user.wait(task, 180)
+    assert await output(user, task) == ["good"]
 
 
 async def test_resumes_from_s3_after_its_region_is_gone(

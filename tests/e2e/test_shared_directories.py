@@ -10,6 +10,7 @@ import pytest
 
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
+from intertie.model.retry import RetryLimits
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.spec import CheckpointSpec, Gang
 from intertie.model.states import TaskState
@@ -278,9 +279,21 @@ async def test_mounts_and_snapshots_outlast_the_agents(cluster: RealCluster, use
 
 @pytest.mark.heavy
 async def test_another_ranks_files_count_towards_the_disk_of_rank_0(user: User) -> None:
-    script = "[ $rank = 0 ] || for n in 1 2 3; do head -c 9M /dev/urandom > $shared/$n; done"
+    script = """
+    [ $run = 1 ] || exec cat $shared/save
+    [ $rank = 0 ] || echo whole > $shared/save
+    meet a; echo ready; await $shared/go
+    [ $rank = 0 ] || for n in 1 2 3; do head -c 9M /dev/urandom > $shared/$n; done
+    """
     spec = user.spec(PRELUDE + script, gang=PAIR, attempts=1)
     task = await user.create(changed(spec, resources=changed(spec.resources, disk=20 << 20)))
+    await user.wait_for_log(task, b"ready")
+    await user.client.save_checkpoint(str(task.name))
+    go = ["sh", "-c", "touch $INTERTIE_CHECKPOINT_DIR/go"]
+    async for _ in user.client.exec(str(task.name), go):
+        pass
     ended = await user.wait_until(task, lambda t: t.is_final or bool(t.held), "its end")
     assert ended.state is not TaskState.SUCCEEDED
     assert re.search(r"rank 0 .*resources\.disk", ended.message)
+    await user.client.retry_task(str(task.name), limits=RetryLimits(disk_bytes=64 << 20))
+    assert await outputs(user, task) == ["whole", "whole"]

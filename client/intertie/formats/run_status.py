@@ -21,6 +21,7 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ),
     ConditionKind.STOP_UNCONFIRMED: "its node is unreachable and may still run it",
     ConditionKind.CHECKPOINT_FAILING: "the checkpoint is not being saved",
+    ConditionKind.CUT_OUTPUTS: "outputs that an interruption has cut off",
     ConditionKind.POSSIBLE_HANG: "possible hang",
     ConditionKind.LINK_DOWN: "the link to port %(port)s is down",
     ConditionKind.IDLE: "the workspace is idle, and stops soon unless you use it",

@@ -66,7 +66,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
         withheld: Files that were left out because they hold a credential. The setup's are used.
         shared: What its gang shared (`GangSharing`). None for a single node or a merged gang.
         cut: Files whose end is missing.
-        removed: Cut outputs that made the run fail. A retry does not get them back.
+        removed: Cut outputs of a successful run. A retry does not get them back.
     """
 
     deleted: tuple[str, ...] = ()

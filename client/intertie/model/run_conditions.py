@@ -16,6 +16,7 @@ class ConditionKind(StrEnum):
     UNKILLABLE = "UNKILLABLE"
     STOP_UNCONFIRMED = "STOP_UNCONFIRMED"
     CHECKPOINT_FAILING = "CHECKPOINT_FAILING"
+    CUT_OUTPUTS = "CUT_OUTPUTS"
     POSSIBLE_HANG = "POSSIBLE_HANG"
     MOVING_SOON = "MOVING_SOON"
     LINK_DOWN = "LINK_DOWN"
@@ -36,6 +37,7 @@ class ConditionKind(StrEnum):
 
 FINAL_KINDS = frozenset(
     {
+        ConditionKind.CUT_OUTPUTS,
         ConditionKind.HOME_INCOMPLETE,
         ConditionKind.HOME_SAVED,
         ConditionKind.DEVICE_UNUSED,

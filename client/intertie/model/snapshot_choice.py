@@ -16,7 +16,7 @@ _SELECTOR = re.compile(r"(?P<run>[1-9][0-9]{0,8})(:(?P<which>previous|last-disk)
 _MIN_LOST_MS = 60_000
 """A run that is stopped in order always repeats its work since its last save. Less is normal."""
 _INTERRUPTIONS = frozenset({Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED, Outcome.LOST})
-_PROGRAM_FAILURES = frozenset({FailureClass.USER, FailureClass.UNKNOWN})
+PROGRAM_FAILURES = frozenset({FailureClass.USER, FailureClass.UNKNOWN})
 _GOING_BACK_INTERVALS = 3
 _MIN_GOING_BACK_MS = 10_000
 
@@ -29,7 +29,7 @@ def max_going_back_ms(interval_ms: int) -> int:
 def has_failed_trial(run: Run) -> bool:
     """Return whether a program has failed after it restored a torn snapshot, and before a save."""
     ref = run.checkpoint
-    has_failed = run.outcome is Outcome.FAILED and run.failure_class in _PROGRAM_FAILURES
+    has_failed = run.outcome is Outcome.FAILED and run.failure_class in PROGRAM_FAILURES
     if ref is None or ref.is_inherited or not (has_failed and run.resumed_step and run.started_ms):
         return False
     if run.exit_code == 0 and not run.signal:  # Only its outputs have failed.
@@ -168,7 +168,7 @@ def _load_hint(task: Task) -> str:
     run = task.run
     if task.state not in (TaskState.FAILED, TaskState.HELD) or run is None:
         return ""
-    if not run.resumed_step or run.failure_class not in _PROGRAM_FAILURES or has_failed_trial(run):
+    if not run.resumed_step or run.failure_class not in PROGRAM_FAILURES or has_failed_trial(run):
         return ""
     restored = f"run {run.n} failed after it restored snapshot {run.resumed_step}"
     text = f"{restored}. If that is the cause"

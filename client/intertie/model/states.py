@@ -10,7 +10,7 @@ Task:
   region responds. A `move` task returns to PENDING after `move_after` and the lease have expired. A
   `stay` task does so only with proof that its run is dead.
 - CANCELLING: waiting for the region to confirm that nothing is running.
-- HELD: waiting for a user to retry or cancel it.
+- HELD: waiting for a user to retry or cancel it, or to accept its cut outputs.
 - SUCCEEDED, FAILED, CANCELLED: final. No report or timer changes them (invariant I3). The one
   exception, which the table omits, is `intertie task retry`: it resets a FAILED task to PENDING.
 
@@ -173,7 +173,7 @@ TASK_TRANSITIONS: Mapping[TaskState, frozenset[TaskState]] = {
         {_T.PENDING, _T.ASSIGNED, _T.RUNNING, _T.CANCELLING, _T.HELD, _T.SUCCEEDED, _T.FAILED}
     ),
     _T.CANCELLING: frozenset({_T.CANCELLED, _T.SUCCEEDED}),
-    _T.HELD: frozenset({_T.PENDING, _T.CANCELLED}),
+    _T.HELD: frozenset({_T.PENDING, _T.CANCELLED, _T.SUCCEEDED}),
     _T.SUCCEEDED: frozenset(),
     _T.FAILED: frozenset(),
     _T.CANCELLED: frozenset(),

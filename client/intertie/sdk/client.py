@@ -558,6 +558,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         *,
         etag: str = "",
         limits: RetryLimits | None = None,
+        accept_outputs: bool = False,
         previous_checkpoint: bool = False,
         from_start: bool = False,
         accept_writers: Sequence[str] = (),
@@ -572,6 +573,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             reason: Recorded in the task's events.
             etag: If set, fail with ETAG_MISMATCH unless the task still has this etag.
             limits: New, higher limits.
+            accept_outputs: Start no run, and let a task succeed that is held for a cut output.
             previous_checkpoint: Discard the newest snapshot and use the one before it.
             from_start: Start without the checkpoint, also if the task is waiting for it.
             accept_writers: Resume although these less trusted regions wrote the checkpoint.
@@ -582,6 +584,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             request_id=self._ids.uuid7(),
             etag=etag,
             limits=RETRY_LIMITS.to_pb(limits or RetryLimits()),
+            accept_outputs=accept_outputs,
             previous_checkpoint=previous_checkpoint,
             from_start=from_start,
             accept_writers=accept_writers,

@@ -6,6 +6,7 @@ task FAILED at once (see `intertie.rules.failure.recovery`).
 """
 
 from intertie.model.failure import EvidenceSource, Failure, Held
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY, UNEVEN_SAVES
 from intertie.model.snapshot_choice import is_torn
 from intertie.model.states import FailureClass, Outcome, TaskState
@@ -96,6 +97,25 @@ def partial_disk_hold(task: Task, now_ms: int) -> Held | None:
         reason=f"only a part of the disk of run {run.n} could be saved. To continue with its "
         f"saves, list the rest in checkpoint.ignore, and run `{command}`",
         remedy="accept that it restarts without those saves",
+        since_ms=now_ms,
+    )
+
+
+def cut_outputs_hold(task: Task, now_ms: int) -> Held | None:
+    """Return a hold if the last run has succeeded with outputs whose end is missing."""
+    run = task.run
+    if run is None or run.outcome is not Outcome.SUCCEEDED or run.n <= task.retried_run:
+        return None
+    cut = [each.detail for each in run.conditions if each.kind is ConditionKind.CUT_OUTPUTS]
+    if not cut:
+        return None
+    names = ", ".join(filter(None, cut)) or "an output"  # A restricted task's are redacted.
+    command = f"intertie task retry {task.id}"
+    return Held(
+        reason=f"an interruption has cut off {names}, and the program has ended without writing "
+        f"it again. `{command}` removes it and resumes the program; `{command} --accept-outputs` "
+        "lets the task succeed as it is",
+        remedy="check that the program writes a missing file again",
         since_ms=now_ms,
     )
 

@@ -411,7 +411,7 @@ def _after_end(
     recovery: Recovery = _RESTART,
 ) -> Task:
     if outcome is Outcome.SUCCEEDED:
-        return transition(task, TaskState.SUCCEEDED, now_ms, **changes)
+        return _after_success(task, changes, now_ms)
     if task.state is TaskState.CANCELLING:
         return transition(task, TaskState.CANCELLED, now_ms, **changes)
     if outcome is Outcome.CANCELLED and task.is_workspace:  # Its node found it idle.
@@ -448,6 +448,26 @@ def _after_end(
         return transition(task, TaskState.HELD, now_ms, **changes)
     changes["exit_code"] = None
     return transition(task, TaskState.PENDING, now_ms, **changes)
+
+
+def _after_success(task: Task, changes: dict[str, object], now_ms: int) -> Task:
+    held = held_tasks.cut_outputs_hold(changed(task, **changes), now_ms)
+    if held is None:
+        return transition(task, TaskState.SUCCEEDED, now_ms, **changes)
+    if task.state is TaskState.CANCELLING:
+        return transition(task, TaskState.CANCELLED, now_ms, **changes)
+    changes |= {"held": held, "message": held.reason, "region": "", "backoff": 0}
+    return transition(task, TaskState.HELD, now_ms, **changes)
+
+
+def accept_outputs(task: Task, now_ms: int) -> Task | None:
+    """Let a task succeed that is held for its cut outputs. Return None for any other task."""
+    if task.state is not TaskState.HELD or held_tasks.cut_outputs_hold(task, now_ms) is None:
+        return None
+    run = _current_run(task)
+    return transition(
+        task, TaskState.SUCCEEDED, now_ms, held=None, message=run.message, region=run.region
+    )
 
 
 def _go_back(task: Task, changes: dict[str, object], now_ms: int) -> Task:

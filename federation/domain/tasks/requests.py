@@ -39,7 +39,7 @@ from federation.domain.tasks.retries import (
 )
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import new_array_id
 from intertie.model.dependencies import upstreams_of
 from intertie.model.federation_session import CancelRun
@@ -162,7 +162,9 @@ class TaskRequests:
         if task is None:
             return
         try:
-            if self._only_approves(task, event):
+            if event.accept_outputs:
+                after = self._accept_outputs(task, event)
+            elif self._only_approves(task, event):
                 after = self._approve(task, event)
             elif lifecycle.spec_of(task).service is not None:
                 message = f"{task.name} belongs to a service, which replaces its own replicas."
@@ -176,6 +178,19 @@ class TaskRequests:
             return
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, after)
+
+    def _accept_outputs(self, task: Task, event: RetryTask) -> Task:
+        if has_options(event):
+            raise invalid("accept_outputs", "starts no run", remedy="Remove the other options.")
+        after = lifecycle.accept_outputs(task, self._effects.now.utc_ms)
+        if after is None:
+            raise error(
+                Reason.WRONG_STATE,
+                f"{task.name} is not held because of a cut output.",
+                remedy="Name one member: NAME[INDEX]." if task.members else "Retry it as usual.",
+            )
+        self._tasks.update(task, after, "OUTPUTS_ACCEPTED", event.reason, actor=event.actor)
+        return after
 
     def _only_approves(self, task: Task, event: RetryTask) -> bool:
         """Return whether a retry names work of a removed user that has nothing to restart."""

@@ -81,6 +81,8 @@ class ManualRecovery:
             raise invalid("from_start", "cannot be combined with previous_checkpoint")
         if request.from_start and caller.role is not Role.PROJECT:
             raise denied(f"Only project {name.project} may give up the saved work of its task.")
+        if request.accept_outputs and caller.role is not Role.PROJECT:
+            raise denied(f"Only project {name.project} may accept the outputs of its task.")
         limits = RETRY_LIMITS.from_pb(request.limits)
         has_changes = request.limits.ListFields() or request.workspace.ListFields()
         if has_changes and caller.role is not Role.PROJECT:
@@ -98,6 +100,7 @@ class ManualRecovery:
             workspace=WORKSPACE_CHANGES.from_pb(request.workspace),
             previous_checkpoint=request.previous_checkpoint,
             from_start=request.from_start,
+            accept_outputs=request.accept_outputs,
             accept_writers=tuple(request.accept_writers),
         )
         task = await self._tasks.get(name)
@@ -117,7 +120,8 @@ class ManualRecovery:
         # The core trusts the rows that are read here, so retries must be serialized per array.
         async with self._retrying.setdefault(array_id_of(event.id), asyncio.Lock()):
             task = await self._tasks.get(TaskName(event.project, event.id))
-            if task.spec is not None and task.checkpoint is not None and not event.from_start:
+            resumes = not (event.from_start or event.accept_outputs)
+            if task.spec is not None and task.checkpoint is not None and resumes:
                 accepted = (*task.spec.accept_writers, *event.accept_writers)
                 spec = changed(task.spec, accept_writers=accepted)
                 await self._check_writers(changed(task, spec=spec))

@@ -47,6 +47,7 @@ from regional.domain.runs.credits import (
     with_reclaim_limit,
 )
 from regional.domain.runs.gangs import blame_unreachable_rank, excluded_nodes, require_outputs
+from regional.domain.runs.restarts import WENT_BACK, should_go_back
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
@@ -235,6 +236,9 @@ class RunCompletion:
                 is_shared = failure.failure_class is FailureClass.COMMUNICATION
                 for rank in (*(self.runs.ranks(observed) if is_shared else ()), observed):
                     self.pool.locality.avoid(rank)
+        if retry and should_go_back(observed, cause):
+            observed = observed.with_attempts(goes_back=True)
+            cause = changed(cause, warning="; ".join(filter(None, (WENT_BACK, cause.warning))))
         if retry:
             exclude = _excludes_node(cause)
             after = lifecycle.requeue(_with_dropped_files(observed, cause), cause, exclude=exclude)
@@ -300,7 +304,7 @@ class RunCompletion:
         if failure is None or run.attempts.retries_left <= 0:
             return False
         action = action_for(failure.failure_class, failure.diagnosis)
-        is_native_restart = run.native and action is Action.RESTART
+        is_native_restart = run.native and (action is Action.RESTART or should_go_back(run, cause))
         if not (action in _LOCAL_ACTIONS or cause.outcome is Outcome.LOST or is_native_restart):
             return False
         if not all(rank.is_live for rank in self.runs.ranks(run)):

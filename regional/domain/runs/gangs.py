@@ -56,14 +56,6 @@ def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) ->
     return Cause(Outcome.FAILED, FailureClass.USER, Party.TASK, "", detail=missing_outputs(missing))
 
 
-def must_return_uneven_saves(run: RegionRun) -> bool:
-    """Return whether a gang may not restart in the region, because the federation would hold it."""
-    saved = run.checkpoint
-    if run.native or saved is None:
-        return False
-    return saved.has_uneven_saves and saved.token.epoch == run.token.epoch
-
-
 def gang_state(ranks: Sequence[RegionRun]) -> RunState:
     """Return the state of the least advanced rank. A run ends when its last rank ends.
 

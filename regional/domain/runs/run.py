@@ -232,6 +232,8 @@ class PlacementHistory(Value, frozen=True, kw_only=True):
     """Set if an operator force-fenced a placement."""
     awaited_node: str = ""
     """For a queued run, the unreachable node that may still return with its last save."""
+    goes_back: bool = False
+    """Whether the next placement restores the last whole snapshot instead of a torn one."""
 
 
 class RunBilling(Value, frozen=True, kw_only=True):

@@ -4,7 +4,6 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from intertie.model.egress import RankEndpoint, has_overlay
-from intertie.model.sharing import UNEVEN_SAVES
 from intertie.model.states import Outcome, Party
 from intertie.rules.scheduling.order import PRIORITY_NAMES
 from intertie.rules.scheduling.settings import PreemptionRule
@@ -16,12 +15,13 @@ from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs import lifecycle, usage
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.endpoints import choose_endpoints
-from regional.domain.runs.gangs import must_return_uneven_saves
 from regional.domain.runs.rendezvous import rendezvous_address
+from regional.domain.runs.restarts import reason_to_return, with_snapshot_to_restore
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
 from regional.domain.scheduler.jobs import occupied_rate
+from regional.domain.session import FederationSession
 from regional.domain.settings import Site
 
 
@@ -36,6 +36,7 @@ class PlanApplier:
     residency: ResidencyPolicy
     controller: RunController
     lender: Lender
+    session: FederationSession
 
     def apply(self, plan: SchedulingPlan) -> None:
         """Apply a plan that was made from the current state."""
@@ -62,8 +63,8 @@ class PlanApplier:
             if not verdict.allowed:
                 self.controller.stop(run, rejection(verdict))
                 return
-        if must_return_uneven_saves(run):
-            stop = StopIntent(outcome=Outcome.EVICTED, reason=UNEVEN_SAVES, cause=Party.TASK)
+        if reason := reason_to_return(run, has_federation=bool(self.session.id)):
+            stop = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.TASK)
             self.controller.stop(run, stop)
             return
         rendezvous = rendezvous_address(run, nodes[0].hello.address, self.pool.rendezvous)
@@ -76,7 +77,7 @@ class PlanApplier:
         for i, rank in enumerate(ranks):
             node = nodes[i]
             after = lifecycle.place(
-                rank,
+                with_snapshot_to_restore(rank, ranks),
                 node.id,
                 incarnation_of(node.hello),
                 targets[i].devices,

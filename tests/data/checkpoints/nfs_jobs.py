@@ -83,6 +83,7 @@ def trainer():
         callbacks=[Pause()],
         compute_metrics=lambda _: {"distance": abs(seen[-1] - 9)},
     )
+    saves.mkdir(exist_ok=True)
     job.train(resume_from_checkpoint=hf.trainer_utils.get_last_checkpoint(saves))
     return job.model.parameters()
 

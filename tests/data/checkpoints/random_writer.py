@@ -1,12 +1,14 @@
 """Change a disk at random, one system call at a time, and print what each call changes.
 
-The argument is a seed. Without one, only print the state. A state has each entry's type, mode,
-links, size, time and content.
+The arguments are a seed, and `archives` for a stream of ZIP files beside the random changes.
+Without any, only print the state: each entry's type, mode, links, size, time and content.
 """
 
+import itertools
 import mmap
 import os
 import random
+import signal
 import stat
 import sys
 import zlib
@@ -76,9 +78,31 @@ def step(rng, files, maps):
         rng.choice(actions)()
 
 
+def archives(rng):
+    """Write one whole save, rest, and then always have an open archive. Yield after each call."""
+    root = rng.choice(ROOTS)
+    opened = []
+    for number in itertools.count():
+        opened.append(os.open(root / f"{number}.npz", os.O_WRONLY | os.O_CREAT, 0o644))
+        yield
+        os.write(opened[-1], b"PK\3\4" + bytes(rng.randrange(99)))
+        yield
+        if not number or len(opened) > rng.randint(1, 4):
+            os.write(opened[0], b"PK\5\6")
+            os.close(opened.pop(0))
+            yield
+        if signal.sigtimedwait([signal.SIGTERM], 0.2 if number else 3):
+            sys.exit(143)
+
+
 print_state()
 if sys.argv[1:]:
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     state = random.Random(sys.argv[1]), [], []
-    while not Path(os.environ["TMPDIR"], "end").exists():
+    for _ in archives(state[0]) if "archives" in sys.argv else itertools.count():
+        if "archives" in sys.argv:
+            print_state()
         step(*state)
         print_state()
+        if signal.sigpending():
+            sys.exit(143)

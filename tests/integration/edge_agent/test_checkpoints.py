@@ -311,3 +311,14 @@ async def test_writes_through_a_mapping_are_saved_on_tmpfs(site: Site) -> None:
         files = await read_tree(site.region.blobs.get, offer.manifest)
         steps = sum(path.endswith("done") for path in files)
         assert files["array"][0] in (steps, steps + 1)
+
+
+async def test_a_save_that_never_ends_delays_a_snapshot_only_for_a_time(
+    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("intertie.model.snapshot_choice._MIN_GOING_BACK_MS", 0)
+    abandons = 'open("model", "wb", 0).write(b"PK\\3\\4"); time.sleep(600)'
+    command = await start_with_a_save(site, agent, abandons, 100)
+    await eventually(lambda: site.region.record(command).offers[-1].has_cut_save)
+    site.region.stop_run("n1", command)
+    await site.region.ended(command)

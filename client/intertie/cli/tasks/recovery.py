@@ -29,6 +29,19 @@ from intertie.model.task import Task
 from intertie.sdk.calls.names import find_task
 from intertie.sdk.client import Client
 
+FromStart = Annotated[
+    bool,
+    typer.Option(
+        "--from-start", help="Start without the checkpoint. All earlier work counts as lost."
+    ),
+]
+AcceptOutputs = Annotated[
+    bool,
+    typer.Option(
+        "--accept-outputs", help="Let a task that is held for a cut output succeed as it is."
+    ),
+]
+
 
 def _print_retry_notice(task: Task) -> None:
     resume = f" with --resume-from {task.id}" if task.checkpoint else ""
@@ -54,12 +67,8 @@ def retry(
         bool,
         typer.Option("--previous-checkpoint", help="Resume from the snapshot before the newest."),
     ] = False,
-    from_start: Annotated[
-        bool,
-        typer.Option(
-            "--from-start", help="Start without the checkpoint. All earlier work counts as lost."
-        ),
-    ] = False,
+    from_start: FromStart = False,
+    accept_outputs: AcceptOutputs = False,
     accept_writers: AcceptWriters = None,
     reason: TaskReason = "",
     wait_: Wait = False,
@@ -94,9 +103,10 @@ def retry(
                 limits=limits,
                 previous_checkpoint=previous,
                 from_start=from_start,
+                accept_outputs=accept_outputs,
                 accept_writers=accept_writers or (),
             )
-            if not updated.is_workspace:
+            if not (updated.is_workspace or accept_outputs):
                 _print_retry_notice(updated)
             if not wait_:
                 return updated

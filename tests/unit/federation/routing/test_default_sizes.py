@@ -15,6 +15,7 @@ from intertie.model.federation_session import OfferRequest
 from intertie.model.lending import UNLIMITED, Lending, ProjectCap, Quantity
 from intertie.model.money import Money
 from intertie.model.pool import Location, NodeCapability, NodeClass, NodesAt, ResourceRequest
+from intertie.model.sharing import with_exact_directories
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan
 from intertie.model.units import GIB
@@ -187,3 +188,23 @@ def test_routing_adds_unified_memory_to_the_hosts(
     router = harness.core.router
     assert not router.could_ever(router.classes.of(large, (), "p"), harness.clock.now())
     assert _plan(harness, _spec(accelerators, {"memory": "20GiB"})).chosen
+
+
+@pytest.mark.parametrize("version", ["0.5", "0.6 without FUSE"])
+def test_plan_leads_a_gang_to_settings_that_its_nodes_support(
+    harness: CoreHarness, version: str
+) -> None:
+    (c,) = _classes(LARGE, LARGE)
+    tags = {} if version == "0.5" else {"gang_directories": "own"}
+    harness.connect(classes=(changed(c, tags=tags),))
+
+    def remedy(spec: TaskSpec) -> str:
+        request = PlanTask(correlation_id=9, spec=with_exact_directories(spec))
+        return reply(harness.handle(request), Plan).remedy
+
+    assert "`gang.shared: []`, and save to a volume" in remedy(_spec(1, gang={"nodes": 2}))
+    spec = _spec(1, gang={"nodes": 2, "shared": []})
+    if version == "0.5":
+        assert "`checkpoint.restore: own`" in remedy(spec)
+        spec = _spec(1, gang={"nodes": 2}, checkpoint={"restore": "own"})
+    assert _plan(harness, with_exact_directories(spec)).chosen

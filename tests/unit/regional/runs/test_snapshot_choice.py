@@ -7,7 +7,9 @@ import pytest
 from intertie.model.agent_session import CheckpointOffer, StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
+from intertie.model.states import Outcome
 from intertie.model.task import OutputTree
+from regional.domain.events import CreateNative
 from regional.domain.runs.run import RegionRun
 from tests.support.regional import Region, present, sent
 
@@ -16,7 +18,7 @@ NODES = ("n1", "n2")
 
 
 class Job:
-    def __init__(self, region: Region, nodes: int = 2) -> None:
+    def __init__(self, region: Region, nodes: int = 2, *, is_native: bool = False) -> None:
         self.region = region
         self.step = 0
         region.connect_federation()
@@ -25,13 +27,32 @@ class Job:
         resources = Resources(cpu=3_000, memory=1 << 30, disk=1 << 30)
         gang = Gang(nodes=nodes) if nodes > 1 else None
         spec = TaskSpec(run=RunSpec(command=("train",)), resources=resources, gang=gang)
-        self.task, out = region.assign(spec)
+        if is_native:
+            self.task = "projects/eu/tasks/00-0197c3a0-0000-7000-8000-00000000ffff"
+            request = CreateNative(
+                correlation_id=1,
+                task=self.task,
+                spec=spec,
+                principal="op",
+                request_id="n",
+                request_digest="d",
+            )
+            out = region.handle(request)
+        else:
+            self.task, out = region.assign(spec)
         self.start(out)
 
     def start(self, out: list[object]) -> None:
         self.starts = {n: start for n in NODES for start in sent(out, StartRun, node=n)}
         for node, start in self.starts.items():
             self.region.report_running(node, start)
+
+    def end(self, **fields: Any) -> None:
+        """End all ranks, and start their next placements."""
+        out = []
+        for node, start in self.starts.items():
+            out += self.region.report_ended(node, start, **fields)
+        self.start(out)
 
     def offer(self, rank_0: dict[str, Any] | None = None, **all_ranks: Any) -> RegionRun:
         self.step += 1
@@ -98,3 +119,21 @@ def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
     assert present(region.run(job.task).last_disk).step == 2
     region.report_ended(*job.starts.popitem())
     assert region.run(job.task).message.endswith("not kept: 1B of outputs")
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+@pytest.mark.parametrize("is_far", [False, True])
+def test_a_native_task_goes_back_once_and_not_far(region: Region, nodes: int, is_far: bool) -> None:
+    job = Job(region, nodes, is_native=True)
+    going_back_ms = 3_600_000 if is_far else 1
+    job.offer()
+    job.offer(has_cut_save=True, going_back_ms=going_back_ms)
+    job.end(exit_code=None, evidence={Evidence.LOST: "the supervisor has restarted"})
+    assert [present(start.checkpoint).step for start in job.starts.values()] == [2] * nodes
+    job.offer(is_on_trial=True, going_back_ms=going_back_ms, final=True)
+    job.end(exit_code=1, resumed_step=2)
+    if not is_far:
+        assert [present(start.checkpoint).step for start in job.starts.values()] == [1] * nodes
+        job.end(exit_code=1, resumed_step=1)
+        assert "went back" in region.run(job.task).message
+    assert region.run(job.task).result.outcome is Outcome.FAILED

@@ -304,7 +304,7 @@ class CancelTaskRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., discard: bool = ...) -> None: ...
 
 class RetryTaskRequest(_message.Message):
-    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace", "accept_writers")
+    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace", "accept_writers", "accept_outputs")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -314,6 +314,7 @@ class RetryTaskRequest(_message.Message):
     FROM_START_FIELD_NUMBER: _ClassVar[int]
     WORKSPACE_FIELD_NUMBER: _ClassVar[int]
     ACCEPT_WRITERS_FIELD_NUMBER: _ClassVar[int]
+    ACCEPT_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     reason: str
     request_id: str
@@ -323,7 +324,8 @@ class RetryTaskRequest(_message.Message):
     from_start: bool
     workspace: _task_pb2.WorkspaceChanges
     accept_writers: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ...) -> None: ...
+    accept_outputs: bool
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ..., accept_outputs: bool = ...) -> None: ...
 
 class RetryLimits(_message.Message):
     __slots__ = ("timeout_ms", "deadline_ms", "memory_bytes", "disk_bytes", "budget")
