@@ -224,7 +224,7 @@ _HEAVY_PARTS: Parts = {
 }
 _HOST_PARTS: Parts = {
     "clusters": ("Slurm and Kubernetes", ("tests/",)),
-    "lab": ("a lab that is set up from the bundle", _files("sites", "lab")),
+    "lab": ("a lab that is set up from the bundle", _files("sites", "lab large_model")),
     "guest": ("nodes on Debian's kernel and systemd", ("tests/guest/",)),
 }
 

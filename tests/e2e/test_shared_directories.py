@@ -261,6 +261,20 @@ async def test_a_gang_resumes_after_a_death_during_a_write(
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(600)
+async def test_a_directory_that_takes_seconds_to_list_gets_a_snapshot(user: User) -> None:
+    script = """
+    cd $shared; meet a; [ $rank = 0 ] || exec sleep 600
+    seq 50000 | xargs touch; echo ready
+    """
+    spec = user.spec(PRELUDE + script + KEEP_WRITING, gang=PAIR, large=True)
+    task = await user.create(changed(spec, resources=changed(spec.resources, disk=512 << 20)))
+    await user.wait_for_log(task, b"ready")
+    await user.client.save_checkpoint(str(task.name))
+    assert len((await user.client.get_checkpoint(str(task.name))).files) > 50_000
+
+
+@pytest.mark.heavy
 async def test_mounts_and_snapshots_outlast_the_agents(cluster: RealCluster, user: User) -> None:
     task = await start_saving(user, KEEP_WRITING)
     for node in (await user.wait_running(task)).nodes:
