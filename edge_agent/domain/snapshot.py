@@ -37,6 +37,7 @@ class SnapshotStep(Enum):
     READY = auto()
     PINNED = auto()
     FROZEN = auto()
+    SCANNED = auto()
     CAPTURED = auto()
 
 

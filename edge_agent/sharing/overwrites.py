@@ -30,11 +30,23 @@ class OverwriteDetector:
         self._since_ns = since_ns
         self._lock = threading.RLock()
         self._writers: dict[bytes, int] = {}
+        self._openers: dict[bytes, int] = {}
+        """Who first wrote a file without emptying it. Others may write it too, as with a log."""
         self._completing = Counter[bytes]()
         self._directories: dict[int, bytes] = {}
         self._events = -1
         with suppress(OSError):  # Without it, only a write of rank 0 that comes first is noticed.
             self._events = linux.inotify()
+
+    def on_open(self, rank: int, path: bytes) -> None:
+        """Note that a rank is about to create a file, or to change a part of it."""
+        with self._lock:
+            self.poll()
+            if not self._is_written(path):
+                if len(self._openers) >= _MAX_FILES:
+                    del self._openers[next(iter(self._openers))]
+                self._watch(path.rpartition(b"/")[0])
+                self._openers[path] = rank
 
     def on_rewrite(self, rank: int, path: bytes) -> None:
         """Note that a rank is about to replace the content of a file."""
@@ -43,7 +55,7 @@ class OverwriteDetector:
             if len(self._writers) >= _MAX_FILES:
                 return
             self._watch(path.rpartition(b"/")[0])
-            earlier = self._writers.get(path, 0)
+            earlier = self._writers.get(path, self._openers.pop(path, 0))
             self._writers[path] = rank
             if earlier != rank:
                 self._report(path, earlier, rank)
@@ -68,10 +80,13 @@ class OverwriteDetector:
     def _on_event(self, path: bytes, mask: int) -> None:
         if mask & (_DELETE | _MOVED_FROM):
             self._writers.pop(path, None)
+            self._openers.pop(path, None)
         elif self._completing[path]:
             self._completing[path] -= 1
         elif path in self._writers:
             self._report(path, 0, self._writers[path])
+        else:
+            self._openers.pop(path, None)
 
     def _watch(self, directory: bytes) -> None:
         if len(self._directories) < _MAX_DIRECTORIES:
@@ -79,10 +94,14 @@ class OverwriteDetector:
                 mask = _CLOSE_WRITE | _MOVED_TO | _MOVED_FROM | _DELETE
                 self._directories[linux.inotify_watch(self._events, directory, mask)] = directory
 
-    def _report(self, path: bytes, first: int, second: int) -> None:
+    def _is_written(self, path: bytes) -> bool:
+        """Return whether a file exists, and has changed in this run."""
         with suppress(OSError, ValueError):
-            if os.lstat(path).st_ctime_ns < self._since_ns or path.endswith(b".lock"):
-                return
+            return os.lstat(path).st_ctime_ns >= self._since_ns
+        return False
+
+    def _report(self, path: bytes, first: int, second: int) -> None:
+        if self._is_written(path) and not path.endswith(b".lock"):
             name = path.decode(errors="replace")[-200:]
             self.warning = self.warning or (
                 f"ranks {first} and {second} have both written {name!r}, which is one shared file; "
@@ -97,6 +116,10 @@ class RankObserver(SftpObserver):
         super().__init__()
         self._rank = rank
         self._detector = detector
+
+    def on_open(self, path: bytes) -> None:
+        """See `SftpObserver`."""
+        self._detector.on_open(self._rank, path)
 
     def on_rewrite(self, path: bytes) -> None:
         """See `SftpObserver`."""

@@ -29,6 +29,7 @@ _CLOSE = 4
 _STATUS = 101
 _HANDLE = 102
 _EXTENDED = 200
+_OK = 0
 _FLAG_WRITE = 2
 _FLAG_APPEND = 4
 _FLAG_TRUNCATE = 16
@@ -61,6 +62,10 @@ class SftpObserver:
         self._writable: dict[bytes, bytes] = {}
         self._opening: dict[bytes, tuple[bytes, bool]] = {}
         self._completing: dict[bytes, bytes] = {}
+        self._rename_sources: dict[bytes, bytes] = {}
+
+    def on_open(self, path: bytes) -> None:
+        """Called before a file is opened for writing, without being emptied."""
 
     def on_rewrite(self, path: bytes) -> None:
         """Called before a file is emptied, or another is renamed to its path."""
@@ -86,11 +91,13 @@ class SftpObserver:
                 self._opening[request_id] = (first, is_rewrite)
             if is_rewrite:
                 self.on_rewrite(first)
+            elif flags & _FLAG_WRITE:
+                self.on_open(first)
         elif kind == _CLOSE:
             self.rewritten.pop(first, None)
             completed = self._writable.pop(first, None)
         elif kind == _EXTENDED and first == b"posix-rename@openssh.com":
-            _, rest = _split_string(rest)
+            self._rename_sources[request_id], rest = _split_string(rest)
             completed, _ = _split_string(rest)
             self.on_rewrite(completed)
         if completed is not None:
@@ -108,7 +115,12 @@ class SftpObserver:
             self._writable[handle] = name
             if is_rewrite:
                 self.rewritten[handle] = name
+        source = self._rename_sources.pop(request_id, None)
         if (path := self._completing.pop(request_id, None)) and kind == _STATUS:
+            if source and int.from_bytes(packet[5:9]) == _OK:
+                # safetensors closes its temporary file only after it has renamed it.
+                renamed = [handle for handle, name in self._writable.items() if name == source]
+                self._writable |= dict.fromkeys(renamed, path)
             self.on_completed(path)
 
 

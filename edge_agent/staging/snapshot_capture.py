@@ -18,6 +18,7 @@ from edge_agent.run_files.disk_scan import DiskScan, DiskScanner
 from edge_agent.run_files.pins import PinnedFiles
 from edge_agent.run_files.shared import drain_writes, shared_entries
 from edge_agent.run_files.writers import FileWriters
+from edge_agent.supervisor.machine.freezes import MAX_FREEZE_NS
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES
@@ -32,8 +33,6 @@ _ATTEMPTS_WITH_SHORT_PAUSE = 2
 _GAP_SEARCH_MS = 2_000
 _GAP_POLL_S = 0.05
 _MIN_FREEZE_MS = 5_000
-_RANK_0_MS = 30_000
-"""How much longer each attempt lets a rank stay frozen for the scan of the shared directories."""
 _MIN_COPY_BYTES_PER_MS = 20_000
 
 P = ParamSpec("P")
@@ -72,6 +71,7 @@ class DiskCapture:
         self._directories = directories
         self._is_serving = bool(shared_entries(command)) and command.rank == 0
         self._has_mounts = bool(shared_entries(command)) and command.rank > 0
+        self._holds_ranks = False
         self._has_freezer = True
         self.attempts = 0
         self.paused_ms = 0.0
@@ -85,6 +85,21 @@ class DiskCapture:
             RefusedError: No exact snapshot was possible; the message says why.
             OSError: The disk cannot be read.
         """
+        try:
+            scan = await self._capture(first, memo, pins)
+        except (RefusedError, OSError):
+            await self._release_ranks()
+            raise
+        return scan if await self._release_ranks() else None
+
+    async def _release_ranks(self) -> bool:
+        """Let the ranks that wait for rank 0 continue. Return False if one has not waited."""
+        if not self._holds_ranks:
+            return True
+        return await self._meet(SnapshotStep.SCANNED)
+
+    async def _capture(self, first: DiskScan, memo: PackMemo, pins: PinnedFiles) -> DiskScan | None:
+        self._holds_ranks = False
         self.paused_ms = 0
         self.attempts += 1
         files = first.tracked.values()
@@ -102,8 +117,8 @@ class DiskCapture:
         max_ms = (
             _MIN_FREEZE_MS + int(10_000 * first.cpu_s) + changed_bytes // _MIN_COPY_BYTES_PER_MS
         )
-        if self._has_mounts:
-            max_ms += self.attempts * _RANK_0_MS
+        if self._has_mounts:  # Only rank 0 knows how long its files take.
+            max_ms = MAX_FREEZE_NS // NS_PER_MS
         started_ns = self._clock.now().boot_ns
         frozen = self._freeze(self._key, max_ms) if must_freeze else nullcontext(lambda: False)
         async with frozen as is_frozen:
@@ -114,15 +129,15 @@ class DiskCapture:
             try:
                 if not await self._meet_frozen():
                     return None
+                self._holds_ranks = self._is_serving
+                if self._has_mounts:  # Rank 0 counts the time that this rank has waited.
+                    started_ns = self._clock.now().boot_ns
                 is_counted = True
                 await in_thread_to_end(_pin, pins, first, postponed)
                 # The scans of a gang's ranks must overlap, so one rank cannot repeat its own.
                 if not self._has_freezer and self._nodes == 1:
                     return await self._finish_between_writes(first, pins)
-                scan = await in_thread_to_end(self._finish, first, pins, is_frozen)
-                if self._is_serving and not await self._meet(SnapshotStep.FROZEN):
-                    return None
-                return scan
+                return await in_thread_to_end(self._finish, first, pins, is_frozen)
             finally:
                 if must_freeze and self._has_freezer and is_counted:
                     self.paused_ms = (self._clock.now().boot_ns - started_ns) / NS_PER_MS
@@ -131,8 +146,7 @@ class DiskCapture:
         """A rank with mounts meets twice: before and after rank 0 has scanned them."""
         if self._has_mounts:
             await drain_writes(self._directories)
-            if not await self._meet(SnapshotStep.FROZEN):
-                return False
+            return await self._meet(SnapshotStep.FROZEN) and await self._meet(SnapshotStep.SCANNED)
         return await self._meet(SnapshotStep.FROZEN)
 
     async def _finish_between_writes(self, first: DiskScan, pins: PinnedFiles) -> DiskScan:

@@ -135,6 +135,17 @@ async def test_ranks_that_overwrite_one_file_are_warned(user: User, script: str)
 
 
 @pytest.mark.heavy
+async def test_a_rank_that_replaces_its_own_files_is_not_warned(user: User) -> None:
+    script = """
+    cd $shared; echo row >> log; meet a; echo row >> log; [ $rank = 1 ] || exit 0
+    { echo save; mv partial renamed-while-open; } > partial
+    echo save > $(mktemp -p .)
+    """
+    ended = await user.wait(await user.submit(PRELUDE + script, gang=PAIR))
+    assert (ended.state, ended.message) == (TaskState.SUCCEEDED, "")
+
+
+@pytest.mark.heavy
 async def test_a_gang_that_shares_nothing_gets_back_only_its_own_files(user: User) -> None:
     script = "cd $shared; cat * || true; echo $rank > state.pt; echo $rank > only-$rank.pt"
     spec = user.spec(PRELUDE + script, gang=Gang(nodes=2, shared=()))

@@ -76,7 +76,6 @@ def test_a_stalled_link_outlasts_neither_a_freeze_nor_the_owners_deadline(bed: B
     client = next(node for node in nodes if "sshfs" in task_processes(node))
     with stalled(client, "eth1"):
         wait_for(lambda: "reach rank 0" in laptop.run("intertie task show gang"), "a warning")
-        print(laptop.run("intertie task show gang"))
         last_step = step()
         wait_for(lambda: is_freezing(client), "a freeze")
         with stalled(client, "eth0"):  # Now its region cannot end the freeze either.
@@ -87,14 +86,12 @@ def test_a_stalled_link_outlasts_neither_a_freeze_nor_the_owners_deadline(bed: B
     with stalled(client, "eth1"):
         wait_for(lambda: is_freezing(client), "a freeze")
         reclaim = head.json(f"intertie pool reclaim --cpu 3 --deadline {DEADLINE_S}s --reason test")
-        print(reclaim)
         assert not any(map(task_processes, nodes))
     start, end = (datetime.fromisoformat(reclaim[key]) for key in ("create_time", "reclaim_time"))
     assert end - start <= timedelta(seconds=DEADLINE_S)
 
     head.run(f"intertie pool give-back {reclaim['name']}")
     laptop.run("intertie task wait gang")
-    print(laptop.run("intertie task show gang"))
     for rank in range(3):
         assert laptop.run(f"intertie task logs gang --rank {rank}") == "whole0\nwhole1\nwhole2\n"
     runs = laptop.json("intertie task show gang")["runs"]

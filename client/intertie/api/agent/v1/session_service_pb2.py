@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from intertie.api.agent.v1 import session_pb2 as intertie_dot_api_dot_agent_dot_v1_dot_session__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/agent/v1/session_service.proto\x12\x15intertie.api.agent.v1\x1a#intertie/api/agent/v1/session.proto\"t\n\x11\x41waitRanksRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x31\n\x04step\x18\x03 \x01(\x0e\x32#.intertie.api.agent.v1.SnapshotStep\x12\x11\n\tis_wanted\x18\x04 \x01(\x08\"(\n\x12\x41waitRanksResponse\x12\x12\n\ninstant_ms\x18\x01 \x01(\x03\"F\n\rAttachRequest\x12\x35\n\x08messages\x18\x01 \x03(\x0b\x32#.intertie.api.agent.v1.AgentMessage\"K\n\x0e\x41ttachResponse\x12\x39\n\x08messages\x18\x01 \x03(\x0b\x32\'.intertie.api.agent.v1.SchedulerMessage*\x96\x01\n\x0cSnapshotStep\x12\x1d\n\x19SNAPSHOT_STEP_UNSPECIFIED\x10\x00\x12\x17\n\x13SNAPSHOT_STEP_READY\x10\x01\x12\x18\n\x14SNAPSHOT_STEP_PINNED\x10\x02\x12\x18\n\x14SNAPSHOT_STEP_FROZEN\x10\x03\x12\x1a\n\x16SNAPSHOT_STEP_CAPTURED\x10\x04\x32\xd3\x01\n\x13\x41gentSessionService\x12Y\n\x06\x41ttach\x12$.intertie.api.agent.v1.AttachRequest\x1a%.intertie.api.agent.v1.AttachResponse(\x01\x30\x01\x12\x61\n\nAwaitRanks\x12(.intertie.api.agent.v1.AwaitRanksRequest\x1a).intertie.api.agent.v1.AwaitRanksResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/agent/v1/session_service.proto\x12\x15intertie.api.agent.v1\x1a#intertie/api/agent/v1/session.proto\"t\n\x11\x41waitRanksRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x31\n\x04step\x18\x03 \x01(\x0e\x32#.intertie.api.agent.v1.SnapshotStep\x12\x11\n\tis_wanted\x18\x04 \x01(\x08\"(\n\x12\x41waitRanksResponse\x12\x12\n\ninstant_ms\x18\x01 \x01(\x03\"F\n\rAttachRequest\x12\x35\n\x08messages\x18\x01 \x03(\x0b\x32#.intertie.api.agent.v1.AgentMessage\"K\n\x0e\x41ttachResponse\x12\x39\n\x08messages\x18\x01 \x03(\x0b\x32\'.intertie.api.agent.v1.SchedulerMessage*\xb1\x01\n\x0cSnapshotStep\x12\x1d\n\x19SNAPSHOT_STEP_UNSPECIFIED\x10\x00\x12\x17\n\x13SNAPSHOT_STEP_READY\x10\x01\x12\x18\n\x14SNAPSHOT_STEP_PINNED\x10\x02\x12\x18\n\x14SNAPSHOT_STEP_FROZEN\x10\x03\x12\x1a\n\x16SNAPSHOT_STEP_CAPTURED\x10\x04\x12\x19\n\x15SNAPSHOT_STEP_SCANNED\x10\x05\x32\xd3\x01\n\x13\x41gentSessionService\x12Y\n\x06\x41ttach\x12$.intertie.api.agent.v1.AttachRequest\x1a%.intertie.api.agent.v1.AttachResponse(\x01\x30\x01\x12\x61\n\nAwaitRanks\x12(.intertie.api.agent.v1.AwaitRanksRequest\x1a).intertie.api.agent.v1.AwaitRanksResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,7 +33,7 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.agent.v1.sessi
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_SNAPSHOTSTEP']._serialized_start=417
-  _globals['_SNAPSHOTSTEP']._serialized_end=567
+  _globals['_SNAPSHOTSTEP']._serialized_end=594
   _globals['_AWAITRANKSREQUEST']._serialized_start=107
   _globals['_AWAITRANKSREQUEST']._serialized_end=223
   _globals['_AWAITRANKSRESPONSE']._serialized_start=225
@@ -42,6 +42,6 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ATTACHREQUEST']._serialized_end=337
   _globals['_ATTACHRESPONSE']._serialized_start=339
   _globals['_ATTACHRESPONSE']._serialized_end=414
-  _globals['_AGENTSESSIONSERVICE']._serialized_start=570
-  _globals['_AGENTSESSIONSERVICE']._serialized_end=781
+  _globals['_AGENTSESSIONSERVICE']._serialized_start=597
+  _globals['_AGENTSESSIONSERVICE']._serialized_end=808
 # @@protoc_insertion_point(module_scope)

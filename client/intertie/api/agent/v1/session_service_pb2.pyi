@@ -15,11 +15,13 @@ class SnapshotStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SNAPSHOT_STEP_PINNED: _ClassVar[SnapshotStep]
     SNAPSHOT_STEP_FROZEN: _ClassVar[SnapshotStep]
     SNAPSHOT_STEP_CAPTURED: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_SCANNED: _ClassVar[SnapshotStep]
 SNAPSHOT_STEP_UNSPECIFIED: SnapshotStep
 SNAPSHOT_STEP_READY: SnapshotStep
 SNAPSHOT_STEP_PINNED: SnapshotStep
 SNAPSHOT_STEP_FROZEN: SnapshotStep
 SNAPSHOT_STEP_CAPTURED: SnapshotStep
+SNAPSHOT_STEP_SCANNED: SnapshotStep
 
 class AwaitRanksRequest(_message.Message):
     __slots__ = ("task", "run", "step", "is_wanted")
