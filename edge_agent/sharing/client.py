@@ -18,11 +18,13 @@ from edge_agent.supervisor.machine.linux import boot_ns
 
 _CONNECT_TIMEOUT_NS = 300 * 10**9
 _RETRY_S = 0.1
+_CUT_OFF_NS = 2 * 10**9
 _SAVE_GAP_NS = 10**9
 """A save counts as going on for this long after it has begun a file."""
 _MAX_SAVE_NS = 120 * 10**9
 """A file that stays open for longer is a log."""
 _NO_CACHES = "dir_cache=no,attr_timeout=0,entry_timeout=0,negative_timeout=0"
+_LARGEST_WRITES = "max_write=65536"
 _ANY_LINK = "no_contain_symlinks"
 """A link is resolved in the task's own sandbox. Only newer versions have and need this option."""
 
@@ -34,14 +36,16 @@ class MountedDirectory(relay.SftpObserver):
         super().__init__()
         self.error = ""
         self.is_connected = False
+        self._answered_ns = boot_ns()
         self._settings = settings
         self._index = index
         self._lock = threading.Lock()
         self._written_ns = 0
         self._waiting: set[bytes] = set()
-        self._local, theirs = socket.socketpair()
+        self._local, theirs = relay.local_pair()
         usage = subprocess.run([settings.program, "-h"], capture_output=True, check=False).stdout
-        options = ["passive", _NO_CACHES, f"uid={settings.owner}", f"gid={settings.owner}"]
+        options = ["passive", _NO_CACHES, _LARGEST_WRITES]
+        options += [f"uid={settings.owner}", f"gid={settings.owner}"]
         if _ANY_LINK.encode() in usage:
             options.append(_ANY_LINK)
         paths = (f":{settings.directories[index]}", f"/dev/fd/{device_fd}")
@@ -93,6 +97,19 @@ class MountedDirectory(relay.SftpObserver):
         """Return whether rank 0 has all writes that have returned. sshfs sends each before that."""
         with self._lock:
             return not self.pending and not select.select([self._local], [], [], 0)[0]
+
+    def is_cut_off(self) -> bool:
+        """Return whether a request is lost, or rank 0 has been silent for seconds. Poll it."""
+        if self.error:
+            return not self.is_drained()
+        if not self.pending:
+            self._answered_ns = boot_ns()
+        return boot_ns() - self._answered_ns > _CUT_OFF_NS
+
+    def on_reply(self, packet: bytes) -> None:
+        """See `SftpObserver`."""
+        self._answered_ns = boot_ns()
+        super().on_reply(packet)
 
     def is_stalled(self) -> bool:
         """Return whether a request has had no reply since the last call."""

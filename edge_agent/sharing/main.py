@@ -118,7 +118,9 @@ def _follow(node: _Node, mounts: Sequence[MountedDirectory]) -> str:
     lost_ticks = 0
     while True:
         node.wait()
-        node.report(SharingStatus(is_saving=any(mount.is_saving for mount in mounts)))
+        is_saving = any(mount.is_saving for mount in mounts)
+        cut_off = [mount for mount in mounts if mount.is_cut_off()]
+        node.report(SharingStatus(is_saving=is_saving, is_cut_off=bool(cut_off)))
         if any(mount.sshfs.poll() is not None for mount in mounts):
             return "sshfs has ended"
         # Closing a file waits for its writes, so an ended command has none in flight. Rank 0 waits

@@ -9,7 +9,7 @@ import socket
 import ssl
 import struct
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 
 from edge_agent.supervisor.machine.linux import memory_file
 
@@ -149,14 +149,19 @@ class _Direction:
 
     def advance(self) -> bool:
         """Return False if a socket is not ready. Raises EOFError and OSError."""
-        with suppress(*_WOULD_BLOCK):
-            if not self.is_sending:
-                self._receive()
-            self._sent += self.target.send(self._buffer[self._sent : self._observed])
-            return True
-        return False
+        has_more = True
+        if not self.is_sending:
+            has_more = self._receive()
+            self._observe_packets()
+        try:
+            while self._sent < self._observed:
+                self._sent += self.target.send(self._buffer[self._sent : self._observed])
+        except _WOULD_BLOCK:
+            return False
+        return has_more
 
-    def _receive(self) -> None:
+    def _receive(self) -> bool:
+        """Read all that fits, since TLS yields only 16 KiB a call. Return whether more may wait."""
         buffer = self._buffer
         if self._sent:
             rest = buffer[self._sent : self._received]
@@ -164,19 +169,37 @@ class _Direction:
             self._received = len(rest)
             self._sent = 0
             self._observed = 0
-        while not self._observed:
-            count = self.source.recv_into(buffer[self._received :])
+        before = self._received
+        while self._received < _BUFFER_BYTES:
+            try:
+                count = self.source.recv_into(buffer[self._received :])
+            except _WOULD_BLOCK:
+                return False
             if not count:
-                raise EOFError("the connection was closed")
+                break
             self._received += count
-            while (start := self._observed + 4) <= self._received:
-                end = start + int.from_bytes(buffer[self._observed : start])
-                if end - self._observed > _BUFFER_BYTES:
-                    raise EOFError("a packet is too large")
-                if end > self._received:
-                    break
-                self._observe(bytes(buffer[start : min(end, start + _HEAD_BYTES)]))
-                self._observed = end
+        if self._received == before:
+            raise EOFError("the connection was closed")
+        return True
+
+    def _observe_packets(self) -> None:
+        buffer = self._buffer
+        while (start := self._observed + 4) <= self._received:
+            end = start + int.from_bytes(buffer[self._observed : start])
+            if end - self._observed > _BUFFER_BYTES:
+                raise EOFError("a packet is too large")
+            if end > self._received:
+                break
+            self._observe(bytes(buffer[start : min(end, start + _HEAD_BYTES)]))
+            self._observed = end
+
+
+def local_pair() -> tuple[socket.socket, socket.socket]:
+    """Return sockets for a local program. Large buffers save switches between the processes."""
+    pair = socket.socketpair()
+    for each in pair:
+        each.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
+    return pair
 
 
 def relay(

@@ -108,7 +108,7 @@ class DirectoryServer:
 
     def _run_sftp_server(self, connection: socket.socket, rank: int) -> None:
         observer = RankObserver(rank, self._detector) if self._detector else relay.SftpObserver()
-        ours, theirs = socket.socketpair()
+        ours, theirs = relay.local_pair()
         with theirs:
             # The rank has applied its own umask. SIGXFSZ stays ignored, so only the write fails.
             process = subprocess.Popen(

@@ -31,3 +31,5 @@ class SharingStatus(NamedTuple):
     outlives_command: bool = False
     overwritten: str = ""
     """A warning about a file that two ranks have written."""
+    is_cut_off: bool = False
+    """Whether this rank waits in vain for a reply of rank 0."""

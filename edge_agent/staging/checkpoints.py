@@ -526,6 +526,12 @@ class Snapshotter:
                     break
         else:
             self.has_lost_disk = True
+        if saved is not None and is_evicted and sharing_status(self._disk.directories).is_cut_off:
+            # The others may have saved without this rank. Only rank 0 knows when the gang last
+            # saved, so going back counts as losing the whole run.
+            run_ms = max(0, int(end.at_ms - self._created_ms))
+            saved = changed(saved, has_cut_save=True, going_back_ms=saved.going_back_ms + run_ms)
+            warnings.append("it could not reach the shared directory, so a save may lack its part")
         if self._delete_error:
             warnings.append(f"old snapshots were not deleted: {self._delete_error}")
         if saved is not None:

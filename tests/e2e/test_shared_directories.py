@@ -12,6 +12,7 @@ from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
 from intertie.model.retry import RetryLimits
 from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.spec import CheckpointSpec, Gang
 from intertie.model.states import TaskState
 from intertie.model.task import Task
@@ -254,6 +255,28 @@ async def test_a_stalled_server_prevents_no_stop(
         await wait_for_condition(user, task, ConditionKind.CHECKPOINT_FAILING)
     await evict(cluster, task)
     assert await outputs(user, task) == ["whole", "whole"]
+
+
+@pytest.mark.heavy
+async def test_a_last_save_that_a_rank_could_not_reach_is_torn(
+    cluster: RealCluster, user: User
+) -> None:
+    script = """
+    [ ! -e $shared/shard$rank ] || exec cat $shared/shard*
+    trap 'echo new > $shared/shard$rank; exit 143' TERM
+    echo old > $shared/shard$rank; meet a; meet b; echo ready; sleep 600 & wait
+    """
+    task = await user.submit(PRELUDE + script, gang=PAIR)
+    await user.wait_for_log(task, b"ready")
+    await user.client.save_checkpoint(str(task.name))
+    (server,) = programs(cluster, await node_of(user, task, 0), "sftp-server")
+    procfs.send(server, signal.SIGSTOP)
+    await evict(cluster, task)
+    assert await outputs(user, task) == ["new old"] * 2
+    notice = dict(snapshot_notices(await user.wait(task)))["CHECKPOINT_TORN"]
+    (whole,) = re.findall(r"--resume-from (.*)`", notice)
+    again = await user.submit(PRELUDE + script, gang=PAIR, resume_from=whole)
+    assert await outputs(user, again) == ["old old"] * 2
 
 
 @pytest.mark.heavy
