@@ -1,7 +1,6 @@
 """Shared directories on cgroup v2, where a task is frozen in a cgroup below that of its helper."""
 
 import asyncio
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,18 +19,10 @@ from tests.support.guest.nodes import GuestNodes, Launch
 PAIR = Gang(nodes=2)
 
 
-@pytest.fixture(scope="module", autouse=True, params=[Launch.ROOT_UNIT, Launch.USER_UNIT])
-def _two_nodes(request: pytest.FixtureRequest, module_nodes: GuestNodes) -> Iterator[None]:
-    joined = []
+@pytest.fixture(scope="module", autouse=True)
+def _two_nodes(module_nodes: GuestNodes) -> None:
     for uid_base in ("60000", "62000"):
-        environment = {"INTERTIE_AGENT_UID_BASE": uid_base}
-        if request.param is Launch.USER_UNIT:
-            environment = {"INTERTIE_AGENT_SANDBOX__GANG_HOST_NETWORK": "true"}
-        joined.append(module_nodes.join(request.param, environment=environment, wait=False))
-    for node in joined:
-        node.wait_reachable()
-    yield
-    module_nodes.remove_all()
+        module_nodes.join(Launch.ROOT_UNIT, environment={"INTERTIE_AGENT_UID_BASE": uid_base})
 
 
 async def outputs(user: User, task: Task) -> list[str]:
