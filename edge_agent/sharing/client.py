@@ -18,7 +18,6 @@ from edge_agent.supervisor.machine.linux import boot_ns
 
 _CONNECT_TIMEOUT_NS = 300 * 10**9
 _RETRY_S = 0.1
-_CUT_OFF_NS = 2 * 10**9
 _SAVE_GAP_NS = 10**9
 """A save counts as going on for this long after it has begun a file."""
 _MAX_SAVE_NS = 120 * 10**9
@@ -36,7 +35,6 @@ class MountedDirectory(relay.SftpObserver):
         super().__init__()
         self.error = ""
         self.is_connected = False
-        self._answered_ns = boot_ns()
         self._settings = settings
         self._index = index
         self._lock = threading.Lock()
@@ -97,19 +95,6 @@ class MountedDirectory(relay.SftpObserver):
         """Return whether rank 0 has all writes that have returned. sshfs sends each before that."""
         with self._lock:
             return not self.pending and not select.select([self._local], [], [], 0)[0]
-
-    def is_cut_off(self) -> bool:
-        """Return whether a request is lost, or rank 0 has been silent for seconds. Poll it."""
-        if self.error:
-            return not self.is_drained()
-        if not self.pending:
-            self._answered_ns = boot_ns()
-        return boot_ns() - self._answered_ns > _CUT_OFF_NS
-
-    def on_reply(self, packet: bytes) -> None:
-        """See `SftpObserver`."""
-        self._answered_ns = boot_ns()
-        super().on_reply(packet)
 
     def is_stalled(self) -> bool:
         """Return whether a request has had no reply since the last call."""

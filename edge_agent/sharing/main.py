@@ -119,8 +119,11 @@ def _follow(node: _Node, mounts: Sequence[MountedDirectory]) -> str:
     while True:
         node.wait()
         is_saving = any(mount.is_saving for mount in mounts)
-        cut_off = [mount for mount in mounts if mount.is_cut_off()]
-        node.report(SharingStatus(is_saving=is_saving, is_cut_off=bool(cut_off)))
+        # Rank 0 may have ended first, which harms no rank that leaves the directories alone.
+        lost = [m for m in mounts if m.error and not (m.is_connected and m.is_drained())]
+        stalled = [mount for mount in mounts if mount.is_stalled()]
+        is_waiting = not node.has_command_ended and any(not mount.error for mount in stalled)
+        node.report(SharingStatus(is_saving=is_saving, is_cut_off=is_waiting or bool(lost)))
         if any(mount.sshfs.poll() is not None for mount in mounts):
             return "sshfs has ended"
         # Closing a file waits for its writes, so an ended command has none in flight. Rank 0 waits
@@ -128,15 +131,12 @@ def _follow(node: _Node, mounts: Sequence[MountedDirectory]) -> str:
         has_connected = all(mount.is_connected for mount in mounts)
         if node.has_command_ended and (has_connected or node.is_stopping):
             return ""
-        # Rank 0 may have ended first, which harms no rank that leaves the directories alone.
-        lost = [m for m in mounts if m.error and not (m.is_connected and m.is_drained())]
         if lost:
             lost_ticks += 1
             if lost_ticks > _LOST_TICKS or node.is_stopping:
                 return lost[0].error
         # execve(2) closes files while it holds a lock that readers of /proc/PID/stat need. A
         # stalled mount can thus block the supervisor, and with it the deadlines of all runs.
-        stalled = [mount for mount in mounts if mount.is_stalled()]
         if stalled and node.ticks_since_heartbeat > _BLOCKED_TICKS:
             return "it does not answer, and that blocks this node"
 

@@ -32,4 +32,4 @@ class SharingStatus(NamedTuple):
     overwritten: str = ""
     """A warning about a file that two ranks have written."""
     is_cut_off: bool = False
-    """Whether this rank waits in vain for a reply of rank 0."""
+    """Whether a request to rank 0 is lost, or has had no reply since the previous report."""

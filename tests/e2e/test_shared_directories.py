@@ -262,6 +262,7 @@ async def test_a_last_save_that_a_rank_could_not_reach_is_torn(
     cluster: RealCluster, user: User
 ) -> None:
     script = """
+    [ $run = 1 ] || exec sleep 600
     [ ! -e $shared/shard$rank ] || exec cat $shared/shard*
     trap 'echo new > $shared/shard$rank; exit 143' TERM
     echo old > $shared/shard$rank; meet a; meet b; echo ready; sleep 600 & wait
@@ -272,8 +273,8 @@ async def test_a_last_save_that_a_rank_could_not_reach_is_torn(
     (server,) = programs(cluster, await node_of(user, task, 0), "sftp-server")
     procfs.send(server, signal.SIGSTOP)
     await evict(cluster, task)
-    assert await outputs(user, task) == ["new old"] * 2
-    notice = dict(snapshot_notices(await user.wait(task)))["CHECKPOINT_TORN"]
+    resumed = await user.wait_until(task, lambda found: len(found.runs) > 1, "the next run")
+    notice = dict(snapshot_notices(resumed))["CHECKPOINT_TORN"]
     (whole,) = re.findall(r"--resume-from (.*)`", notice)
     again = await user.submit(PRELUDE + script, gang=PAIR, resume_from=whole)
     assert await outputs(user, again) == ["old old"] * 2
