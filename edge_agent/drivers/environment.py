@@ -11,8 +11,10 @@ from edge_agent.drivers.devices import format_variables, share_variables
 from edge_agent.drivers.peers import peer_variables, processes_per_node
 from edge_agent.run_files.directories import INSIDE, RunDirectories
 from edge_agent.run_files.disk_rules import restores_after_setup
+from edge_agent.run_files.shared import path_in_run, shared_entries
 from edge_agent.run_files.steps import Image, Prepared
 from edge_agent.sandbox.image import ImageError, resolve
+from edge_agent.sharing.settings import SETUP_ENDED
 from edge_agent.software.conda import RUN_SCRIPTS
 from edge_agent.software.driver_check import SETUP_CHECK_SCRIPT, SETUP_CHECK_VARIABLE
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
@@ -51,6 +53,9 @@ def handover_script(command: StartRun, directories: RunDirectories) -> str:
     """Return the task's part of `setup_handover`, given its paths as it sees them."""
     script = f": > {shlex.quote(directories.setup_ended)}; " if command.execution.setup else ""
     if restores_after_setup(command):
+        if command.rank > 0 and (shared := shared_entries(command)):
+            lookup = f"{directories.root}/{path_in_run(shared[0])}{SETUP_ENDED}"
+            script = f"[ -e {shlex.quote(lookup)} ]; {script}"
         reply = shlex.quote(directories.handover)
         script += f"until [ -e {reply} ]; do sleep 0.1 2>/dev/null; done; . {reply}; "
     return script

@@ -21,6 +21,7 @@ from edge_agent.drivers.container import work_directory
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.disk_rules import restores_after_setup
+from edge_agent.run_files.shared import shared_entries, sharing_status
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.disk_swap import DiskSwap
 from edge_agent.staging.snapshot_capture import in_thread_to_end
@@ -55,11 +56,19 @@ class SetupHandover:
             while True:
                 await asyncio.sleep(_POLL_S)
                 for run, command in self._running():
-                    if restores_after_setup(command) and run.key not in self._active:
-                        paths = self._directories.for_run(run.key)
-                        if all(map(os.path.lexists, (paths.restore_plan, paths.setup_ended))):
-                            self._active.add(run.key)
-                            tasks.create_task(self._serve(run, command))
+                    if run.key not in self._active and self._is_due(run.key, command):
+                        self._active.add(run.key)
+                        tasks.create_task(self._serve(run, command))
+
+    def _is_due(self, key: RunKey, command: StartRun) -> bool:
+        if not restores_after_setup(command):
+            return False
+        paths = self._directories.for_run(key)
+        if not all(map(os.path.lexists, (paths.restore_plan, paths.setup_ended))):
+            return False
+        # The setups of the other ranks write to this disk too.
+        is_serving = command.rank == 0 and bool(shared_entries(command))
+        return not is_serving or sharing_status(paths).have_setups_ended
 
     async def _serve(self, run: NodeRun, command: StartRun) -> None:
         # Without an answer of the supervisor, the next poll tries again. An ended run has no files.

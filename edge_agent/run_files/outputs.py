@@ -4,8 +4,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.tool_credentials import tool_credentials_among
 from intertie.base.values import changed
 from intertie.functions.protocol import RESULTS_FILE
 from intertie.model.agent_session import StartRun
@@ -16,6 +18,7 @@ from intertie.model.outputs import (
     missing_outputs,
     unmatched_patterns,
 )
+from intertie.model.secrets import secret_names
 from intertie.model.spec import FileRef
 from intertie.model.task import OutputTree
 from intertie.model.texts import abbreviated, relative_path_error
@@ -57,6 +60,7 @@ def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str]) -> 
         kept = [pattern for pattern in start.outputs if pattern not in exported]
         matcher = OutputPatterns(kept, MAX_MATCH_STEPS)
         selected = [entry for entry in selected if matcher.matching(entry.path)]
+    selected = without_credentials(tree, start, selected, result)
     if (size := tree_size(selected)) > start.disk:  # Sparse files count in full.
         raise RefusedError(f"the files have {size} bytes, and resources.disk allows {start.disk}")
     unmatched = unmatched_patterns(start.outputs, paths)
@@ -71,6 +75,25 @@ def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str]) -> 
         is_ignored = ignored.matching(entry.hardlink or entry.path)  # Hard links stay in one tree.
         (result.unsaved if is_ignored else result.saved).append(entry)
     return result
+
+
+def without_credentials(
+    tree: TreeReader, start: StartRun, entries: list[FileRef], result: Outputs
+) -> list[FileRef]:
+    """Leave out the credential files that a snapshot also omits, unless `outputs` has their path.
+
+    Outputs are copied to a second region, and the whole project can read them.
+    """
+    if not secret_names(start.execution):
+        return entries
+    found = tool_credentials_among(tree, (e for e in entries if e.path not in start.outputs))
+    withheld = {entry.hardlink or entry.path for entry in found}
+    if withheld:
+        result.warnings.append(
+            f"not outputs, to protect a credential: {quoted(withheld)} "
+            "(to keep such a file, list its exact path in `outputs`)"
+        )
+    return [entry for entry in entries if (entry.hardlink or entry.path) not in withheld]
 
 
 async def upload_outputs(

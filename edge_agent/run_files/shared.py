@@ -23,6 +23,7 @@ from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY
 _DRAIN_TIMEOUT_S = 3
 _SAVE = re.compile(
     r"\.(pth?|pth\.tar|ckpt|safetensors|distcp|keras|h5|npz|pkl|pickle|joblib|msgpack|pdparams)$"
+    r"|\.(npy|hdf5|onnx|gguf|eqx|ubj|cbm)$"
     r"|(model|optimizer)[^/]*\.bin$|ckpt|checkpoint|(state|snapshot)[^/]*$"
 )
 _NO_SAVE = re.compile(r"(^|/)(\.|__pycache__/|site-packages/|wandb/)|\.(py|log|tmp|lock)$")

@@ -2,9 +2,12 @@
 
 import os
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 
 from edge_agent.run_files.disk import DiskEntry
+from intertie.model.spec import FileRef
+from intertie.tree.reader import TreeReader
 
 _TOOL_FILE = re.compile(
     r"\.git/(.*/)?(config|config\.worktree|FETCH_HEAD|logs/.*)$"
@@ -22,6 +25,17 @@ _CREDENTIAL = re.compile(
 `$` begins a reference to a variable, which is harmless.
 """
 _MAX_BYTES = 256 << 10
+
+
+def tool_credentials_among(tree: TreeReader, entries: Iterable[FileRef]) -> list[FileRef]:
+    """Return such files of an ended run. Blocks, and raises as `TreeReader.read_ranges`."""
+    found = []
+    for entry in entries:
+        if entry.is_file and entry.size and _TOOL_FILE.search(entry.path):
+            head = b"".join(tree.read_ranges([(entry, 0, _MAX_BYTES)]))
+            if _CREDENTIAL.search(head):
+                found.append(entry)
+    return found
 
 
 def has_tool_credential(found: DiskEntry) -> bool:

@@ -4,6 +4,7 @@ The server sees the requests of the other ranks. Rank 0 writes directly, so it i
 change that no request explains. inotify(7) shows such a change also while both have the file open.
 """
 
+import math
 import os
 import struct
 import threading
@@ -23,11 +24,11 @@ _MAX_DIRECTORIES = 256
 
 
 class OverwriteDetector:
-    """Sets `warning` at the first such file. Files older than `since_ns` (UTC) were restored."""
+    """Sets `warning` at the first such file after `start`."""
 
-    def __init__(self, since_ns: int) -> None:
+    def __init__(self) -> None:
         self.warning = ""
-        self._since_ns = since_ns
+        self._since_ns = math.inf
         self._lock = threading.RLock()
         self._writers: dict[bytes, int] = {}
         self._openers: dict[bytes, int] = {}
@@ -37,6 +38,14 @@ class OverwriteDetector:
         self._events = -1
         with suppress(OSError):  # Without it, only a write of rank 0 that comes first is noticed.
             self._events = linux.inotify()
+
+    def start(self, since_ns: int) -> None:
+        """Forget all writes so far. Files older than `since_ns` (UTC) were restored."""
+        with self._lock:
+            self.poll()
+            self._writers.clear()
+            self._openers.clear()
+            self._since_ns = since_ns
 
     def on_open(self, rank: int, path: bytes) -> None:
         """Note that a rank is about to create a file, or to change a part of it."""

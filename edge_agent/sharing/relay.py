@@ -1,6 +1,6 @@
 """Carry SFTP packets between a local program and a TLS connection, and follow their requests.
 
-The packets are those of draft-ietf-secsh-filexfer-02, and none is changed.
+The packets are those of draft-ietf-secsh-filexfer-02. Only `without_following_link` changes one.
 """
 
 import os
@@ -8,6 +8,7 @@ import select
 import socket
 import ssl
 import struct
+from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 
@@ -26,6 +27,8 @@ _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _INIT = 1
 _OPEN = 3
 _CLOSE = 4
+_LSTAT = 7
+_SETSTAT = 9
 _STATUS = 101
 _HANDLE = 102
 _EXTENDED = 200
@@ -54,11 +57,13 @@ class SftpObserver:
     Attributes:
         pending: The IDs of the requests that have no reply yet.
         rewritten: The paths of the files that are being written from their start, by handle.
+        on_lookup: Called before a path is looked up. The session waits until it returns.
     """
 
     def __init__(self) -> None:
         self.pending: set[bytes] = set()
         self.rewritten: dict[bytes, bytes] = {}
+        self.on_lookup: Callable[[bytes], None] = lambda _path: None
         self._writable: dict[bytes, bytes] = {}
         self._opening: dict[bytes, tuple[bytes, bool]] = {}
         self._completing: dict[bytes, bytes] = {}
@@ -93,6 +98,8 @@ class SftpObserver:
                 self.on_rewrite(first)
             elif flags & _FLAG_WRITE:
                 self.on_open(first)
+        elif kind == _LSTAT:
+            self.on_lookup(first)
         elif kind == _CLOSE:
             self.rewritten.pop(first, None)
             completed = self._writable.pop(first, None)
@@ -129,23 +136,46 @@ def _split_string(data: bytes) -> tuple[bytes, bytes]:
     return data[4:end], data[end:]
 
 
+def without_following_link(request: bytes) -> bytes | None:
+    """Return a replacement for a request that sets the attributes of a link, on the server.
+
+    The rank's kernel has resolved the links that its program wants followed. But sshfs sends a
+    request that changes the link's target, so tar, rsync and `cp -a` would fail or change its time.
+    """
+    if int.from_bytes(request[:1]) != _SETSTAT:
+        return None
+    path, _ = _split_string(request[5:])
+    if not os.path.islink(path):  # noqa: PTH114 - the path is bytes
+        return None
+    return bytes([_EXTENDED]) + request[1:5] + _with_length(b"lsetstat@openssh.com") + request[5:]
+
+
+def _with_length(data: bytes) -> bytes:
+    return len(data).to_bytes(4) + data
+
+
 class _Direction:
     """Copies whole packets from one non-blocking socket to another."""
 
     def __init__(
-        self, source: socket.socket, target: socket.socket, observe: Callable[[bytes], None]
+        self,
+        source: socket.socket,
+        target: socket.socket,
+        observe: Callable[[bytes], None],
+        replace: Callable[[bytes], bytes | None] | None = None,
     ) -> None:
         self.source = source
         self.target = target
         self._observe = observe
+        self._replace = replace
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
-        self._sent = 0
+        self._unsent = deque[memoryview]()
         self._observed = 0
         self._received = 0
 
     @property
     def is_sending(self) -> bool:
-        return self._sent < self._observed
+        return bool(self._unsent)
 
     def advance(self) -> bool:
         """Return False if a socket is not ready. Raises EOFError and OSError."""
@@ -154,8 +184,11 @@ class _Direction:
             has_more = self._receive()
             self._observe_packets()
         try:
-            while self._sent < self._observed:
-                self._sent += self.target.send(self._buffer[self._sent : self._observed])
+            while self._unsent:
+                if piece := self._unsent[0]:
+                    self._unsent[0] = piece[self.target.send(piece) :]
+                else:
+                    self._unsent.popleft()
         except _WOULD_BLOCK:
             return False
         return has_more
@@ -163,11 +196,10 @@ class _Direction:
     def _receive(self) -> bool:
         """Read all that fits, since TLS yields only 16 KiB a call. Return whether more may wait."""
         buffer = self._buffer
-        if self._sent:
-            rest = buffer[self._sent : self._received]
+        if self._observed:
+            rest = buffer[self._observed : self._received]
             buffer[: len(rest)] = rest
             self._received = len(rest)
-            self._sent = 0
             self._observed = 0
         before = self._received
         while self._received < _BUFFER_BYTES:
@@ -184,14 +216,21 @@ class _Direction:
 
     def _observe_packets(self) -> None:
         buffer = self._buffer
+        queued = 0
         while (start := self._observed + 4) <= self._received:
             end = start + int.from_bytes(buffer[self._observed : start])
             if end - self._observed > _BUFFER_BYTES:
                 raise EOFError("a packet is too large")
             if end > self._received:
                 break
-            self._observe(bytes(buffer[start : min(end, start + _HEAD_BYTES)]))
+            head = bytes(buffer[start : min(end, start + _HEAD_BYTES)])
+            self._observe(head)
+            if self._replace and (replacement := self._replace(head)):
+                self._unsent.append(buffer[queued : self._observed])
+                self._unsent.append(memoryview(_with_length(replacement)))
+                queued = end
             self._observed = end
+        self._unsent.append(buffer[queued : self._observed])
 
 
 def local_pair() -> tuple[socket.socket, socket.socket]:
@@ -207,13 +246,15 @@ def relay(
     server: socket.socket,
     observer: SftpObserver,
     lock: AbstractContextManager[object],
+    replace: Callable[[bytes], bytes | None] | None = None,
 ) -> None:
     """Copy until a side closes (EOFError) or fails (OSError).
 
     While `lock` is free, each complete request is either unread in `client` or known to `observer`.
+    `replace` gets the start of each request, and may return another request to send instead.
     """
     directions = (
-        _Direction(client, server, observer.on_request),
+        _Direction(client, server, observer.on_request, replace),
         _Direction(server, client, observer.on_reply),
     )
     for each in (client, server):

@@ -8,10 +8,11 @@ import subprocess
 import threading
 import time
 from contextlib import nullcontext, suppress
+from functools import partial
 
 from edge_agent.sharing import relay
 from edge_agent.sharing.overwrites import OverwriteDetector, RankObserver
-from edge_agent.sharing.settings import SharingSettings, SharingStatus
+from edge_agent.sharing.settings import SETUP_ENDED, SharingSettings, SharingStatus
 
 _MAX_STRANGERS = 32
 _STOP_LINK_TIMEOUT_S = 10
@@ -19,33 +20,36 @@ _POLL_S = 0.05
 
 
 class DirectoryServer:
-    """Serves on `listener`, once the file of `gate_fd` has been deleted."""
+    """Serves on `listener`. The agent deletes the file of `gate_fd` when the disk is restored."""
 
     def __init__(self, settings: SharingSettings, listener: socket.socket, gate_fd: int) -> None:
         self._settings = settings
         self._context = relay.tls_context(settings.identity_pem, is_server=True)
         self._gate_fd = gate_fd
-        self._is_open = threading.Event()
-        self._detector: OverwriteDetector | None = None
+        self._is_restored = threading.Event()
+        self._ranks_after_setup: set[int] = set()
+        self._detector = OverwriteDetector() if settings.reports_overwrites else None
         self._lock = threading.Lock()
         self._strangers: list[socket.socket] = []
         self._arrived: dict[tuple[int, int], socket.socket] = {}
         self._left: set[tuple[int, int]] = set()
-        self._open_if_restored()
+        self._check_restored()
         threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
 
     def status(self) -> SharingStatus:
         """Return the current status. The caller polls it."""
-        self._open_if_restored()
+        self._check_restored()
+        have_setups_ended = len(self._ranks_after_setup) == self._settings.nodes - 1
+        status = SharingStatus(have_setups_ended=have_setups_ended)
         if self._detector is None:
-            return SharingStatus()
+            return status
         self._detector.poll()
-        return SharingStatus(overwritten=self._detector.warning)
+        return status._replace(overwritten=self._detector.warning)
 
     def is_done(self, *, is_stopping: bool) -> bool:
         """Return whether all ranks have left. A stop does not wait for those that never came."""
         if is_stopping:
-            return not self._is_open.is_set() or len(self._left) == len(self._arrived)
+            return not self._is_restored.is_set() or len(self._left) == len(self._arrived)
         return len(self._left) == (self._settings.nodes - 1) * len(self._settings.directories)
 
     def on_stop(self) -> None:
@@ -55,12 +59,17 @@ class DirectoryServer:
                 with suppress(OSError):  # It has left.
                     relay.set_link_timeout(connection, _STOP_LINK_TIMEOUT_S)
 
-    def _open_if_restored(self) -> None:
-        if self._is_open.is_set() or os.fstat(self._gate_fd).st_nlink:
+    def _check_restored(self) -> None:
+        if self._is_restored.is_set() or os.fstat(self._gate_fd).st_nlink:
             return
-        if self._settings.reports_overwrites:
-            self._detector = OverwriteDetector(os.fstat(self._gate_fd).st_ctime_ns)
-        self._is_open.set()
+        if self._detector is not None:
+            self._detector.start(os.fstat(self._gate_fd).st_ctime_ns)
+        self._is_restored.set()
+
+    def _on_lookup(self, rank: int, path: bytes) -> None:
+        if path.endswith(SETUP_ENDED.encode()):
+            self._ranks_after_setup.add(rank)
+            self._is_restored.wait()
 
     def _accept(self, listener: socket.socket) -> None:
         """Drop the oldest unfinished handshake, so that idle strangers keep no rank out."""
@@ -85,7 +94,6 @@ class DirectoryServer:
             if session is not None:
                 with suppress(OSError, EOFError):
                     connection.sendall(relay.WELCOME)
-                    self._is_open.wait()
                     self._run_sftp_server(connection, rank=session[0])
                 self._left.add(session)
 
@@ -108,6 +116,7 @@ class DirectoryServer:
 
     def _run_sftp_server(self, connection: socket.socket, rank: int) -> None:
         observer = RankObserver(rank, self._detector) if self._detector else relay.SftpObserver()
+        observer.on_lookup = partial(self._on_lookup, rank)
         ours, theirs = relay.local_pair()
         with theirs:
             # The rank has applied its own umask. SIGXFSZ stays ignored, so only the write fails.
@@ -119,4 +128,4 @@ class DirectoryServer:
                 restore_signals=False,
             )
         with process, ours:
-            relay.relay(connection, ours, observer, nullcontext())
+            relay.relay(connection, ours, observer, nullcontext(), relay.without_following_link)

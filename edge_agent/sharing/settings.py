@@ -5,6 +5,12 @@ from typing import NamedTuple
 
 SETTINGS_VARIABLE = "INTERTIE_SHARING"
 STATUS_BYTES = 4096
+SETUP_ENDED = "/.intertie-setup-ended"
+"""A resumed rank looks up this name in a shared directory when its `run.setup` has ended.
+
+No such file exists. Rank 0 restores its snapshot when all ranks have asked, and only then answers.
+So the snapshot replaces what any setup has written, and no command sees the directory before that.
+"""
 
 
 class SharingSettings(NamedTuple):
@@ -33,3 +39,5 @@ class SharingStatus(NamedTuple):
     """A warning about a file that two ranks have written."""
     is_cut_off: bool = False
     """Whether a request to rank 0 is lost, or has had no reply since the previous report."""
+    have_setups_ended: bool = False
+    """On rank 0: whether all other ranks have looked up `SETUP_ENDED`."""

@@ -546,11 +546,11 @@ class Snapshotter:
             scanner = self._open_scanner()
             scan = self._scan_what_fits(scanner or DiskScanner(self._disk, 0, (), self._clock))
             is_restorable = scanner is not None and self._disk.has_checkpoint()
-            warnings = () if self._disk.is_home else Restored.read(self._disk.directories).warnings
-            if end.is_success:
-                self.cut_outputs = self._disk.outputs_among(scan.still_cut)
-                scan.notes = changed(scan.notes, removed=self.cut_outputs)
-            return self._follow(scan), is_restorable, list(warnings)
+            restored = Restored.read(self._disk.directories)
+            warnings = [] if self._disk.is_home else list(restored.warnings)
+            if end.is_success and restored.cut:
+                warnings += self._note_cut_outputs(scan)
+            return self._follow(scan), is_restorable, warnings
 
         scan, is_restorable, warnings = await asyncio.to_thread(look)
         in_gang = self._command.nodes > 1
@@ -575,6 +575,21 @@ class Snapshotter:
             warnings += _omissions(scan)
         is_offered = saved.manifest == request.offered and not (in_gang or self._disk.is_home)
         return None if is_offered and not saved.is_partial else saved, warnings
+
+    def _note_cut_outputs(self, scan: DiskScan) -> list[str]:
+        """Find what has become of the files that were restored cut, and return warnings.
+
+        The program may have copied or moved one, so every truncated output counts. A retry must
+        then lack the original too, or the program would copy it again.
+        """
+        cut = scan.still_cut | {path for path, file in scan.files.items() if file.is_truncated}
+        self.cut_outputs = self._disk.outputs_among(cut)
+        has_copies = not scan.still_cut.issuperset(self.cut_outputs)
+        removed = tuple(sorted(cut)) if has_copies else self.cut_outputs
+        scan.notes = changed(scan.notes, removed=removed)
+        if others := cut.difference(self.cut_outputs):
+            return [f"{quoted(others)} is still cut off, so check any result that was made from it"]
+        return []
 
     def _scan_what_fits(self, scanner: DiskScanner) -> DiskScan:
         """A data set with too many files must not cost the saves beside it. Blocks."""

@@ -18,7 +18,13 @@ from edge_agent.run_files.blobs import RegionBlobs, fail_if_full
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories, has_entries
 from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.lost_models import MODEL_SUFFIXES, temporary_models
-from edge_agent.run_files.outputs import Outputs, read_outputs, select_outputs, upload_outputs
+from edge_agent.run_files.outputs import (
+    Outputs,
+    read_outputs,
+    select_outputs,
+    upload_outputs,
+    without_credentials,
+)
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.shared import sharing_status
@@ -98,8 +104,7 @@ class Collector:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))
         with self._bulkhead.catch(key, "outputs", internal_errors.append):
             if request.command.nodes > 1:
-                status = await asyncio.to_thread(sharing_status, directories)
-                warnings += filter(None, [status.overwritten])
+                warnings += await asyncio.to_thread(_sharing_warnings, request, directories)
                 await asyncio.to_thread(self._checkpoints.for_run(request.snapshot).remove_borrowed)
             found = await self._link_results(request, directories, tree.uid)
             if cut := (result.saved or self._checkpoints.for_run(request.snapshot)).cut_outputs:
@@ -184,7 +189,10 @@ class Collector:
         """A huge work directory must not cost the last save. No run restores this part."""
         reader, files = run_tree(directories.checkpoint, uid), Outputs()
         with suppress(IntertieError, RefusedError, OSError):
-            files.saved = await asyncio.to_thread(select_outputs, reader, (), files)
+            entries = await asyncio.to_thread(select_outputs, reader, (), files)
+            files.saved = await asyncio.to_thread(
+                without_credentials, reader, request.command, entries, files
+            )
             await upload_outputs(reader, files, self._blobs, is_undeclared=True)
         if not files.trees:
             return None
@@ -272,6 +280,19 @@ class Collector:
                 StoredFile(path=stream, sha256=p.sha256, size=p.size, start=p.start) for p in pieces
             ]
         return tuple(stored)
+
+
+def _sharing_warnings(request: Collect, directories: RunDirectories) -> list[str]:
+    status = sharing_status(directories)
+    sharing = request.command.sharing
+    warnings = [status.overwritten] if status.overwritten else []
+    # Such a rank's exit code does not count, so nothing else would show its failed write.
+    if status.is_cut_off and sharing and sharing.ends_with_rank0 and not request.is_evicted:
+        warnings.append(
+            "it used a shared directory after rank 0 had ended, so its last writes may be missing; "
+            "let rank 0 wait for them"
+        )
+    return warnings
 
 
 def _lost_models(

@@ -61,6 +61,23 @@ async def test_a_cut_output_holds_the_task_until_it_is_removed_or_accepted(
     assert sizes == {"1.npz": 8, "2.npz": 8, **rest}
 
 
+async def test_a_copy_of_a_cut_file_also_holds_the_task(cluster: RealCluster, user: User) -> None:
+    script = f"""
+    [ $INTERTIE_RUN = 1 ] && {CUT} > 1.npz
+    [ -e 1.npz ] || {WHOLE} > 1.npz
+    [ $INTERTIE_RUN = 1 ] || exec cp 1.npz $INTERTIE_OUTPUT_DIR/copy.npz
+    {WAIT}"""
+    task = await user.submit(script, checkpoint=CheckpointSpec(interval=1000, settle=500))
+    await eventually(lambda: has_checkpoint(user, task))
+    await evict(cluster, task)
+    message = await eventually(lambda: held(user, task))
+    assert "copy.npz" in message
+    await cli(cluster, *printed_command(message))
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED
+    sizes = {each.path: each.size async for each in user.client.list_outputs(str(task.name))}
+    assert sizes == {"copy.npz": 8}
+
+
 STARTS_AFRESH = f"""
     if [ -e last.pt ]; then while :; do date +%N > state; {WHOLE} > last.pt; sleep 1; done; fi
     [ -e state ] && exec cat state

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.spec import CheckpointSpec, DataItem, Gang
+from intertie.model.spec import CheckpointSpec, DataItem, Gang, OutputSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.e2e.test_checkpoints import CD, cli, evict, output
@@ -197,3 +197,22 @@ async def test_a_gang_can_end_with_rank_0_and_keeps_the_outputs_of_the_others(
 
     waiting = await end_rank_0(Gang(nodes=2, shared=shared))
     await eventually(names_the_option)
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("declared", ["repo", "repo/.git/config"])
+async def test_a_token_in_a_git_remote_is_an_output_only_by_its_exact_path(
+    user: User, declared: str
+) -> None:
+    script = "git init -q repo; git -C repo remote add origin https://$TOKEN@example.com/repo"
+    spec = changed(user.spec(script), outputs=(OutputSpec(path=declared),))
+    task = await user.create(await user.client.attach_secrets(spec, {"TOKEN": "canary-token"}))
+    ended = await user.wait(task)
+    assert ended.state is TaskState.SUCCEEDED
+    paths = [each.path async for each in user.client.list_outputs(str(task.name))]
+    if declared == "repo":
+        assert "repo/.git/HEAD" in paths
+        assert "repo/.git/config" not in paths
+        assert "not outputs, to protect a credential: 'repo/.git/config'" in ended.message
+    else:
+        assert paths == [declared]

@@ -95,6 +95,8 @@ async def test_a_rank_uses_the_directory_after_rank_0_and_reaches_nothing_else(
     cd $shared; mkdir d; echo late > ~/file; cp -p ~/file a; mv a b; ln -s ../b d/link; cat d/link
     grep " $shared .*fuse" /proc/mounts | grep -o nosuid,nodev
     test ! -e /dev/fuse
+    ln -s absent d/dangling; touch -h -d @7 d/link; tar cf d.tar d; rm -r d; tar xf d.tar
+    [ $(stat -c %Y d/link) = 7 ]; [ $(stat -c %Y b) != 7 ]
     """
     task = await user.submit(PRELUDE + script, gang=PAIR)
     assert await outputs(user, task) == ["", "late nosuid,nodev"]
@@ -102,9 +104,11 @@ async def test_a_rank_uses_the_directory_after_rank_0_and_reaches_nothing_else(
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("directory", ["out/saves", ".", "$INTERTIE_OUTPUT_DIR"])
-async def test_other_directories_are_shared_only_after_the_restore(
-    cluster: RealCluster, user: User, directory: str
+@pytest.mark.parametrize(
+    ("directory", "slow_rank"), [("out/saves", 1), (".", 0), ("$INTERTIE_OUTPUT_DIR", 0)]
+)
+async def test_a_shared_directory_is_restored_between_all_setups_and_all_commands(
+    cluster: RealCluster, user: User, directory: str, slow_rank: int
 ) -> None:
     script = f"""
     [ $run = 1 ] || exec cat {directory}/saved $shared/own
@@ -113,7 +117,11 @@ async def test_other_directories_are_shared_only_after_the_restore(
     meet saved; echo ready; sleep 600
     """
     spec = user.spec(PRELUDE + script, gang=Gang(nodes=2, shared=(directory,)), large=True)
-    setup = "[ $INTERTIE_NODE_RANK$INTERTIE_RUN != 02 ] || sleep 6"
+    # The snapshot replaces what any setup has written, whichever of them ends last.
+    setup = f"""
+    [ $INTERTIE_NODE_RANK$INTERTIE_RUN != {slow_rank}2 ] || sleep 6
+    [ $INTERTIE_NODE_RANK = 0 ] || echo initial > {directory}/saved
+    """
     task = await user.create(changed(spec, run=changed(spec.run, setup=setup, caches=("~/c",))))
     await user.wait_for_log(task, b"ready")
     await evict(cluster, task)
@@ -201,6 +209,18 @@ async def test_saves_outside_shared_directories_hold_the_task_until_they_are_sha
     await user.client.retry_task(str(task.name))
     assert await outputs(user, task) == ["weights rng0", "rng1"]
     assert "each got only its own" in (await user.wait(task)).message
+
+
+@pytest.mark.heavy
+async def test_a_write_after_the_gang_has_ended_with_rank_0_is_reported(user: User) -> None:
+    script = """
+    [ $rank = 1 ] || { await $shared/ready; exit; }
+    trap 'echo late > $shared/late' TERM; mkdir $shared/ready; sleep 600 & wait
+    """
+    gang = Gang(nodes=2, end_with_rank0=True)
+    ended = await user.wait(await user.submit(PRELUDE + script, gang=gang))
+    assert ended.state is TaskState.SUCCEEDED
+    assert "last writes may be missing" in ended.message
 
 
 async def node_of(user: User, task: Task, rank: int) -> str:

@@ -45,7 +45,7 @@ class SharingSpec(NamedTuple):
     mount_points: Sequence[str]
     """The directories in the rank's container. Rank 0 has none."""
     gate: str
-    """Rank 0 serves nothing while this file exists. Empty if it need not wait."""
+    """A file that exists until rank 0 has restored its disk. Empty if that precedes the start."""
     outlives_command: bool
     """Whether a successful command leaves the helper time to finish."""
 

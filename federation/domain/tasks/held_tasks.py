@@ -78,11 +78,14 @@ def uneven_saves_hold(task: Task, now_ms: int) -> Held | None:
     saved = task.checkpoint
     if saved is None or not saved.has_uneven_saves or saved.is_inherited or task.retried_run:
         return None
+    caveat = ""
+    if task.spec is not None and task.spec.run.setup:
+        caveat = " (all ranks then run run.setup in one directory, so let only rank 0 write there)"
     return Held(
         reason=f"{UNEVEN_SAVES}, and each would get back only its own",
         remedy=f"repeat your `intertie submit` with `--resume-from {task.id} --set "
-        f"'gang.shared=[., {OUTPUT_DIRECTORY}, {CHECKPOINT_DIRECTORY}]'`; or if no rank reads "
-        "another's saves",
+        f"'gang.shared=[., {OUTPUT_DIRECTORY}, {CHECKPOINT_DIRECTORY}]'`{caveat}; or if no rank "
+        "reads another's saves",
         since_ms=now_ms,
     )
 
