@@ -42,7 +42,7 @@ from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.pins import PinnedFiles, Spool
 from edge_agent.run_files.progress import report_blocked
 from edge_agent.run_files.results import FindWork
-from edge_agent.run_files.shared import own_saves_checksum, sharing_status
+from edge_agent.run_files.shared import own_saves_checksum, shared_entries, sharing_status
 from edge_agent.run_files.snapshot_tree import (
     SnapshotReader,
 )
@@ -514,7 +514,9 @@ class Snapshotter:
         for delay_s in _HOME_RETRIES_S if self._disk.is_home else (0,):
             await asyncio.sleep(delay_s)
             try:
-                saved, warnings = await self._upload_last(request, self._with_notice(end))
+                saved, warnings = await self._upload_last(
+                    request, self._with_notice(end), is_evicted=is_evicted
+                )
                 break
             except _ERRORS as exc:
                 warnings = [f"the last changes were not saved: {self._with_remedy(exc)}"]
@@ -539,7 +541,9 @@ class Snapshotter:
                 await asyncio.to_thread(record.write_bytes, msgspec.json.encode((saved, warnings)))
         return saved, warnings
 
-    async def _upload_last(self, request: TakeSnapshot, end: RunEnding) -> _FinalResult:
+    async def _upload_last(
+        self, request: TakeSnapshot, end: RunEnding, *, is_evicted: bool
+    ) -> _FinalResult:
         """No process is left, so nothing needs a pin."""
 
         def look() -> tuple[DiskScan, bool, list[str]]:
@@ -562,6 +566,9 @@ class Snapshotter:
             in_gang or has_written or (is_restorable and self._is_not_as_started(scan, request))
         ):
             return None, warnings
+        if is_evicted and end.is_success and shared_entries(self._command) and self.policy.cut:
+            # Rank 0 may have finished while another rank was stopped within a save on this disk.
+            end = changed(end, stopped_ms=end.at_ms)
         saved = self._describe_last(request, scan, end, is_restorable=is_restorable)
         may_be_torn = saved.has_cut_save or in_gang
         saved = await self._upload(saved, scan, self._disk.reader, may_be_torn=may_be_torn)

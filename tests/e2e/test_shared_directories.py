@@ -223,6 +223,27 @@ async def test_a_write_after_the_gang_has_ended_with_rank_0_is_reported(user: Us
     assert "last writes may be missing" in ended.message
 
 
+@pytest.mark.heavy
+async def test_a_save_that_is_cut_after_rank_0_has_succeeded_is_torn(
+    cluster: RealCluster, user: User
+) -> None:
+    script = r"""
+    cd $shared; [ $run = 1 ] || exec stat -c %s last.pt
+    [ $rank = 1 ] || { await cut; exit; }
+    printf 'PK\003\004PK\005\006' > last.pt; await go
+    printf 'PK\003\004' > last.pt; mkdir cut; sleep 600
+    """
+    task = await user.submit(PRELUDE + script, gang=PAIR)
+    await user.wait_until(task, lambda t: bool(t.checkpoint and t.checkpoint.size), "a snapshot")
+    async for _ in user.client.exec(
+        str(task.name), ["sh", "-c", "mkdir $INTERTIE_CHECKPOINT_DIR/go"]
+    ):
+        pass
+    await wait_for_condition(user, task, ConditionKind.ONLY_SERVING)
+    await evict(cluster, task)
+    assert await outputs(user, task) == ["8", "8"]
+
+
 async def node_of(user: User, task: Task, rank: int) -> str:
     return (await user.wait_running(task)).nodes[rank]
 
