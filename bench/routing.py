@@ -19,7 +19,6 @@ from collections.abc import Iterator
 from bench.datasets import DATA
 from bench.harness import Figure, Report, quantile, report
 from federation.domain.regions.fleet import Fleet
-from federation.domain.routing.router import Router
 from federation.domain.routing.sampling import sample_cumulative
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.timing import Timing
@@ -38,6 +37,7 @@ from intertie.model.spec import (
     RunSpec,
     TaskSpec,
 )
+from tests.support.routers import unrestricted_router
 
 TRACE = "traces/alibaba_gpu2023_openb_pods_default.csv.gz"
 REGIONS, CLASSES = 1_000, 8
@@ -150,7 +150,7 @@ class Setup:
         self.rng = random.Random(3)
         self.timing = Timing(summary_max_age_ms=30_000)
         self.fleet = Fleet(self.now, self.timing)
-        self.router = Router(self.fleet, self.timing, self.rng)
+        self.router = unrestricted_router(self.fleet, self.timing, self.rng)
         for number in range(regions):
             summary = summary_of(number, 1, self.rng)
             hello = RegionHello(

@@ -10,17 +10,18 @@ A task passes through these components:
     tasks.assignment   creates a run with a grant and sends it to the region
     regions.runs       applies the region's updates until the run ends
 
-Each component owns its state and receives only what it uses. Components that react to changes of
-tasks or regions watch the task store or the region registry.
+Each component owns its state and receives only what it uses. Its hooks are registered once, in
+the list of components (see `components.py`).
 """
 
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import assert_never
 
 from federation.domain import events
+from federation.domain.components import Component, ComponentList, TickPhase
 from federation.domain.copies.controller import CopyController
 from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
@@ -45,17 +46,17 @@ from federation.domain.restore.federation_resync import FederationResync
 from federation.domain.restore.generation import GENERATION, Generation, Generations
 from federation.domain.restore.region_resync import RegionResync
 from federation.domain.restore.resync_tracker import ResyncTracker
-from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HistoryWriter
 from federation.domain.routing.latency import UNMEASURED, Latencies
+from federation.domain.routing.lookups import RoutingLookups
 from federation.domain.routing.moves import Moves
 from federation.domain.routing.offers import OfferRounds
 from federation.domain.routing.plans import Planner
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.routing.savings_moves import SavingsMoves
-from federation.domain.rows import COPYING, LIVE, SPEC
+from federation.domain.rows import LIVE, SPEC
 from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
 from federation.domain.services.routes import Routes
@@ -109,7 +110,6 @@ from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
-from serverlib.runtime.timers import earliest
 
 
 class FederationCore:
@@ -171,20 +171,25 @@ class FederationCore:
         self.queue = TaskQueue()
         self.blob_usage = BlobUsage()
         self.timing = timing
-        self.router = router = Router(fleet, timing, rng)
-        router.errors = RoutingErrors(lambda: effects.writes)
-        router.prices = prices or Prices()
-        router.price_limits.records = registry.records
-        router.latencies = latencies
-        router.policy = policy
-        router.classes.order = order
-        router.classes.trust_of = self.projects.trust
-        router.classes.home_of = self.projects.home
+        self.members = ProjectMembers(effects)
+        self.quotas = QuotaTracker(effects, self.projects.quotas, self.queue.wake_blocked)
+        lookups = self._routing_lookups(order)
+        self.router = router = Router(
+            fleet, timing, rng, lookups, prices or Prices(), latencies, policy
+        )
         if place:
             router.places[FEDERATION] = place
 
         self._init_spending(timing)
-        self.copies = CopyController(effects, timing, fleet, registry, router, tasks)
+        self.copies = CopyController(
+            effects,
+            timing,
+            fleet,
+            registry,
+            router,
+            tasks,
+            lambda task_id: self._enqueuer.requeue(task_id),
+        )
 
         # Restores.
         self.generations = Generations(effects, fleet, mark_key)
@@ -203,15 +208,38 @@ class FederationCore:
         self._init_services()
         self._init_moves(timing.savings_delay_ms)
         self._init_requests(timing, ceiling)
-        self._init_watches()
-        self._load(list(loaded))
+        components = (
+            *self._account_components(),
+            *self._region_components(),
+            *self._task_components(),
+            *self._placement_components(),
+            *self._service_components(),
+            *self._data_components(),
+        )
+        self._components = ComponentList(components, tasks, registry)
+        self._components.load(_stored_values(list(loaded)))
+
+    def _routing_lookups(self, order: OrderPolicy) -> RoutingLookups:
+        """The lambdas call components that need the router, and so are created after it."""
+        return RoutingLookups(
+            records=self.registry.records,
+            order=order,
+            count_writes=lambda: self.effects.writes,
+            trust_of=self.projects.trust,
+            home_of=self.projects.home,
+            device_quota=self.quotas.device_quota,
+            limited_user=self.quotas.limited_user,
+            approval_error=self.members.approval_error,
+            forbidden_regions=lambda task: self.checkpoints.forbidden_regions(task),
+            link_peers=lambda project, spec, task_id: self._links.peers(project, spec, task_id),
+            regions_near_sources=lambda task: self._links.regions_near_sources(task),
+            prepared_region=lambda task: self.preparations.destination_of(task),
+            spread_region=lambda task: self._spread.region_of(task),
+        )
 
     def _init_spending(self, timing: Timing) -> None:
         """Create the components that limit what projects use and spend."""
         effects, projects = self.effects, self.projects
-        self.quotas = QuotaTracker(effects, projects.quotas, self.queue.wake_blocked)
-        self.router.device_quota = self.quotas.device_quota
-        self.router.classes.limited_user = self.quotas.limited_user
         self.activity = ActivityTracker()
         self.accounts = Accounts(effects, self.router, self.registry.records, projects.records)
         self.funds = Funds(effects, self.accounts, projects.get)
@@ -221,10 +249,6 @@ class FederationCore:
         """Create the components for groups of tasks that connect to each other."""
         self._links = TaskLinks(self.effects, self.tasks, self.registry, self.router)
         self._spread = RegionSpread(self.effects, self.router)
-        classes = self.router.classes
-        classes.link_peers = self._links.peers
-        classes.regions_near_sources = self._links.regions_near_sources
-        classes.spread_region = self._spread.region_of
         self._link_controller = LinkController(
             self.effects,
             self.tasks,
@@ -246,9 +270,8 @@ class FederationCore:
         fleet = self.fleet
         tasks = self.tasks
         queue, router = self.queue, self.router
-        self.checkpoints = CheckpointWaits(effects, fleet, self.registry, tasks, router)
-        self.checkpoints.use_copy = self.copies.fallback.instead_of_restart
-        router.classes.forbidden_regions = self.checkpoints.forbidden_regions
+        use_copy = self.copies.fallback.instead_of_restart
+        self.checkpoints = CheckpointWaits(effects, fleet, self.registry, tasks, router, use_copy)
         self._enqueuer = Enqueuer(
             effects,
             rng,
@@ -317,8 +340,8 @@ class FederationCore:
             generations,
             leader_epoch=leader_epoch,
             is_project=self.accounts.exists,
-            on_open=self._on_session_open,
-            on_close=self._on_session_close,
+            on_open=lambda hello: self._components.on_connect(hello),
+            on_close=lambda region: self._components.on_disconnect(region),
         )
         weights_at = partial(self.projects.weights_at, tasks)
         self._leases = Leases(effects, timing, fleet, registry, generations, resync, weights_at)
@@ -397,11 +420,11 @@ class FederationCore:
             cancel,
             self.scalers,
             self.timing,
+            lambda service, revision: self._notifications.on_revision_failed(service, revision),
         )
 
     def _init_moves(self, delay_ms: int) -> None:
         self.preparations = TaskPreparations(self.effects, self.tasks, self.router, self._assigner)
-        self.router.classes.prepared_region = self.preparations.destination_of
         shortfall = self._assigner.move_shortfall
         self.savings = SavingsMoves(
             self.effects,
@@ -421,8 +444,6 @@ class FederationCore:
         fleet = self.fleet
         tasks = self.tasks
         registry, router = self.registry, self.router
-        self.members = ProjectMembers(effects)
-        router.approval_error = self.members.approval_error
         self.admission = Admission(
             effects,
             registry,
@@ -446,11 +467,9 @@ class FederationCore:
             self.explainer.wait_of,
             lambda: map(self.services.describe, self.catalog.services.values()),
         )
-        self.services.on_revision_failed = self._notifications.on_revision_failed
-        fences = RunFences(
+        self._fences = fences = RunFences(
             effects, timing, fleet, registry, tasks, self.ledger, self._inventory.is_missing
         )
-        registry.watch(fences.on_region_change)
         self._requests = TaskRequests(
             effects,
             tasks,
@@ -472,91 +491,183 @@ class FederationCore:
             self._enqueuer.review_off_peak,
         )
 
-    def _init_watches(self) -> None:
-        """Subscribe the components to changes of tasks and regions. They run in this order."""
-        tasks = self.tasks
-        registry = self.registry
-        enqueuer = self._enqueuer
-        self.copies.inputs.requeue = enqueuer.requeue
-        tasks.watch(self.projects.on_task_change)
-        tasks.watch(self.quotas.on_task_change)
-        tasks.watch(self.activity.on_task_change)
-        tasks.watch(self.ledger.on_task_change)
-        tasks.watch(self._unreachable.on_task_change)
-        tasks.watch(self.blob_usage.on_task_change)
-        tasks.watch(self.copies.inputs.on_task_change)
-        tasks.watch(self.arrays.on_task_change)
-        tasks.watch(self._dependencies.on_task_change)
-        tasks.watch(self._links.on_task_change)
-        tasks.watch(self._link_controller.on_task_change)
-        tasks.watch(self._spread.on_task_change)
-        # The history affects a task's scheduling class, so update it before the task is queued.
-        tasks.watch(self._history_writer.on_task_change)
-        tasks.watch(self.preparations.on_task_change)
-        tasks.watch(self._moves.on_task_change)
-        tasks.watch(self.checkpoints.on_task_change)
-        tasks.watch(enqueuer.on_task_change)
-        tasks.watch(self.services.on_task_change)
-        tasks.watch(self._workspaces.on_task_change)
-        tasks.watch(self.trust.on_task_change)
-        tasks.watch(self.copies.on_task_change)
-        tasks.watch(self.savings.on_task_change)
-        tasks.watch(self._notifications.on_task_change)
-        registry.watch(self.copies.on_region_change)
-        registry.watch(self.routes.on_region_change)
-        registry.watch(enqueuer.on_region_change)
-        registry.watch(self.trust.on_region_change)
-        registry.watch(self.drains.on_region_change)
+    # --- the list of components, in the order in which their hooks run ---
 
-    def _load(self, rows: Sequence[LoadedRow]) -> None:  # noqa: C901 - one case per type
-        specs = {row.key: row.value for row in rows if row.kind == SPEC}
-        for row in sorted(rows, key=_load_order):
-            match row.value:
-                case Task() as task if row.kind == LIVE:
-                    if task.spec is None:
-                        spec = specs[task.spec_ref]
-                        assert isinstance(spec, TaskSpec)
-                        task = changed(task, spec=spec)
-                    self.tasks.load(task)
-                case Task() as task if row.kind == COPYING:
-                    if spec := task.spec or specs.get(task.spec_ref):  # It may have been purged.
-                        self.copies.load(changed(task, spec=spec))
-                case Generation() as generation:
-                    self.generations.load(generation)
-                case RegionRecord() as stored:
-                    record = self._resync.with_lost_leases(stored)
-                    self.registry.records[record.id] = record
-                    self.router.places[record.id] = record.jurisdiction
-                    self.fleet.assume_lease_at_start(record.id, record.lease_ms)
-                    self.copies.on_region_change(None, record)
-                case StoredSecret() as secret:
-                    self.copies.departures.secrets.on_change(secret)
-                case RegionDrain() as drain:
-                    self.drains.load(drain)
-                case HistoryRecord() as history:
-                    self.router.history.load(history)
-                case RunTimeReservation() | Spent() as entry:
-                    self.ledger.load(entry)
-                case AnnouncedPrices() | PublishedTariff() as tariff:
-                    self._tariffs.load(tariff)
-                case Project() as project:
-                    self.projects.load(project)
-                case BillingAccount() | Spending() as account_row:
-                    self.accounts.load(account_row)
-                case ProjectMember() as member:
-                    self.members.load(member)
-                case Hold() as hold:
-                    self.funds.load(hold)
-                case Service() as service:
-                    self.catalog.load(service)
-                case ScalerRecord() | LoadDay() as scaler_row:
-                    self.scalers.load(scaler_row)
-                    self.catalog.modified[scaler_row.path] = None  # Its service may be deleted.
-                case Subscription() | ReportedProblems() as notification_row:
-                    self._notifications.load(notification_row)
-        self.region_states.schedule_cordon_expiry()
-        self._unreachable.on_start()
-        self.checkpoints.on_start()
+    def _account_components(self) -> Iterator[Component]:
+        yield Component(rows={Generation: self.generations.load})
+        yield Component(rows={ProjectMember: self.members.load})
+        yield Component(rows={Project: self.projects.load}, on_task=self.projects.on_task_change)
+        yield Component(on_task=self.quotas.on_task_change)
+        yield Component(on_task=self.activity.on_task_change)
+        yield Component(rows={BillingAccount: self.accounts.load, Spending: self.accounts.load})
+        yield Component(rows={Hold: self.funds.load})
+        yield Component(
+            rows={RunTimeReservation: self.ledger.load, Spent: self.ledger.load},
+            on_task=self.ledger.on_task_change,
+        )
+
+    def _region_components(self) -> Iterator[Component]:
+        yield Component(rows={RegionRecord: self._load_region})
+        yield Component(
+            timer=self.circuit_breaker, tick=(TickPhase.LIMITS, self.circuit_breaker.tick)
+        )
+        yield Component(
+            rows={AnnouncedPrices: self._tariffs.load, PublishedTariff: self._tariffs.load},
+            tick=(TickPhase.LIMITS, self._tariffs.tick),
+        )
+        yield Component(
+            on_start=self._unreachable.on_start,
+            timer=self._unreachable,
+            tick=(TickPhase.REGIONS, self._unreachable.tick),
+            on_task=self._unreachable.on_task_change,
+            on_connect=lambda hello: self._unreachable.remove(hello.region),
+            on_disconnect=self._unreachable.add,
+        )
+        yield Component(
+            tick=(TickPhase.REGIONS, self._expire_fenced_runs),
+            on_region=self._fences.on_region_change,
+        )
+        yield Component(on_connect=lambda hello: self._runs.on_session_open(hello.region))
+        yield Component(on_connect=self._resync.on_session_open)
+        yield Component(on_region=self.routes.on_region_change)
+
+    def _task_components(self) -> Iterator[Component]:
+        yield Component(rows={Task: self._load_task})
+        yield Component(timer=self._deadlines, tick=(TickPhase.LIMITS, self._deadlines.tick))
+        yield Component(on_task=self.blob_usage.on_task_change)
+        yield Component(on_task=self.copies.inputs.on_task_change)
+        yield Component(timer=self.arrays, on_task=self.arrays.on_task_change)
+        yield Component(on_task=self._dependencies.on_task_change)
+        yield Component(on_task=self._links.on_task_change)
+        yield Component(
+            timer=self._link_controller,
+            tick=(TickPhase.TASKS, self._link_controller.tick),
+            on_task=self._link_controller.on_task_change,
+        )
+        yield Component(on_task=self._spread.on_task_change)
+
+    def _placement_components(self) -> Iterator[Component]:
+        yield Component(
+            tick=(TickPhase.PLACEMENT, self.offers.tick), on_disconnect=self.offers.on_session_close
+        )
+        # The history affects a task's scheduling class, so update it before the task is queued.
+        yield Component(
+            rows={HistoryRecord: self.router.history.load},
+            timer=self._history_writer,
+            tick=(TickPhase.PLACEMENT, self._history_writer.tick),
+            on_task=self._history_writer.on_task_change,
+        )
+        yield Component(
+            timer=self.preparations,
+            tick=(TickPhase.PREPARATIONS, self.preparations.tick),
+            on_task=self.preparations.on_task_change,
+            on_disconnect=self.preparations.on_session_close,
+            on_permissions=self.preparations.review,
+        )
+        yield Component(timer=self._planner, tick=(TickPhase.PLANS, self._planner.tick))
+        yield Component(
+            timer=self._moves,
+            tick=(TickPhase.PLANS, self._moves.tick),
+            on_task=self._moves.on_task_change,
+        )
+        yield Component(
+            on_start=self.checkpoints.on_start,
+            timer=self.checkpoints,
+            on_task=self.checkpoints.on_task_change,
+        )
+        yield Component(
+            on_task=self._enqueuer.on_task_change,
+            on_region=self._enqueuer.on_region_change,
+            on_connect=lambda hello: self._enqueuer.review_blocked(hello.region),
+            on_disconnect=self._enqueuer.review_blocked,
+            on_permissions=self._enqueuer.on_policy_change,
+        )
+        yield Component(
+            timer=self.queue,
+            tick=(TickPhase.TASKS, lambda: self.queue.release_due(self.effects.now.boot_ns)),
+            on_connect=lambda _: self._wake_queue(),
+            on_permissions=self._wake_queue,
+        )
+        yield Component(
+            timer=self._inventory,
+            tick=(TickPhase.TASKS, self._inventory.tick),
+            on_connect=lambda hello: self._inventory.on_session_open(hello.region),
+            on_disconnect=lambda _: self._inventory.schedule(),
+        )
+
+    def _service_components(self) -> Iterator[Component]:
+        yield Component(rows={Service: self.catalog.load})
+        yield Component(rows={ScalerRecord: self._load_scaler, LoadDay: self._load_scaler})
+        yield Component(
+            timer=self.services,
+            tick=(TickPhase.SERVICES, self.services.tick),
+            on_task=self.services.on_task_change,
+            on_disconnect=lambda region: self.services.on_load(region, None),
+            on_permissions=self.services.on_policy_change,
+        )
+        yield Component(
+            timer=self._workspaces,
+            tick=(TickPhase.LIMITS, self._workspaces.tick),
+            on_task=self._workspaces.on_task_change,
+        )
+
+    def _data_components(self) -> Iterator[Component]:
+        copies, notifications = self.copies, self._notifications
+        yield Component(
+            timer=self.trust,
+            on_task=self.trust.on_task_change,
+            on_region=self.trust.on_region_change,
+            on_permissions=self.trust.review,
+        )
+        yield Component(
+            rows={StoredSecret: copies.departures.secrets.on_change},
+            timer=copies,
+            tick=(TickPhase.REGIONS, copies.tick),
+            on_task=copies.on_task_change,
+            on_region=copies.on_region_change,
+            on_connect=lambda hello: copies.on_session_change(hello.region),
+            on_disconnect=copies.on_session_close,
+            on_permissions=copies.review,
+        )
+        yield Component(
+            rows={RegionDrain: self.drains.load},
+            timer=self.drains,
+            tick=(TickPhase.REGIONS, self.drains.tick),
+            on_region=self.drains.on_region_change,
+        )
+        yield Component(
+            on_start=self.region_states.schedule_cordon_expiry,
+            timer=self.region_states,
+            tick=(TickPhase.REGIONS, self.region_states.tick),
+        )
+        yield Component(
+            timer=self.savings,
+            tick=(TickPhase.PLANS, self.savings.tick),
+            on_task=self.savings.on_task_change,
+        )
+        yield Component(
+            rows={Subscription: notifications.load, ReportedProblems: notifications.load},
+            on_task=notifications.on_task_change,
+        )
+
+    def _load_task(self, task: Task) -> None:
+        if task.is_final:
+            self.copies.load(task)
+        else:
+            self.tasks.load(task)
+
+    def _load_region(self, stored: RegionRecord) -> None:
+        record = self._resync.with_lost_leases(stored)
+        self.registry.records[record.id] = record
+        self.router.places[record.id] = record.jurisdiction
+        self.fleet.assume_lease_at_start(record.id, record.lease_ms)
+        self.copies.on_region_change(None, record)
+
+    def _load_scaler(self, row: ScalerRecord | LoadDay) -> None:
+        self.scalers.load(row)
+        self.catalog.modified[row.path] = None  # Its service may be deleted.
+
+    # --- events ---
 
     @property
     def deadline(self) -> int | None:
@@ -565,27 +676,7 @@ class FederationCore:
             return None
         if self.router.errors.has_tasks:
             return self.effects.now.boot_ns
-        return earliest(
-            self.queue.deadline,
-            self._planner.deadline,
-            self._moves.deadline,
-            self.savings.deadline,
-            self.preparations.deadline,
-            self._inventory.deadline,
-            self._unreachable.deadline,
-            self.drains.deadline,
-            self.copies.deadline,
-            self.region_states.deadline,
-            self._history_writer.deadline,
-            self._deadlines.deadline,
-            self._workspaces.deadline,
-            self.trust.deadline,
-            self.checkpoints.deadline,
-            self.arrays.deadline,
-            self._link_controller.deadline,
-            self.services.deadline,
-            self.circuit_breaker.deadline,
-        )
+        return self._components.deadline
 
     def handle(self, event: events.Event | Tick, now: Now) -> Sequence[Effect]:
         """Apply one event and return its effects, in order."""
@@ -624,7 +715,7 @@ class FederationCore:
             case events.MessageReceived():
                 self._dispatch_message(event)
             case Tick():
-                self._tick()
+                self._components.tick()
             case events.CancelTask() | events.RetryTask() | events.FenceRun() | events.ShareTask():
                 self._change_task(event)
             case events.PlanTask():
@@ -729,7 +820,7 @@ class FederationCore:
 
     def _change_policy(self, event: events.PolicyChanged) -> None:
         self.router.policy = event.policy
-        self._review_destinations()
+        self._components.on_permissions()
 
     def _change_regions_of_project(
         self, event: events.SetProjectTrust | events.SetProjectHome
@@ -747,17 +838,8 @@ class FederationCore:
         for task in list(self.tasks.live.values()):
             if task.project == event.id:
                 self._enqueuer.reclassify(task.id)
-        self._review_destinations()
+        self._components.on_permissions()
         self.effects.reply(event.correlation_id, None)
-
-    def _review_destinations(self) -> None:
-        """Apply a change of the regions that may have data."""
-        self.trust.review()
-        self.services.on_policy_change()
-        self.preparations.review()
-        self._enqueuer.on_policy_change()
-        self.copies.review()
-        self.queue.wake(self.effects.now.boot_ns)
 
     def _remove_tasks(self, event: events.PurgeTasks | events.DeleteTasks) -> None:
         if isinstance(event, events.PurgeTasks):
@@ -837,51 +919,25 @@ class FederationCore:
             case _:
                 assert_never(message)
 
-    def _tick(self) -> None:
-        self.circuit_breaker.tick()
-        self._tariffs.tick()
-        self._deadlines.tick()
-        self._workspaces.tick()
-        self.services.tick()
-        self._link_controller.tick()
-        self.queue.release_due(self.effects.now.boot_ns)
-        self._inventory.tick()
-        self._unreachable.tick()
-        self._expire_fenced_runs()
-        self.copies.tick()
-        self.drains.tick()
-        self.region_states.tick()
-        self._planner.tick()
-        self._moves.tick()
-        self.savings.tick()
-        self.preparations.tick()
-        self.offers.tick()
-        self._history_writer.tick()
-
     def _expire_fenced_runs(self) -> None:
         # This needs no timer: while any region could take a task, its inventory causes ticks.
         now_ns = self.effects.now.boot_ns
         if self.ledger.expire_fenced(lambda region: self.fleet.is_lost(region, now_ns)):
             self.queue.wake(now_ns)
 
-    def _on_session_open(self, hello: protocol.RegionHello) -> None:
-        self._unreachable.remove(hello.region)
-        self.copies.on_session_change(hello.region)
-        self._runs.on_session_open(hello.region)
-        self._resync.on_session_open(hello)
-        self._enqueuer.review_blocked(hello.region)
-        self._inventory.on_session_open(hello.region)
+    def _wake_queue(self) -> None:
         self.queue.wake(self.effects.now.boot_ns)
 
-    def _on_session_close(self, region: str) -> None:
-        self._unreachable.add(region)
-        self.copies.on_session_change(region)
-        self.copies.review()
-        self.services.on_load(region, None)
-        self.offers.on_session_close(region)
-        self.preparations.on_session_close(region)
-        self._enqueuer.review_blocked(region)
-        self._inventory.schedule()
+
+def _stored_values(rows: Sequence[LoadedRow]) -> Iterator[object]:
+    """Yield the values in the order of loading, and tasks with their shared specs."""
+    specs = {row.key: row.value for row in rows if row.kind == SPEC}
+    for row in sorted(rows, key=_load_order):
+        value = row.value
+        if not isinstance(value, Task) or value.spec is not None:
+            yield value
+        elif row.kind == LIVE or value.spec_ref in specs:
+            yield changed(value, spec=specs[value.spec_ref])
 
 
 def _load_order(row: LoadedRow) -> tuple[int, str, int]:

@@ -7,7 +7,7 @@ may the holder delete an older one. See docs/reference/checkpoints.md.
 
 import heapq
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from federation.domain.copies.departures import MAX_ENDED, Departures
@@ -90,6 +90,7 @@ class CopyController:
         registry: RegionRegistry,
         router: Router,
         tasks: TaskStore,
+        requeue: Callable[[str], None],
     ) -> None:
         self._effects = effects
         self._fleet = fleet
@@ -99,7 +100,7 @@ class CopyController:
         self.transfers = transfers = CopyTransfers(effects, fleet)
         self.departures = Departures(effects, registry, tasks, holders, transfers, self._mark)
         self.fallback = CopyFallback(effects, timing, fleet, tasks, holders)
-        self.inputs = TaskInputs(effects, tasks, holders, self._mark)
+        self.inputs = TaskInputs(effects, tasks, holders, self._mark, requeue)
         self._states: dict[str, _CopyState] = {}
         self._dirty: dict[str, None] = {}
         self._queued: dict[tuple[str, str, bool], dict[str, None]] = {}
@@ -193,6 +194,11 @@ class CopyController:
         for task in self.inputs.producers.values():
             if any(region in (run.stored_at, *run.copied_to) for run in task.runs):
                 self._mark(task.id)
+
+    def on_session_close(self, region: str) -> None:
+        """Also look for other copies than those in that region."""
+        self.on_session_change(region)
+        self.review()
 
     def review(self) -> None:
         """Reconcile all tasks soon. The delay combines the changes of many regions."""

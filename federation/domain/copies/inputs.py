@@ -52,13 +52,14 @@ class TaskInputs:
         tasks: TaskStore,
         holders: CopyHolders,
         on_change: Callable[[str], None],
+        requeue: Callable[[str], None],
     ) -> None:
         self._effects = effects
         self._tasks = tasks
         self._holders = holders
         self._on_change = on_change
         self.producers: dict[str, Task] = {}
-        self.requeue: Callable[[str], None] = lambda _: None
+        self.requeue = requeue
         self._upstreams: dict[str, _Upstream] = {}
         self._per_project: Counter[str] = Counter()
         self._reads: list[ReadProducers] = []

@@ -14,7 +14,7 @@ class RoutingErrors:
     `count_writes` returns how many rows the core has written so far.
     """
 
-    def __init__(self, count_writes: Callable[[], int] = lambda: 0) -> None:
+    def __init__(self, count_writes: Callable[[], int]) -> None:
         self._count_writes = count_writes
         self._newest: Exception | None = None
         self._task_ids: dict[str, None] = {}

@@ -43,8 +43,8 @@ _MAX_CACHED = 10_000
 class PriceLimits:
     """Computes and caches the limits. `records` has the regions that have joined."""
 
-    def __init__(self, fleet: Fleet) -> None:
-        self.records: Mapping[str, RegionRecord] = {}
+    def __init__(self, fleet: Fleet, records: Mapping[str, RegionRecord]) -> None:
+        self.records = records
         self._fleet = fleet
         self._revision: tuple[object, ...] = ()
         self._cached: dict[tuple[object, ...], int] = {}

@@ -5,7 +5,7 @@ the fleet and does not change tasks.
 """
 
 import random
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np
 
@@ -13,10 +13,11 @@ from federation.domain.regions.fleet import Fleet, FleetMember
 from federation.domain.routing import fitting, sampling
 from federation.domain.routing.duration import TimeEstimate
 from federation.domain.routing.errors import RoutingErrors
-from federation.domain.routing.facts import DeviceQuota, RoutingInputs, no_quota
+from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FilterInput, usual_price_check
 from federation.domain.routing.history import RunHistory, counts_against
-from federation.domain.routing.latency import UNMEASURED, Latencies
+from federation.domain.routing.latency import Latencies
+from federation.domain.routing.lookups import RoutingLookups
 from federation.domain.routing.loss import class_loss_probability, risk_wait_ms
 from federation.domain.routing.off_peak import (
     StartTimes,
@@ -44,7 +45,6 @@ from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
 from intertie.base.values import Value, changed
-from intertie.errors import IntertieError
 from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
@@ -57,7 +57,7 @@ from intertie.model.validate.defaults import MAX_NOTICE_MS
 from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
 from intertie.rules.capability.software import installed_version
-from intertie.rules.residency import EMPTY_POLICY, Hop, Policy, check_egress, constraints_of, day_of
+from intertie.rules.residency import Hop, Policy, check_egress, constraints_of, day_of
 from intertie.rules.residency.trust import ANYWHERE, destination_refusal
 from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS
 
@@ -99,20 +99,29 @@ class RegionSample(Value, frozen=True):
 class Router:
     """Evaluates, samples and prices regions. `places` maps regions to jurisdiction paths."""
 
-    def __init__(self, fleet: Fleet, timing: Timing, rng: random.Random) -> None:
+    def __init__(
+        self,
+        fleet: Fleet,
+        timing: Timing,
+        rng: random.Random,
+        lookups: RoutingLookups,
+        prices: Prices,
+        latencies: Latencies,
+        policy: Policy,
+    ) -> None:
         self.history = RunHistory()
-        self.latencies: Latencies = UNMEASURED
-        self.prices = Prices()
-        self.price_limits = PriceLimits(fleet)
-        self.policy: Policy = EMPTY_POLICY
+        self.latencies = latencies
+        self.prices = prices
+        self.price_limits = PriceLimits(fleet, lookups.records)
+        self.policy = policy
         self.weights = DEFAULT_WEIGHTS
-        self.device_quota: DeviceQuota = no_quota
-        self.approval_error: Callable[[Task], IntertieError | None] = lambda _task: None
+        self.device_quota = lookups.device_quota
+        self.approval_error = lookups.approval_error
         self.penalties = RegionPenalties()
         self.refusals = RegionRefusals()
-        self.errors = RoutingErrors()
+        self.errors = RoutingErrors(lookups.count_writes)
         self.places: dict[str, str] = {}
-        self.classes = SchedulingClasses(self.history, self.places, fleet.cached)
+        self.classes = SchedulingClasses(self.history, lookups, self.places, fleet.cached)
         self._fleet = fleet
         self._timing = timing
         self._rng = rng

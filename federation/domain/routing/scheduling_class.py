@@ -5,12 +5,13 @@ routing reads, so it has no task ID, labels or command.
 """
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from federation.domain.routing.history import RunHistory, counts_against
 from federation.domain.routing.links import LinkPeer
+from federation.domain.routing.lookups import RoutingLookups
 from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable, is_reclaimed_often
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
@@ -40,7 +41,7 @@ from intertie.model.validate.requests import requirements
 from intertie.model.variants import declared_speed, required_variant, variant_name
 from intertie.rules.residency import Constraints, constraints_of
 from intertie.rules.residency.cache_keys import CacheDirectory, cache_keys
-from intertie.rules.scheduling.order import OrderPolicy, attained_ms
+from intertie.rules.scheduling.order import attained_ms
 
 ASSUMED_WORK_MS = 600_000
 """The duration that is assumed for work without an estimate or history."""
@@ -224,22 +225,16 @@ class SchedulingClasses:
     def __init__(
         self,
         history: RunHistory,
+        lookups: RoutingLookups,
         places: Mapping[str, str] | None = None,
         cached: CacheDirectory | None = None,
     ) -> None:
         self._cached = cached or CacheDirectory()
-        self.order = OrderPolicy()
-        self.trust_of: Callable[[str], ProjectTrust] = lambda _: TRUST_ALL
-        """Returns the current settings of a project."""
-        self.home_of: Callable[[str], str] = lambda _: ""
-        self.forbidden_regions: Callable[[Task], tuple[str, ...]] = lambda _: ()
-        """Returns the regions that a task's checkpoint may not enter."""
-        self.link_peers: Callable[[str, TaskSpec, str], tuple[LinkPeer, ...]] = lambda *_: ()
-        """Returns the peers of a task, given its project, spec and ID."""
-        self.regions_near_sources: Callable[[Task], tuple[str, ...]] = lambda _: ()
-        self.prepared_region: Callable[[Task], str] = lambda _: ""
-        self.spread_region: Callable[[Task], str] = lambda _: ""
-        self.limited_user: Callable[[Task], str] = lambda _: ""
+        self._lookups = lookups
+        self.order = lookups.order
+        self.trust_of = lookups.trust_of
+        self.home_of = lookups.home_of
+        self.forbidden_regions = lookups.forbidden_regions
         self._history = history
         self._places = places if places is not None else {}
         self._interned = BoundedCache[tuple[object, ...], SchedulingClass](MAX_INTERNED_CHARS)
@@ -256,13 +251,13 @@ class SchedulingClasses:
         if task.producers:
             spec = with_input_locations(spec, task)
         if task.run is not None and (
-            destination := task.run.moved_to or self.prepared_region(task)
+            destination := task.run.moved_to or self._lookups.prepared_region(task)
         ):
             placement = changed(spec.placement, prefer=(destination,), spill_after=0)
             spec = changed(spec, placement=placement)
         if not spec.placement.prefer and (prefer := self._preferred_regions(task)):
             spec = changed(spec, placement=changed(spec.placement, prefer=prefer))
-        if spec.placement.spread and (region := self.spread_region(task)):
+        if spec.placement.spread and (region := self._lookups.spread_region(task)):
             spec = changed(spec, placement=changed(spec.placement, prefer=(region,)))
         if region := task.pinned_region or _volume_region(task, spec):
             spec = changed(spec, placement=Placement(only=(region,)))
@@ -282,7 +277,7 @@ class SchedulingClasses:
             task_id=task.id,
         )
         shared = self._with_history(self._with_checkpoint(shared, task), task)
-        return self.of_user(shared, task.principal, self.limited_user(task))
+        return self.of_user(shared, task.principal, self._lookups.limited_user(task))
 
     def _with_checkpoint(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
         """Replace `checkpoint.size` with the real size, in steps of 10%. No filter reads it."""
@@ -334,7 +329,7 @@ class SchedulingClasses:
         run = task.run
         if run is not None and any(f.is_only_node and not f.is_retried for f in run.failures):
             return tuple(sorted(self._places.keys() - {run.region, FEDERATION}))
-        return self.regions_near_sources(task)
+        return self._lookups.regions_near_sources(task)
 
     def work_ms(self, task: Task) -> int:
         """Return how long the whole work of a task is expected to take."""
@@ -376,7 +371,7 @@ class SchedulingClasses:
         attempts = max(1, spec.tolerance.max_attempts - used_attempts)
         inputs = self._inputs_of(spec, project, source_digests)
         residency = constraints_of(spec, self._places)
-        links = self.link_peers(project, spec, task_id)
+        links = self._lookups.link_peers(project, spec, task_id)
         key = (
             self.trust_of(project),
             self.home_of(project),

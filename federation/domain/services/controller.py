@@ -102,10 +102,10 @@ class ServiceController:
     _cancel: Callable[[str, str], None]
     _scalers: ScalerStore
     _timing: Timing
+    _on_revision_failed: Callable[[Service, Revision], None]
     _observed: dict[str, _Observed] = field(default_factory=dict)
     _loads: dict[str, dict[str, ServiceLoad]] = field(default_factory=dict)
     """The last report in each region's current session, by region and `Service.path`."""
-    on_revision_failed: Callable[[Service, Revision], None] = lambda _service, _revision: None
 
     @property
     def _now_ms(self) -> int:
@@ -170,7 +170,7 @@ class ServiceController:
         service = self._catalog.store(self._free_capacity(service, observed))
         for revision in service.revisions:
             if revision.state is RevisionState.FAILED and revision.number in working:
-                self.on_revision_failed(service, revision)
+                self._on_revision_failed(service, revision)
         replicas = self._observe(service, observed)
         current, update = service.current, service.revision(RevisionState.DEPLOYING)
         if current is None:

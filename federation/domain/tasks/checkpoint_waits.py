@@ -58,6 +58,7 @@ class CheckpointWaits:
         registry: RegionRegistry,
         tasks: TaskStore,
         router: Router,
+        use_copy: Callable[[Task], bool],
     ) -> None:
         self._effects = effects
         self._fleet = fleet
@@ -69,7 +70,7 @@ class CheckpointWaits:
         self._waiting: dict[str, CheckpointWait] = {}
         self._unreported: dict[str, None] = {}
         self._needed: Counter[tuple[str, int | str]] = Counter()
-        self.use_copy: Callable[[Task], bool] = lambda _: False
+        self._use_copy = use_copy
         """Makes a task use a copy of its checkpoint, and returns whether there is one."""
         self.deadline: int | None = None
         """No restart is due before this time (boot_ns)."""
@@ -262,7 +263,7 @@ class CheckpointWaits:
         due = {id_: w for id_, w in self._waiting.items() if w.restart_ns <= now_ns}
         for task_id, waiting in due.items():
             del self._waiting[task_id]
-            if not self.use_copy(self._tasks.live[task_id]):
+            if not self._use_copy(self._tasks.live[task_id]):
                 self._restart(self._tasks.live[task_id], waiting.wait.detail)
         times = (w.restart_ns for w in self._waiting.values() if w.restart_ns != NEVER)
         self.deadline = min(times, default=None)

@@ -5,13 +5,14 @@ import tracemalloc
 from federation.domain.routing.history import RunHistory
 from federation.domain.routing.scheduling_class import SchedulingClasses
 from intertie.model.spec import RunSpec, TaskSpec, Variant, When
+from tests.support.routers import UNRESTRICTED
 
 COMMAND_CHARS = 1 << 20
 SPECS = 150
 
 
 def test_classes_do_not_keep_every_spec_that_they_have_seen() -> None:
-    classes = SchedulingClasses(RunHistory())
+    classes = SchedulingClasses(RunHistory(), UNRESTRICTED)
     tracemalloc.start()
     try:
         for number in range(SPECS):

@@ -40,6 +40,7 @@ from intertie.model.spec import (
 from intertie.model.states import RegionState
 from tests.support import reference_router
 from tests.support.properties import examples
+from tests.support.routers import unrestricted_router
 
 NAMES = ("eu", "us", "cn", "edge")
 PLACES = ("DE/DE-HE/fra1", "US/US-VA/iad1", "CN/CN-JS/suzhou-park", "CN/CN-GZ/guian")
@@ -205,7 +206,7 @@ def build(generated: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any
             reference_router.Region(region, place, active, connected, age_ms, inflight, summary)
         )
     pairs = {("edge", r): Estimated(p) if e else Measured(p) for r, (p, e) in known.items()}
-    router = Router(fleet, timing, random.Random(1))
+    router = unrestricted_router(fleet, timing, random.Random(1))
     router.latencies = KnownLatencies(pairs, {"us": 1e9})
     router.prices = Prices(list_)
     rtt = {("edge", region): value for region, value in known.items()}
@@ -278,7 +279,7 @@ def test_incremental_candidate_set_equals_rebuilt_one(
             fleet.update(member, summary=summary, summary_ns=summary_ns, inflight=inflight)
         for scheduling_class in scheduling_classes:
             followed = router.candidate_set(scheduling_class, NOW)
-            again = Router(fleet, router._timing, random.Random(1))
+            again = unrestricted_router(fleet, router._timing, random.Random(1))
             again.latencies = router.latencies
             for region in fleet.members:
                 fleet.mark_changed(region)
@@ -328,7 +329,7 @@ def test_unchanged_summary_causes_no_reevaluation() -> None:
 def test_old_failures_decay_despite_unchanged_summaries() -> None:
     week_ms = 7 * 24 * 3_600_000
     fleet = Fleet(NOW, Timing(summary_max_age_ms=10 * week_ms))
-    router = Router(fleet, fleet._timing, random.Random(1))
+    router = unrestricted_router(fleet, fleet._timing, random.Random(1))
     failed = HistoryRecord(key=f"keeps/eu/{Kind.GENERIC}", at_ms=NOW.utc_ms, bad=20.0, hours=1.0)
     router.history.load(failed)
     has = NodeClass(
