@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from federation.adapters.assignments import SpecCache
+from federation.adapters.catalog_reader import CatalogReader
 from federation.adapters.dispatcher import EffectDispatcher
-from federation.adapters.ended_tasks import EndedTaskScanner
 from federation.adapters.enrollment import EnrollmentBackend, open_enrollment
 from federation.adapters.etcd import Compactor, start_etcd_session
 from federation.adapters.grant_reader import GrantReader
@@ -152,7 +152,7 @@ class Application(BaseApplication):
         self._etcd_session: ReplicaSession | None = None
         self._region_membership: RegionMembership | None = None
         self._grant_reader: GrantReader | None = None
-        self._task_scanner: EndedTaskScanner | None = None
+        self._catalog_reader: CatalogReader | None = None
         self._enrollment_backend: EnrollmentBackend | None = None
         self._policies: PolicyStore | None = None
         self._renewal: Renewal | None = None
@@ -212,7 +212,7 @@ class Application(BaseApplication):
         if self._enrollment_backend is not None:
             await self._enrollment_backend.close()
             self._enrollment_backend = None
-        for reader in [each for each in (self._grant_reader, self._task_scanner) if each]:
+        for reader in [each for each in (self._grant_reader, self._catalog_reader) if each]:
             await reader.stop()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
@@ -480,7 +480,7 @@ class Application(BaseApplication):
         await self._settings.load()
         reader = self._grant_reader = GrantReader(store, lambda read: commit_loop.post(read))
         reader.start()
-        scanner = self._task_scanner = EndedTaskScanner(lambda: commit_loop)
+        catalog = self._catalog_reader = CatalogReader(lambda: commit_loop)
         dispatch = EffectDispatcher(
             self._sessions.send,
             reader.enqueue,
@@ -489,7 +489,7 @@ class Application(BaseApplication):
             lambda effect: self._sessions.close(effect.region, effect.error),
             self.metrics,
             self._etcd_monitor.save_mark,
-            scanner.start,
+            catalog.start,
         )
         self._event_feed = EventFeed(store, lambda: commit_loop.heads, decode_event)
 
@@ -634,7 +634,7 @@ class Application(BaseApplication):
             regions=lambda: tasks.core.router.places,
             ranked=lambda project, spec: rank_regions(tasks.core, project, spec, self._clock.now()),
             is_gateway_down=is_gateway_down,
-            is_gone=lambda region: tasks.core.copies.holders.is_gone(region),
+            is_gone=lambda region: tasks.core.copies.regions.is_gone(region),
             policy=lambda: policies.policy,
             clock=self._clock,
         )

@@ -9,9 +9,8 @@ from federation.domain.effects import (
     ExternalEffect,
     FederationAlarm,
     PublishMark,
+    ReadCatalog,
     ReadGrant,
-    ReadProducers,
-    ScanEndedTasks,
     Send,
     SendAssignment,
 )
@@ -43,7 +42,7 @@ class EffectDispatcher:
         disconnect: Closes the session of a region.
         metrics: Counts alarms.
         save_mark: Saves the store's high-water mark in etcd.
-        scan: Starts a search of the final tasks, without blocking.
+        read_catalog: Starts a read of final tasks, without blocking.
     """
 
     def __init__(
@@ -55,7 +54,7 @@ class EffectDispatcher:
         disconnect: Callable[[CloseSession], None],
         metrics: Metrics,
         save_mark: Callable[[HighWater], None],
-        scan: Callable[[ScanEndedTasks | ReadProducers], None] = lambda _: None,
+        read_catalog: Callable[[ReadCatalog], None] = lambda _: None,
     ) -> None:
         self._send = send
         self._read_grant = read_grant
@@ -64,7 +63,7 @@ class EffectDispatcher:
         self._disconnect = disconnect
         self._metrics = metrics
         self._save_mark = save_mark
-        self._scan = scan
+        self._read_catalog = read_catalog
 
     def __call__(self, effects: Sequence[ExternalEffect]) -> None:
         """Dispatch the effects of one commit. Its assignments share one signature."""
@@ -83,8 +82,8 @@ class EffectDispatcher:
                         self._send(effect.task.region, assign, effect.session)
                 case ReadGrant():
                     self._read_grant(effect)
-                case ScanEndedTasks() | ReadProducers():
-                    self._scan(effect)
+                case ReadCatalog():
+                    self._read_catalog(effect)
                 case CloseSession():
                     self._disconnect(effect)
                 case FederationAlarm(kind=kind, message=message, region=region, cause=cause):

@@ -35,6 +35,8 @@ def _owner_and_subject(event: events.Event | Tick) -> tuple[str, object] | None:
             return event.project, event.spec
         case events.TaskRequest():
             return event.project, event.id
+        case events.DataLost():
+            return event.region, event.task.id
         case events.SetMember():
             return event.member.project, event.member
         case events.SetProjectTrust():

@@ -21,8 +21,10 @@ from itertools import count
 from typing import assert_never
 
 from federation.domain import events
+from federation.domain.compatibility import CopyingTask
 from federation.domain.components import Component, ComponentList, TickPhase
 from federation.domain.copies.controller import CopyController
+from federation.domain.copies.queues import CopyQueue
 from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
 from federation.domain.members import ProjectMembers
@@ -56,7 +58,7 @@ from federation.domain.routing.plans import Planner
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.routing.savings_moves import SavingsMoves
-from federation.domain.rows import LIVE, SPEC
+from federation.domain.rows import SPEC
 from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
 from federation.domain.services.routes import Routes
@@ -82,7 +84,12 @@ from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.link_controller import LinkController
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.preparations import TaskPreparations
-from federation.domain.tasks.purge import purge_decisions, purge_tasks, without_inputs
+from federation.domain.tasks.purge import (
+    created_ms_of,
+    purge_decisions,
+    purge_tasks,
+    without_inputs,
+)
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.spread import RegionSpread
@@ -532,7 +539,7 @@ class FederationCore:
         yield Component(on_region=self.routes.on_region_change)
 
     def _task_components(self) -> Iterator[Component]:
-        yield Component(rows={Task: self._load_task})
+        yield Component(rows={Task: self.tasks.load})
         yield Component(timer=self._deadlines, tick=(TickPhase.LIMITS, self._deadlines.tick))
         yield Component(on_task=self.blob_usage.on_task_change)
         yield Component(on_task=self.copies.inputs.on_task_change)
@@ -620,7 +627,12 @@ class FederationCore:
             on_permissions=self.trust.review,
         )
         yield Component(
-            rows={StoredSecret: copies.departures.secrets.on_change},
+            rows={
+                StoredSecret: copies.departures.secrets.on_change,
+                CopyQueue: copies.queues.load,
+                CopyingTask: copies.backfill.load,
+            },
+            on_start=copies.backfill.on_start,
             timer=copies,
             tick=(TickPhase.REGIONS, copies.tick),
             on_task=copies.on_task_change,
@@ -649,12 +661,6 @@ class FederationCore:
             rows={Subscription: notifications.load, ReportedProblems: notifications.load},
             on_task=notifications.on_task_change,
         )
-
-    def _load_task(self, task: Task) -> None:
-        if task.is_final:
-            self.copies.load(task)
-        else:
-            self.tasks.load(task)
 
     def _load_region(self, stored: RegionRecord) -> None:
         record = self._resync.with_lost_leases(stored)
@@ -722,14 +728,12 @@ class FederationCore:
                 self._planner.plan(event)
             case events.GrantRead():
                 self._assigner.on_grant_read(event)
-            case events.EndedTasksRead():
-                self.copies.departures.on_tasks_read(event)
-            case events.ProducersRead():
-                self.copies.inputs.on_read(changed(event, tasks=self.copies.newest(event.tasks)))
+            case events.CatalogRead():
+                self.copies.on_read(event)
             case events.PurgeTasks() | events.DeleteTasks():
                 self._remove_tasks(event)
-            case events.LastDiskDropped():
-                self._requests.on_last_disk_dropped(event)
+            case events.DataLost():
+                self.copies.on_loss(event)
             case events.PurgeDecisions():
                 purge_decisions(event, self.effects)
             case events.ChangeSecrets():
@@ -790,11 +794,20 @@ class FederationCore:
             case events.CancelTask():
                 self._requests.cancel(event)
             case events.RetryTask():
-                self._requests.retry(event)
+                self._requests.retry(self._with_newest_locations(event))
             case events.FenceRun():
                 self._requests.fence(event)
             case events.ShareTask():
                 self._requests.share(event)
+
+    def _with_newest_locations(self, event: events.RetryTask) -> events.RetryTask:
+        newest = self.copies.catalog.newest
+        return changed(
+            event,
+            failed=event.failed and newest(event.failed),
+            array=event.array and newest(event.array),
+            members=tuple(map(newest, event.members)),
+        )
 
     def deploy_error(self, project: str, user: str | None, spec: TaskSpec) -> IntertieError | None:
         """Return an error if a spec would replace a service that the user may not change."""
@@ -845,12 +858,19 @@ class FederationCore:
         if isinstance(event, events.PurgeTasks):
             event = without_inputs(event, self.copies.inputs.is_read)
             self.copies.on_tasks_deleted(event.tasks)
+            self.copies.queues.purge(max(map(created_ms_of, event.tasks), default=0))
             purge_tasks(event, self.tasks, self.ledger, self.effects)
         else:
-            event = changed(event, tasks=self.copies.newest(event.tasks))
-            self.copies.on_tasks_deleted(task.id for task in event.tasks)
+            event = changed(event, tasks=tuple(map(self.copies.catalog.newest, event.tasks)))
             self.copies.departures.secrets.on_change(None, event.secrets)
-            delete_tasks(event, self.tasks, self.ledger, self.registry, self.effects)
+            delete_tasks(
+                event,
+                self.tasks,
+                self.ledger,
+                self.registry,
+                self.effects,
+                self.copies.on_tasks_deleted,
+            )
 
     def _change_limits(
         self, event: events.SetProject | events.SetAccount | events.UsageRated
@@ -936,7 +956,7 @@ def _stored_values(rows: Sequence[LoadedRow]) -> Iterator[object]:
         value = row.value
         if not isinstance(value, Task) or value.spec is not None:
             yield value
-        elif row.kind == LIVE or value.spec_ref in specs:
+        else:
             yield changed(value, spec=specs[value.spec_ref])
 
 

@@ -4,8 +4,9 @@ A `Deletion` is written in the same commit as the change that causes it, and sta
 confirms it. A region that is unreachable therefore deletes the data when it reconnects.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
+from federation.domain.copies.entries import erase_entry
 from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import ChangeSecrets, DeleteTasks
 from federation.domain.members import ProjectMembers
@@ -41,6 +42,7 @@ def delete_tasks(
     ledger: ReservationLedger,
     registry: RegionRegistry,
     effects: EffectBuffer,
+    on_deleted: Callable[[Sequence[str]], None],
 ) -> None:
     """Delete final tasks, and have every region that ran or stored one delete its data."""
     if live := next((t for t in event.tasks if {t.id, t.group} & tasks.live.keys()), None):
@@ -51,35 +53,38 @@ def delete_tasks(
     by_region: dict[str, list[Task]] = {}
     for task in event.tasks:
         effects.erase_with_task(task.id, DONE, task.id)
+        erase_entry(task, effects)
         update_index(task, None, effects)
-        for region in _holders(task, known):
+        for region in _regions_with_data(task, known):
             by_region.setdefault(region, []).append(task)
     for ref in event.specs:
         effects.erase_with_task(ref.partition("/")[0], SPEC, ref)
     ledger.purge(task.id for task in event.tasks)
+    on_deleted([task.id for task in event.tasks])
     erase_secrets(event.secrets, effects)
-    for region, held in by_region.items():
-        payloads = {task.spec.payload.sha256 for task in held if task.spec and task.spec.payload}
+    for region, stored in by_region.items():
+        payloads = {task.spec.payload.sha256 for task in stored if task.spec and task.spec.payload}
         request = DeleteData(
-            id=str(held[0].name),
-            project=held[0].project,
-            tasks=tuple(str(task.name) for task in held),
+            id=str(stored[0].name),
+            project=stored[0].project,
+            tasks=tuple(str(task.name) for task in stored),
             payloads=tuple(sorted(payloads & event.payloads)),
-            ended_ms=max(task.ended_ms for task in held),
+            ended_ms=max(task.ended_ms for task in stored),
         )
         request_deletion(region, request, effects)
     effects.reply(event.correlation_id, None)
 
 
-def _holders(task: Task, regions: Sequence[str]) -> Sequence[str]:
+def _regions_with_data(task: Task, regions: Sequence[str]) -> Sequence[str]:
     if max((run.n for run in task.runs), default=0) > len(task.runs):
         return regions  # The task no longer lists its oldest runs.
-    holders = {region for run in task.runs for region in (run.region, *run.asked_to_copy)}
-    holders.update(region for run in task.runs for region in run.prepared_in)
-    holders.update(copy.region for copy in task.copies)
+    involved = {run.region for run in task.runs}
+    involved.update(location.region for item in task.items for location in item.locations)
+    involved.update(region for run in task.runs for region in run.prepared_in)
+    involved.update(copy.region for copy in task.copies)
     if task.spec is not None and task.spec.payload is not None and not task.group:
-        holders.update(task.spec.payload.regions, task.asked_for_payload)
-    return [region for region in regions if region in holders]
+        involved.update(task.spec.payload.regions, task.asked_for_payload)
+    return [region for region in regions if region in involved]
 
 
 def change_secrets(event: ChangeSecrets, members: ProjectMembers, effects: EffectBuffer) -> None:

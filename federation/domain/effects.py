@@ -127,19 +127,26 @@ class ReadGrant(Value, frozen=True, kw_only=True):
     sha256: str
 
 
-class ScanEndedTasks(Value, frozen=True, kw_only=True):
-    """Send `EndedTasksRead` events with all final tasks that may have data in these regions."""
+class ReadCatalog(Value, frozen=True, kw_only=True):
+    """Read a page of final tasks with their entries, and post `CatalogRead`.
 
-    id: int
-    regions: tuple[str, ...]
+    Attributes:
+        kind: The kind of the rows that list the tasks.
+        scope: Their scope. Without one, the tasks that have no entry are read.
+        after: The `next_after` of the previous page.
+        before: If set, only rows with a smaller sort key are read.
+        task: The ID of one more task to read.
+        with_total: Whether to count the rows of the scope.
+    """
 
-
-class ReadProducers(Value, frozen=True, kw_only=True):
-    """Send `ProducersRead` with the final task `upstream`, and the final members of that array."""
-
-    id: int
-    project: str
-    upstream: str
+    id: int = 0
+    kind: str
+    scope: str = ""
+    after: str = ""
+    before: str = ""
+    limit: int = 0
+    task: str = ""
+    with_total: bool = False
 
 
 class CloseSession(Value, frozen=True, gc=True, kw_only=True):
@@ -168,8 +175,7 @@ ExternalEffect = (
     Send
     | SendAssignment
     | ReadGrant
-    | ScanEndedTasks
-    | ReadProducers
+    | ReadCatalog
     | CloseSession
     | FederationAlarm
     | PublishMark

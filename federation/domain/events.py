@@ -20,6 +20,7 @@ from intertie.model.secrets import StoredSecret
 from intertie.model.services import ServiceKey
 from intertie.model.spec import Replicas, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState
+from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.token import Epoch
 from intertie.rules.residency import Policy
@@ -139,31 +140,32 @@ class GrantRead(Value, frozen=True, kw_only=True):
     grant: bytes
 
 
-class EndedTasksRead(Value, frozen=True, kw_only=True):
-    """A page of the result of `ScanEndedTasks`. The reply is whether the scan is still needed."""
+class CatalogRead(Value, frozen=True, kw_only=True):
+    """The result of `ReadCatalog`.
 
-    correlation_id: int = 0
-    scan: int
-    tasks: tuple[Task, ...]
-    is_last: bool
+    `next_after` is "" on the last page. `later` is then the first sort key that `before` excluded.
+    """
 
-
-class ProducersRead(Value, frozen=True, kw_only=True):
-    """A page of the result of `ReadProducers`. The reply is whether more pages are needed."""
-
-    correlation_id: int = 0
     id: int
-    upstream: str
-    tasks: tuple[Task, ...]
-    is_last: bool = True
+    tasks: tuple[Task, ...] = ()
+    next_after: str = ""
+    later: str = ""
+    total: int = 0
 
 
-class LastDiskDropped(Value, frozen=True, kw_only=True):
-    """A region deletes the last disk of a task's run, because it needs the space."""
+class DataLost(Value, frozen=True, kw_only=True):
+    """A region drops an item for space, or has found it damaged.
 
+    The reply is False if the task has ended or was deleted since the server read it.
+    """
+
+    correlation_id: int = 0
     task: Task
-    run: int
     region: str
+    kind: ItemKind
+    run: int
+    manifest: str = ""
+    is_damaged: bool = False
 
 
 class PurgeTasks(Value, frozen=True, kw_only=True):
@@ -452,11 +454,10 @@ Event = (
     | RetryTask
     | FenceRun
     | ShareTask
-    | LastDiskDropped
+    | DataLost
     | PlanTask
     | GrantRead
-    | EndedTasksRead
-    | ProducersRead
+    | CatalogRead
     | PurgeTasks
     | PurgeDecisions
     | ChangeSecrets

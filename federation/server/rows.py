@@ -2,6 +2,9 @@
 
 from collections.abc import Callable, Mapping
 
+from federation.adapters.catalog_reader import decode_task
+from federation.domain.compatibility import COPYING, CopyingTask
+from federation.domain.copies.queues import COPY_QUEUE, CopyQueue
 from federation.domain.deletions import DELETION, SECRET, Deletion
 from federation.domain.members import MEMBER
 from federation.domain.notifications.outbox import (
@@ -16,7 +19,7 @@ from federation.domain.restore.generation import GENERATION, Generation
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HISTORY
-from federation.domain.rows import COPYING, DONE, GRANT, INDEX, LIVE, PROJECT, REGION, SERVICE, SPEC
+from federation.domain.rows import CATALOG, DONE, GRANT, INDEX, LIVE, PROJECT, REGION, SERVICE, SPEC
 from federation.domain.services.scaling.store import LOAD_DAY, SCALER, LoadDay, ScalerRecord
 from federation.domain.tasks.billing.accounts import ACCOUNT, SPENDING
 from federation.domain.tasks.billing.funds import HOLD, Hold
@@ -33,7 +36,7 @@ from federation.domain.tasks.billing.price_changes import (
     AnnouncedPrices,
     PublishedTariff,
 )
-from federation.server.task.reader import decode_spec, decode_task
+from federation.server.task.reader import decode_spec
 from intertie.base.codec import decoder
 from intertie.model.account import BillingAccount, Spending
 from intertie.model.members import ProjectMember
@@ -42,12 +45,14 @@ from intertie.model.secrets import StoredSecret
 from intertie.model.services import Service
 
 UNCACHED_KINDS = frozenset(
-    {COPYING, DONE, INDEX, GRANT, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
+    {CATALOG, COPY_QUEUE, COPYING}
+    | {DONE, INDEX, GRANT, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
 )
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LIVE: decode_task,
-    COPYING: decode_task,
+    COPYING: decoder(CopyingTask),
+    COPY_QUEUE: decoder(CopyQueue),
     SPEC: decode_spec,
     REGION: decoder(RegionRecord),
     DELETION: decoder(Deletion),

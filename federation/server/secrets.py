@@ -291,9 +291,9 @@ class Secrets(pb_grpc.SecretServiceServicer):
             ) from exc
 
     def _gateways(self, project: str, residency: Residency, placement: Placement) -> list[str]:
-        records, holders = self._tasks.core.registry.records, self._tasks.core.copies.holders
+        records, regions = self._tasks.core.registry.records, self._tasks.core.copies.regions
         eligible = self._eligible(project, residency, placement)
-        return [id_ for id_ in eligible if records[id_].gateway and holders.stays(id_)]
+        return [id_ for id_ in eligible if records[id_].gateway and regions.stays(id_)]
 
     def _bounds(
         self, project: str, residency: Residency, placement: Placement = ANYWHERE
@@ -312,7 +312,7 @@ class Secrets(pb_grpc.SecretServiceServicer):
         return sorted(
             record.id
             for record in core.registry.records.values()
-            if not core.copies.holders.is_gone(record.id)
+            if not core.copies.regions.is_gone(record.id)
             and not core.router.refusal(project, record.id, placement)
             and self._is_within(residency, record.id)
         )

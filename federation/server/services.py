@@ -261,7 +261,7 @@ def _check_payer(tasks: TaskReader, payer: str, caller: Identity) -> None:
 def _task_servicer(deps: ServiceDeps, blobs: BlobServicer, trail: AuditTrail) -> TaskServicer:
     tasks = deps.tasks
     ownership = Ownership(tasks, trail)
-    checkpoints = CheckpointReader(tasks, ownership, deps.relay, deps.egress, deps.commit_loop.post)
+    checkpoints = CheckpointReader(tasks, ownership, deps.relay, deps.egress, deps.commit_loop)
     submissions = Submissions(
         deps.commit_loop,
         tasks,

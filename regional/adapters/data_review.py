@@ -12,7 +12,7 @@ from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStat
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from regional.adapters.copies.rows import copy_of
+from regional.adapters.copies.rows import copy_name, copy_of
 from regional.storage.task_data import (
     IMPORT,
     OF_RUN,
@@ -127,7 +127,7 @@ class DataReview:
         """
         disks = [each for each in references if each.storage_class is StorageClass.LAST_DISK]
         copies = [each for each in references if each.storage_class is StorageClass.COPY]
-        copies = [each for each in copies if each.name.startswith(SNAPSHOT) and each.run]
+        copies = [each for each in copies if each.name == copy_name(0) and each.run]
         of_runs = [each for each in disks if each.name.startswith(OF_RUN)]
         try:
             copy_statuses = zip(copies, await self._statuses(copies), strict=True)

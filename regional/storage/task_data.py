@@ -87,7 +87,7 @@ class TaskData:
         self._commit_loop = commit_loop
         self.references = references
         self.retention_ms = retention_ms
-        self._last_disk_ms = last_disk_ms
+        self.last_disk_ms = last_disk_ms
         self.inherited: dict[str, str] = {}
         self.changed_tasks: set[str] = set()
         self._watched: dict[tuple[str, int, str], object] = {}
@@ -206,7 +206,7 @@ class TaskData:
                 result,
                 name=f"{LAST_DISK}{n}",
                 storage_class=StorageClass.LAST_DISK,
-                expires_ms=disk.committed_ms + self._last_disk_ms,
+                expires_ms=disk.committed_ms + self.last_disk_ms,
             )
             await self._put(head, kept, (disk.snapshots[0].manifests,), {})
         of_run = changed(resumable, name=f"{OF_RUN}{n}")

@@ -7,22 +7,25 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from federation.domain.core import FederationCore
-from federation.domain.effects import ReadGrant, ReadProducers, ScanEndedTasks, Send, SendAssignment
+from federation.domain.effects import (
+    ReadCatalog,
+    ReadGrant,
+    Send,
+    SendAssignment,
+)
 from federation.domain.events import (
     CancelTask,
     CreateTask,
-    EndedTasksRead,
     Event,
     GrantRead,
     MessageReceived,
-    ProducersRead,
     RetryTask,
     SessionClosed,
     SessionOpened,
     SetMember,
 )
 from federation.domain.routing.prices import NO_PRICES, Prices
-from federation.domain.rows import DONE, GRANT, LIVE, SPEC
+from federation.domain.rows import CATALOG, DONE, GRANT, INDEX, LIVE, SPEC
 from federation.domain.tasks.blobs import blobs_of
 from federation.domain.timing import Timing
 from intertie.base.values import changed
@@ -56,6 +59,7 @@ from intertie.transport.versions import PROTOCOL_MAX
 from intertie.wire.canonical import spec_sha256
 from serverlib.runtime.effects import Erase, Record, Reply, Tick, Write
 from serverlib.runtime.runtime import LoadedRow
+from tests.support.catalog import final_task, read_catalog
 from tests.support.clock import FakeClock, SeededIds
 
 T = TypeVar("T")
@@ -120,6 +124,7 @@ class CoreHarness:
     max_project_bytes: int = 0
     is_clock_confirmed: bool = True
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
+    listing: dict[tuple[str, str], tuple[str, str]] = field(default_factory=dict)
     core: FederationCore = field(init=False)
     _ids: SeededIds = field(init=False)
     sessions: dict[str, int] = field(default_factory=dict)
@@ -162,19 +167,23 @@ class CoreHarness:
             match effect:
                 case Write():
                     self.rows[effect.kind, effect.key] = effect.value
+                    self.listing[effect.kind, effect.key] = effect.scope, effect.ord
                 case Erase():
-                    del self.rows[effect.kind, effect.key]
+                    row = effect.kind, effect.key
+                    assert row in self.rows or effect.kind in (CATALOG, INDEX)
+                    self.rows.pop(row, None)
+                    self.listing.pop(row, None)
         self.effects += effects
+        reads = all_of(effects, ReadCatalog)
         for request in all_of(effects, ReadGrant):
             effects += self.handle(self.read_grant(request))
-        for read in all_of(effects, ReadProducers):
-            final = [self.read(key) for kind, key in self.rows if kind == DONE]
-            found = tuple(task for task in final if read.upstream in (task.id, task.group))
-            self.handle(ProducersRead(id=read.id, upstream=read.upstream, tasks=found))
-        for scan in all_of(effects, ScanEndedTasks):
-            ended = tuple(self.read(key) for kind, key in self.rows if kind == DONE)
-            effects += self.handle(EndedTasksRead(scan=scan.id, tasks=ended, is_last=True))
+        for read in reads:
+            effects += self.handle(read_catalog(read, self.stored, self.listing))
         return effects
+
+    def stored(self, kind: str, key: str) -> object:
+        """Return the value of a row, or None."""
+        return self.rows.get((kind, key))
 
     def read_grant(self, request: ReadGrant) -> GrantRead:
         """Answer a grant read from the stored rows."""
@@ -296,6 +305,7 @@ class CoreHarness:
             protocol_max=PROTOCOL_MAX,
             max_project_bytes=self.max_project_bytes,
             copy_bytes=self.copy_bytes,
+            takes_last_disks=True,
             gateway=Gateway(
                 address=f"{region}:1",
                 trust_pem="-",
@@ -422,10 +432,14 @@ class CoreHarness:
 
     def read(self, id_: str) -> Task:
         """Return a task as the server reads it: with its spec, even if it is not created yet."""
-        task = self.rows.get((LIVE, id_)) or self.rows.get((DONE, id_))
+        task = self.rows.get((LIVE, id_)) or final_task(self.stored, id_)
         if not isinstance(task, Task):
             return present(uncreated_member(self.read(array_id_of(id_)), id_))
         return task if task.spec else changed(task, spec=self.row(SPEC, task.spec_ref, TaskSpec))
+
+    def shown(self, task: Task) -> Task:
+        """Return a task with the locations that the API shows."""
+        return self.core.copies.view.describe(self.read(task.id))
 
     def members(self, array: Task) -> list[Task]:
         """Return the members of an array that have been created, by index."""

@@ -35,6 +35,7 @@ class CopyRequest(Value, frozen=True, kw_only=True):
     is_continued: bool = False
     payload: str = ""
     secret: str = ""
+    is_last_disk: bool = False
 
     @property
     def consumer(self) -> str:

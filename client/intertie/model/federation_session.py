@@ -68,6 +68,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
     coordinates: str = ""
     gateway: Gateway | None = None
     copy_bytes: int | None = None
+    takes_last_disks: bool = False
     max_project_bytes: int = 0
 
 

@@ -28,6 +28,7 @@ from intertie.model.states import (
     TaskState,
     WaitReason,
 )
+from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.token import Epoch, Token
 
 FIRST_EPOCH = Epoch(1, 0)
@@ -269,9 +270,9 @@ class Run(Value, frozen=True, kw_only=True):
     inherited_writers: tuple[str, ...] = ()
     """The regions that had written the checkpoint that the run was given."""
     copied_to: tuple[str, ...] = ()
-    """The regions that got a copy of the logs and outputs. A full region may delete it."""
+    """Like `holders`, it is derived from `Task.items` for responses, and is not stored."""
     asked_to_copy: tuple[str, ...] = ()
-    """The regions that were asked for such a copy. Deleting the task reaches all of them."""
+    """Set only by 0.5."""
     may_be_alive: bool = False
     """Whether a user has fenced the run. Nobody has then verified that it stopped."""
     seen_ms: int = 0
@@ -480,8 +481,11 @@ class Task(Value, frozen=True, kw_only=True):
     price_epoch: int = 0
     copies: tuple[CheckpointCopy, ...] = ()
     moved_payload: PayloadRef | None = None
-    """Where the payload is after a handover. The spec cannot change, because grants cite it."""
+    """In responses, where the payload is now. The spec cannot change, because grants cite it."""
     asked_for_payload: tuple[str, ...] = ()
+    """Set only by 0.5."""
+    items: tuple[StoredItem, ...] = ()
+    """What regions store for it. A live task's row has them only once one has moved."""
     version: int = 0
 
     @property
@@ -555,12 +559,16 @@ class Task(Value, frozen=True, kw_only=True):
                 return copy.origin
         if ref is None or ref.is_inherited:
             return self.resumed_from
+        disks = (item for item in self.items if item.kind is ItemKind.LAST_DISK)
+        disk = next(
+            (d for d in disks if (d.run, d.sha256) == (ref.token.epoch.n, ref.manifest)), None
+        )
         for run in self.runs:
             if run.n == ref.token.epoch.n:
                 return CheckpointOrigin(
                     task=str(self.name),
                     run=run.n,
-                    region=run.region,
+                    region=disk.primary_region if disk else run.region,
                     variant=run.variant,
                     in_s3=bool(self.spec and self.spec.checkpoint and self.spec.checkpoint.uri),
                 )

@@ -1,40 +1,43 @@
-"""Find the data that a region must hand over before it leaves, and report what was left behind.
+"""Find the items of a region that leaves, is gone, or has been unreachable for a day.
 
-Final tasks are not in memory, so an adapter searches the store for them (`ScanEndedTasks`). They
-stay here until their data has been handed over. `controller.py` makes the copies.
+Each case walks that region's index, which shows its final tasks to the loop. A region has left
+when a whole walk has found nothing that still depends on it.
 """
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 
-from federation.domain.copies.holders import GONE, CopyHolders
-from federation.domain.copies.holdings import (
-    Holding,
-    holdings_of,
-    payload_at,
-    reliable_holdings,
-    results_at,
+from federation.domain.copies.catalog import CatalogWalk, DataCatalog
+from federation.domain.copies.entries import region_scope
+from federation.domain.copies.items import describe_item, find_item, stored_items, with_item
+from federation.domain.copies.regions import GONE, GRACE_NS, CopyRegions
+from federation.domain.copies.secrets import SecretHandover
+from federation.domain.copies.snapshots import (
+    SnapshotLocation,
+    locations_of,
+    reliable_locations,
     successors,
 )
-from federation.domain.copies.secrets import SecretHandover
-from federation.domain.copies.transfers import CopyTransfers
-from federation.domain.effects import EffectBuffer, ScanEndedTasks
-from federation.domain.events import EndedTasksRead
+from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfers
+from federation.domain.effects import EffectBuffer, ReadCatalog
 from federation.domain.regions.registry import RegionRecord, RegionRegistry
+from federation.domain.rows import INDEX
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.spec import PayloadRef
-from intertie.model.task import Run, Task
+from intertie.model.stored_items import ItemKind, LocationState
+from intertie.model.task import Task
 
-MAX_ENDED = 10_000
-"""How many final tasks are kept in memory. The store is searched again for the others."""
-RESCAN_NS = 5_000 * NS_PER_MS
+_PAUSE_PER_TASK_NS = 10 * NS_PER_MS
+"""Lengthens the pause between walks, so that a blocked departure uses little of the CPU."""
 
 
 @dataclass(frozen=True, slots=True)
 class HandoverProgress:
-    """The number of tasks, secrets and bytes that are left, and what holds up one of them."""
+    """The number of tasks, secrets and bytes that are left, and what blocks one of them.
+
+    The tasks include those that were not checked yet. The bytes do not.
+    """
 
     tasks: int = 0
     secrets: int = 0
@@ -42,231 +45,229 @@ class HandoverProgress:
     problem: str = ""
 
 
+@dataclass(slots=True)
+class _Departure:
+    walk: CatalogWalk | None = None
+    repeat_ns: int = 0
+    """When another walk may start, apart from the pause for each task (boot_ns)."""
+    left: dict[str, tuple[int, str]] = field(default_factory=dict)
+    """The bytes and the problem of each task that depends on the region, by ID."""
+    relies_on: set[str] = field(default_factory=set)
+    """The other regions that have its data. If one of them fails, the walk must be repeated."""
+    missing: set[tuple[str, str]] = field(default_factory=set)
+    """The snapshots that the region has lost, as (task ID, manifest)."""
+
+
 class Departures:
-    """Tracks the tasks that have data in leaving regions.
-
-    `on_found` receives the ID of each such task.
-
-    Attributes:
-        ended: The final ones by ID. Callers only read it.
-        problems: Why a task's data cannot be copied now, by task ID.
-        secrets: The handover of secrets, which need not belong to a task.
-    """
+    """Tracks what depends on leaving regions. `secrets` need not belong to a task."""
 
     def __init__(
         self,
         effects: EffectBuffer,
         registry: RegionRegistry,
         tasks: TaskStore,
-        holders: CopyHolders,
+        catalog: DataCatalog,
+        regions: CopyRegions,
         transfers: CopyTransfers,
-        on_found: Callable[[str], None],
     ) -> None:
         self._effects = effects
         self._registry = registry
         self._tasks = tasks
-        self._holders = holders
+        self._catalog = catalog
+        self._regions = regions
         self._transfers = transfers
-        self._on_found = on_found
-        self.ended: dict[str, Task] = {}
-        self.problems: dict[str, str] = {}
-        self.secrets = SecretHandover(effects, holders, transfers)
-        self._live: dict[str, None] = {}
-        self._missing: set[tuple[str, str, int | str]] = set()
-        self._scan = 0
-        """The ID of the running scan, or 0."""
-        self._last_scan = effects.now.utc_ms  # A scan for an earlier core must not match.
-        self._unreported: tuple[str, ...] = ()
-        self._changed: set[str] = set()
-        """The final tasks that changed during the scan, which may have read an older version."""
-        self._is_complete = True
-        self.deadline: int | None = None
-        """When the next scan starts (boot_ns)."""
+        self.secrets = SecretHandover(effects, regions, transfers)
+        self._departures: dict[str, _Departure] = {}
+        self._gone: dict[str, CatalogWalk | None] = {}
+        """The regions that are gone, until the tasks that have lost data have their events."""
+        self._outages: dict[str, CatalogWalk] = {}
+        self._next_check_ns = 0
 
     def set_leaving(self, regions: set[str]) -> None:
         """Set the regions that leave when their drain ends."""
-        if regions == self._holders.leaving:
+        if regions == self._regions.leaving:
             return
-        is_new = bool(regions - self._holders.leaving)
-        self._holders.leaving = regions
-        if is_new:
-            self._restart_scan()
-        elif not regions:
-            for task_id in (*self.ended, *self._live):
-                self._on_found(task_id)
-            self.ended.clear()
-            self._live.clear()
-            self._missing.clear()
+        self._regions.leaving = regions
+        self._departures = {r: self._departures.get(r) or _Departure() for r in sorted(regions)}
+        if not regions:
             self.secrets.stop()
 
-    def on_region_change(self, _before: RegionRecord | None, record: RegionRecord) -> None:
+    def on_region_change(self, record: RegionRecord) -> None:
         """Look for the affected tasks if a region has gone."""
-        if _is_unreported(record):
-            self._restart_scan()
+        if record.state in GONE and record.reported_state_ms != record.state_ms:
+            self._gone.setdefault(record.id, None)
 
-    def _restart_scan(self) -> None:
-        self._scan, self._is_complete = 0, False
-        self.deadline = self._effects.now.boot_ns
+    def review(self) -> None:
+        """Try the blocked items again, after a change of regions or permissions."""
+        for departure in self._departures.values():
+            departure.repeat_ns = 0
 
-    def on_task_change(self, before: Task | None, after: Task) -> None:
-        """Track a task that has data in a leaving region."""
-        if not self._holders.leaving:
-            return
-        if after.is_final or before is None:
-            self.forget(after.id)
-        self._track(after)
+    def check_outages(self) -> None:
+        """Replace the locations in regions that no longer count.
 
-    def forget(self, task_id: str) -> None:
-        """Stop tracking a task, because it was deleted or has changed."""
-        if self._scan:
-            self._changed.add(task_id)
-        self._live.pop(task_id, None)
-        if self.ended.pop(task_id, None) is not None:
-            self._on_found(task_id)
-
-    def _track(self, task: Task) -> None:
-        leaving = self._holders.leaving
-        if not task.is_final:
-            places = {run.stored_at for run in task.runs}
-            places.update(holding.region for holding in reliable_holdings(task))
-            places.update(region for region in leaving if payload_at(task, region))
-            if not leaving.isdisjoint(places):
-                self._live[task.id] = None
-                self._on_found(task.id)
-        elif any(self._has_work(task, region) for region in leaving):
-            self.ended[task.id] = task
-            self._on_found(task.id)
-
-    def tick(self) -> None:
-        """Start a scan if one is due."""
-        if self.deadline is None or self._effects.now.boot_ns < self.deadline:
-            return
-        if len(self.ended) >= MAX_ENDED and not any(map(_is_unreported, self._records())):
-            self.deadline = self._effects.now.boot_ns + RESCAN_NS
-            return
-        self.deadline = None
-        self._scan = self._last_scan = self._last_scan + 1
-        self._changed, self._is_complete = set(), True
-        self._unreported = tuple(r.id for r in self._records() if _is_unreported(r))
-        for task in self._tasks.live.values():
-            self._report_loss(task)
-            if self._holders.leaving:
-                self._track(task)
-        regions = tuple(sorted({*self._holders.leaving, *self._unreported}))
-        self._effects.emit(ScanEndedTasks(id=self._scan, regions=regions))
-
-    def _records(self) -> list[RegionRecord]:
-        return list(self._registry.records.values())
-
-    def on_tasks_read(self, event: EndedTasksRead) -> None:
-        """Take a page of the scan. The reply says whether the scan should continue."""
-        self._effects.reply(event.correlation_id, event.scan == self._scan)
-        if event.scan != self._scan:
-            return
-        for task in event.tasks:
-            if task.id in self._tasks.live:
-                continue
-            self._report_loss(task)
-            if task.id in self._changed or task.id in self.ended:
-                continue
-            if len(self.ended) < MAX_ENDED:
-                self._track(task)
-            else:
-                self._is_complete = False
-        if not event.is_last:
-            return
-        self._scan, self._changed = 0, set()
-        for region in self._unreported:
-            record = self._registry.records[region]
-            self._registry.write(changed(record, reported_state_ms=record.state_ms))
-        if not self._is_complete and self._holders.leaving:
-            self.deadline = self._effects.now.boot_ns + RESCAN_NS
-
-    def _report_loss(self, task: Task) -> None:
-        for region in self._unreported:
-            runs = map(self._holders.readable_run, results_at(task, region))
-            parts = [f"the logs and outputs of run {r.n}" for r in runs if r.stored_at == region]
-            if (holding := self.only_holding(task, region)) is not None:
-                parts.insert(0, f"snapshot {holding.checkpoint.step}")
-            disks = [run.n for run in task.runs if run.last_disk and run.region == region]
-            parts += [f"the last disk of run {n}" for n in disks]
-            payload = payload_at(task, region)
-            if payload and all(map(self._holders.is_gone, payload.regions)):
-                parts.append("the task's command and files")
-            if parts:
-                message = f"{region} is gone and did not hand over {', '.join(parts)}"
-                self._tasks.record_event(task, task, "DATA_LEFT_BEHIND", message)
-
-    def only_holding(self, task: Task, region: str) -> Holding | None:
-        """Return a region's snapshot, unless a region that stays has it or a newer one."""
-        own = next((each for each in holdings_of(task) if each.region == region), None)
-        return None if own is None or self._is_replaced(task, own) else own
-
-    def _is_replaced(self, task: Task, own: Holding) -> bool:
-        if own.origin != task.checkpoint_origin or self._holders.is_gone(own.region):
-            others = [each for each in reliable_holdings(task) if each.position >= own.position]
-        else:
-            others = successors(task, own)
-        return any(self._holders.is_safe(each.region) for each in others)
-
-    def mark_missing(self, region: str, task_id: str, part: int | str) -> bool:
-        """Stop waiting for a run or digest that a leaving region lacks. Return if that is new."""
-        is_new = region in self._holders.leaving and (region, task_id, part) not in self._missing
-        if is_new:
-            self._missing.add((region, task_id, part))
-        return is_new
-
-    def results_left(self, task: Task, region: str) -> list[Run]:
-        """Return the runs whose results a region must still hand over.
-
-        A second copy counts if it may be the last one.
+        This needs no timer: while any region could take a copy, its inventory causes ticks.
         """
-        runs = [r for r in results_at(task, region) if not self._holders.is_safe(r.stored_at)]
-        return [run for run in runs if (region, task.id, run.n) not in self._missing]
+        now_ns = self._effects.now.boot_ns
+        if now_ns < self._next_check_ns:
+            return
+        self._next_check_ns = now_ns + GRACE_NS
+        self._outages = {
+            region: self._outages.get(region) or CatalogWalk(self._catalog, _read_of(region))
+            for region in self._registry.records
+            if self._regions.stays(region) and not self._regions.is_durable(region)
+        }
 
-    def payload_left(self, task: Task, region: str) -> PayloadRef | None:
-        """Return the payload that a region must still hand over."""
-        payload = payload_at(task, region)
-        return None if payload and (region, task.id, payload.sha256) in self._missing else payload
+    def advance(self) -> None:
+        """Start and continue the walks."""
+        if not self._catalog.is_complete:
+            return
+        for region, departure in self._departures.items():
+            if departure.walk is None or self._must_repeat(departure, departure.walk):
+                request = changed(_read_of(region), with_total=True)
+                departure.walk = CatalogWalk(self._catalog, request)
+                departure.repeat_ns = self._effects.now.boot_ns + BACKOFF_NS
+                departure.relies_on.clear()
+                for task in self._live_tasks_in(region):
+                    self._catalog.mark(task.id)
+            departure.walk.advance()
+        for region in list(self._gone):
+            self._advance_report(region)
+        for walk in self._outages.values():
+            walk.advance()
 
-    def checkpoint_left(self, task: Task, region: str) -> Holding | None:
-        """Return the snapshot that a region must still hand over: the newest that is intact."""
-        holding = self.only_holding(task, region)
-        while holding and (region, task.id, holding.checkpoint.manifest) in self._missing:
-            previous = holding.checkpoint.rolled_back()
-            holding = None if previous is None else Holding(holding.origin, previous)
-        return None if holding is None or self._is_replaced(task, holding) else holding
+    def _must_repeat(self, departure: _Departure, walk: CatalogWalk) -> bool:
+        if not walk.is_done:
+            return False
+        if not all(map(self._regions.is_safe, departure.relies_on)):
+            return True
+        due_ns = departure.repeat_ns + walk.rows * _PAUSE_PER_TASK_NS
+        if departure.repeat_ns and self._effects.now.boot_ns < due_ns:
+            return False
+        return any(self._catalog.get(task_id) is None for task_id in departure.left)
 
-    def _has_work(self, task: Task, region: str) -> bool:
-        kinds = (self.results_left, self.checkpoint_left, self.payload_left)
-        return any(left(task, region) for left in kinds)
+    def _live_tasks_in(self, region: str) -> list[Task]:
+        tasks = self._tasks.live.values()
+        return [task for task in tasks if any(item.location(region) for item in stored_items(task))]
 
-    def _tasks_left(self, region: str) -> list[Task]:
-        live = (self._tasks.live[task_id] for task_id in self._live)
-        return [task for task in (*live, *self.ended.values()) if self._has_work(task, region)]
+    def note(self, task: Task, problem: str) -> None:
+        """Record whether a task depends on each leaving region."""
+        for region, departure in self._departures.items():
+            sizes = []
+            for item in stored_items(task):
+                if item.location(region) is None:
+                    continue
+                departure.relies_on.update(filter(self._regions.is_safe, item.intact_regions))
+                if item.kind is not ItemKind.CHECKPOINT:
+                    sizes += [item.size] if self._regions.depends_on(item, region) else []
+                elif left := self.checkpoint_left(task, region):
+                    sizes += [snapshot.size for snapshot in left.checkpoint.snapshots]
+            if sizes:
+                departure.left[task.id] = sum(sizes), problem
+            else:
+                departure.left.pop(task.id, None)
+
+    def on_deleted(self, task_id: str) -> None:
+        """Stop waiting for a deleted task."""
+        for departure in self._departures.values():
+            departure.left.pop(task_id, None)
 
     def is_done(self, region: str) -> bool:
         """Return whether a leaving region has handed over everything."""
-        is_searching = self._scan or not self._is_complete
-        return not (is_searching or self._tasks_left(region) or self.secrets.left(region))
+        departure, regions = self._departures[region], self._regions
+        if departure.walk is None or not departure.walk.is_done or departure.left:
+            return False
+        is_safe = all(regions.stays(r) and regions.is_connected(r) for r in departure.relies_on)
+        return is_safe and not self.secrets.left(region)
 
     def progress(self, region: str) -> HandoverProgress:
         """Return what a leaving region must still hand over."""
-        tasks, size = self._tasks_left(region), 0
-        for task in tasks:
-            runs, holding = self.results_left(task, region), self.checkpoint_left(task, region)
-            total = sum(tree.size for run in runs for tree in run.outputs)
-            total += sum(file.size for run in runs for file in run.logs)
-            total += sum(each.size for each in holding.checkpoint.snapshots) if holding else 0
-            size += max(0, total - sum(t.copied_bytes for t in self._transfers.of_task(task.id)))
+        departure = self._departures.get(region) or _Departure()
+        walk, tasks, size, problem = departure.walk, len(departure.left), 0, ""
+        if walk is not None and not walk.is_done:
+            tasks = max(tasks, min(walk.total, tasks + walk.total - walk.rows))
+        for task_id, (total, own_problem) in departure.left.items():
+            size += max(0, total - sum(t.copied_bytes for t in self._transfers.of_task(task_id)))
+            problem = problem or own_problem
         secrets = self.secrets.left(region)
-        problems = [self.problems.get(task.id) for task in tasks]
-        problems += [self.secrets.problems.get(stored.key) for stored in secrets]
-        problem = next(filter(None, problems), "")
-        if (tasks or secrets) and not self._holders.is_connected(region):
+        for stored in secrets:
+            problem = problem or self.secrets.problems.get(stored.key, "")
+        if (tasks or secrets) and not self._regions.is_connected(region):
             problem = f"{region} is unreachable"
-        return HandoverProgress(len(tasks), len(secrets), min(size, 1 << 62), problem)
+        if not self._catalog.is_complete:
+            problem = "the federation is still listing the data from before its upgrade"
+        return HandoverProgress(tasks, len(secrets), min(size, 1 << 62), problem)
+
+    # --- checkpoints ---
+
+    def mark_missing(self, task: Task, location: SnapshotLocation) -> bool:
+        """Stop waiting for a snapshot that a leaving region lacks. Return whether that is new."""
+        departure = self._departures.get(location.region)
+        snapshot = task.id, location.checkpoint.manifest
+        if departure is None or snapshot in departure.missing:
+            return False
+        departure.missing.add(snapshot)
+        return True
+
+    def checkpoint_left(self, task: Task, region: str) -> SnapshotLocation | None:
+        """Return the snapshot that a region must still hand over: the newest that is intact."""
+        location, missing = self._only_snapshot(task, region), self._departures[region].missing
+        while location and (task.id, location.checkpoint.manifest) in missing:
+            previous = location.checkpoint.rolled_back()
+            location = None if previous is None else SnapshotLocation(location.origin, previous)
+        return None if location is None or self._is_replaced(task, location) else location
+
+    def _only_snapshot(self, task: Task, region: str) -> SnapshotLocation | None:
+        """Return a region's snapshot, unless a region that stays has it or a newer one."""
+        item = find_item(task, ItemKind.CHECKPOINT)
+        location = item.location(region) if item is not None else None
+        if location is None or not location.has_data:
+            return None
+        own = next(each for each in locations_of(task) if each.region == region)
+        return None if self._is_replaced(task, own) else own
+
+    def _is_replaced(self, task: Task, own: SnapshotLocation) -> bool:
+        if own.origin != task.checkpoint_origin or self._regions.is_gone(own.region):
+            others = [each for each in reliable_locations(task) if each.position >= own.position]
+        else:
+            others = successors(task, own)
+        return any(self._regions.is_safe(each.region) for each in others)
+
+    # --- regions that are gone ---
+
+    def _advance_report(self, region: str) -> None:
+        walk = self._gone[region]
+        if walk is None:
+            for task in self._live_tasks_in(region):
+                self._retire(region, task)
+            walk = CatalogWalk(self._catalog, _read_of(region), partial(self._retire, region))
+            self._gone[region] = walk
+        walk.advance()
+        if walk.is_done:
+            del self._gone[region]
+            record = self._registry.records[region]
+            self._registry.write(changed(record, reported_state_ms=record.state_ms))
+
+    def _retire(self, region: str, task: Task) -> None:
+        """Report what only that region had. If it joins again, its disks may be empty."""
+        if not self._regions.is_gone(region):
+            return
+        after, parts = task, []
+        if (snapshot := self._only_snapshot(task, region)) is not None:
+            parts.append(f"snapshot {snapshot.checkpoint.step}")
+        for item in stored_items(task):
+            location = item.location(region)
+            if item.kind is ItemKind.CHECKPOINT or location is None or not location.has_data:
+                continue
+            if all(map(self._regions.is_gone, item.intact_regions)):
+                parts.append(describe_item(item))
+            elif location.state is not LocationState.RETIRED:
+                after = with_item(after, item.with_location(region, LocationState.RETIRED))
+        if after is not task:
+            self._catalog.save(task, after)
+        if parts:
+            message = f"{region} is gone and did not hand over {', '.join(parts)}"
+            self._catalog.record_event(task, "DATA_LEFT_BEHIND", message)
 
 
-def _is_unreported(record: RegionRecord) -> bool:
-    return record.state in GONE and record.reported_state_ms != record.state_ms
+def _read_of(region: str) -> ReadCatalog:
+    return ReadCatalog(kind=INDEX, scope=region_scope(region))

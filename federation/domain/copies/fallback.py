@@ -6,10 +6,10 @@ unreachable region as long as redoing that work would take.
 
 from itertools import takewhile
 
-from federation.domain.copies.holders import CopyHolders
-from federation.domain.copies.holdings import (
-    Holding,
-    best_holding,
+from federation.domain.copies.regions import CopyRegions
+from federation.domain.copies.snapshots import (
+    SnapshotLocation,
+    best_location,
     copy_at,
     is_proven_at,
     wanted_copies,
@@ -35,7 +35,7 @@ _STALLED = (TaskState.HELD, TaskState.UNKNOWN, TaskState.CANCELLING)
 
 
 class CopyFallback:
-    """Makes a copy the primary holding of a live task, and records an event."""
+    """Makes a copy the primary location of a live task, and records an event."""
 
     def __init__(
         self,
@@ -43,21 +43,21 @@ class CopyFallback:
         timing: Timing,
         fleet: Fleet,
         tasks: TaskStore,
-        holders: CopyHolders,
+        regions: CopyRegions,
     ) -> None:
         self._effects = effects
         self._timing = timing
         self._fleet = fleet
         self._tasks = tasks
-        self._holders = holders
+        self._regions = regions
 
-    def reconcile(self, task: Task, failed_run: int, bad: Holding | None) -> int:
+    def reconcile(self, task: Task, failed_run: int, bad: SnapshotLocation | None) -> int:
         """Switch to a copy if that is due. Return when it will be (boot_ns), or 0.
 
         Args:
             task: Any task.
             failed_run: The number of a run that could not get the checkpoint, or 0.
-            bad: A snapshot that a holder could not fetch because it is missing or damaged.
+            bad: A snapshot that a destination could not fetch because it is missing or damaged.
         """
         ref, origin = task.checkpoint, task.checkpoint_origin
         if ref is None or task.is_final or not task.copies:
@@ -68,7 +68,7 @@ class CopyFallback:
             is_bad = bad is not None and bad.region == region and bad.checkpoint == ref
             if self._replace_failed(task, may_lose_work=is_bad):
                 return 0
-        best = best_holding(task, lambda r: r != region and self._holders.is_connected(r))
+        best = best_location(task, lambda r: r != region and self._regions.is_connected(r))
         if best is None:
             return 0
         is_current = best.position == (ref.token, ref.step)
@@ -77,19 +77,19 @@ class CopyFallback:
             return 0
         since_ns = self._fleet.unreachable_since(region)
         if since_ns is None:
-            if region in self._holders.leaving:
-                proven = best_holding(task, lambda r: self._has_taken_over(task, r))
+            if region in self._regions.leaving:
+                proven = best_location(task, lambda r: self._has_taken_over(task, r))
                 if proven is not None and proven.position == (ref.token, ref.step):
                     self._switch(task, task, proven, f"{region} is leaving")
             return 0
         due_ns = since_ns + self._wait_ns(ref, best)
-        if not self._holders.is_gone(region) and self._effects.now.boot_ns < due_ns:
+        if not self._regions.is_gone(region) and self._effects.now.boot_ns < due_ns:
             return due_ns
         self._switch(task, task, best, f"{region or 'its region'} is unavailable")
         return 0
 
     def _has_taken_over(self, task: Task, region: str) -> bool:
-        is_usable = self._holders.is_safe(region) and self._holders.is_connected(region)
+        is_usable = self._regions.is_safe(region) and self._regions.is_connected(region)
         return is_usable and is_proven_at(task, region)
 
     def readable(self, task: Task) -> Task:
@@ -97,11 +97,11 @@ class CopyFallback:
         ref, origin = task.checkpoint, task.checkpoint_origin
         if ref is None or not task.copies or not (task.is_final or task.state in _STALLED):
             return task
-        best = best_holding(task, self._holders.is_connected)
+        best = best_location(task, self._regions.is_connected)
         if best is None or best.origin == origin:
             return task
         is_older = best.position != (ref.token, ref.step)
-        if is_older and origin is not None and not self._holders.is_gone(origin.region):
+        if is_older and origin is not None and not self._regions.is_gone(origin.region):
             if task.state is TaskState.SUCCEEDED:
                 return task  # Its last snapshot is a result, which no later run would redo.
             since_ns, now_ns = (
@@ -112,7 +112,7 @@ class CopyFallback:
                 return task
         return changed(with_primary(task, best), runs=task.runs)
 
-    def _wait_ns(self, ref: CheckpointRef, copy: Holding) -> int:
+    def _wait_ns(self, ref: CheckpointRef, copy: SnapshotLocation) -> int:
         """Return how long the region of `ref` must be unreachable before a copy replaces it."""
         wait_ms = ref.committed_ms - copy.checkpoint.committed_ms
         if copy.checkpoint.snapshots[0] in ref.snapshots:
@@ -124,13 +124,13 @@ class CopyFallback:
         origin = task.checkpoint_origin
         if origin is None or not task.copies:
             return False
-        if self._holders.is_connected(origin.region):
+        if self._regions.is_connected(origin.region):
             failed = takewhile(
                 lambda r: r.failure_class is FailureClass.CHECKPOINT, task.runs[::-1]
             )
             has_tried_all = len(list(failed)) >= wanted_copies(spec_of(task))
             return not has_tried_all and self._replace_failed(task, may_lose_work=True)
-        best = best_holding(task, self._holders.is_connected)
+        best = best_location(task, self._regions.is_connected)
         if best is not None:
             self._switch(task, task, best, f"{origin.region} is unavailable")
         return best is not None
@@ -143,20 +143,22 @@ class CopyFallback:
         if (copy := copy_at(task, origin.region)) is not None and copy.origin == origin:
             # The region that wrote the snapshot becomes a candidate again.
             without = with_copy(task, origin.region, CheckpointCopy(origin=origin))
-        best = best_holding(without, lambda r: r != origin.region and self._holders.is_connected(r))
+        best = best_location(
+            without, lambda r: r != origin.region and self._regions.is_connected(r)
+        )
         if best is None or (best.position != (ref.token, ref.step) and not may_lose_work):
             return False
         self._switch(task, without, best, f"a run could not get the snapshot from {origin.region}")
         return True
 
-    def _switch(self, task: Task, base: Task, holding: Holding, why: str) -> None:
+    def _switch(self, task: Task, base: Task, location: SnapshotLocation, why: str) -> None:
         ref = task.checkpoint
-        assert ref is not None, "only a task with a checkpoint has holdings"
-        after = changed(with_primary(base, holding), backoff=0, version=task.version + 1)
-        message = f"{why}; the task uses the copy of snapshot {holding.checkpoint.step}"
-        message += f" in {holding.region}"
-        if holding.position != (ref.token, ref.step):
-            behind_ms = max(0, ref.committed_ms - holding.checkpoint.committed_ms)
+        assert ref is not None, "only a task with a checkpoint has locations"
+        after = changed(with_primary(base, location), backoff=0, version=task.version + 1)
+        message = f"{why}; the task uses the copy of snapshot {location.checkpoint.step}"
+        message += f" in {location.region}"
+        if location.position != (ref.token, ref.step):
+            behind_ms = max(0, ref.committed_ms - location.checkpoint.committed_ms)
             older = f"{format_millis(behind_ms)} older" if behind_ms else "older"
             message += f", which is {older} than snapshot {ref.step}"
         self._tasks.update(task, after, "")

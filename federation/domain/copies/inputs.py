@@ -1,37 +1,35 @@
 """Track the outputs that live tasks read as `task:` inputs, and whether they can be reached.
 
-A producer is a task that has succeeded and has such outputs. It is final, so an adapter reads it
-from the store (`ReadProducers`). It stays here until its last reader ends, and `controller.py`
-keeps a second copy meanwhile. The revision of a service is a live task, and so also a reader.
+A producer is a task that has succeeded and has such outputs. It stays in memory until its last
+reader ends, and its outputs keep a second copy meanwhile.
+The revision of a service is a live task, and so also a reader.
 """
 
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import count, filterfalse
+from itertools import filterfalse
 
-from federation.domain.copies.holders import CopyHolders
-from federation.domain.effects import EffectBuffer, ReadProducers
-from federation.domain.events import ProducersRead
+from federation.domain.copies.catalog import CatalogWalk, DataCatalog
+from federation.domain.copies.regions import CopyRegions
+from federation.domain.effects import ReadCatalog
+from federation.domain.rows import DONE, scope_of
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.model.arrays import array_id_of
-from intertie.model.copies import ReleaseCopy
 from intertie.model.dependencies import input_tasks
 from intertie.model.lost_outputs import describe_loss, resubmit_command
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
 MAX_PRODUCERS = 5_000
-"""How many producers of one project are kept in memory. Further ones get no copy."""
+"""How many producers of one project are kept in memory. Further ones have only spare copies."""
 
 
 @dataclass(slots=True)
 class _Upstream:
     """A task or array that inputs name. `unreachable` has a region for some of its producers."""
 
-    read_id: int
-    """The ID of the read of its producers, or 0 when that has ended."""
     readers: set[str] = field(default_factory=set)
     producers: set[str] = field(default_factory=set)
     unreachable: dict[str, str] = field(default_factory=dict)
@@ -39,31 +37,28 @@ class _Upstream:
 
 
 class TaskInputs:
-    """Indexes readers and producers. `on_change` gets the ID of each producer that comes or goes.
+    """Indexes readers and producers. `requeue` gets the ID of a reader whose wait has changed.
 
     Attributes:
-        producers: The producers by ID. Callers only read it.
-        requeue: Receives the ID of a reader whose wait may have changed.
+        producers: The producers by ID. Callers only read it. The catalog has their locations.
     """
 
     def __init__(
         self,
-        effects: EffectBuffer,
         tasks: TaskStore,
-        holders: CopyHolders,
-        on_change: Callable[[str], None],
+        catalog: DataCatalog,
+        regions: CopyRegions,
         requeue: Callable[[str], None],
     ) -> None:
-        self._effects = effects
         self._tasks = tasks
-        self._holders = holders
-        self._on_change = on_change
+        self._catalog = catalog
+        self._regions = regions
+        self._requeue = requeue
         self.producers: dict[str, Task] = {}
-        self.requeue = requeue
         self._upstreams: dict[str, _Upstream] = {}
         self._per_project: Counter[str] = Counter()
-        self._reads: list[ReadProducers] = []
-        self._read_ids = count(effects.now.utc_ms << 16)  # Those of an earlier core do not match.
+        self._walks: dict[str, CatalogWalk] = {}
+        """The unfinished reads of producers, by the ID of their upstream task or array."""
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Index a reader that begins or ends, and a producer that has just succeeded."""
@@ -78,32 +73,22 @@ class TaskInputs:
                     self._remove_reader(name, after.id)
             for name in names:
                 if name not in self._upstreams:
-                    read = ReadProducers(
-                        id=next(self._read_ids), project=after.project, upstream=name
-                    )
-                    self._upstreams[name] = _Upstream(read.id)
-                    self._reads.append(read)
+                    read = ReadCatalog(kind=DONE, scope=scope_of(after.project, name), task=name)
+                    self._upstreams[name] = _Upstream()
+                    self._walks[name] = CatalogWalk(self._catalog, read, self.keep)
                 self._upstreams[name].readers.add(after.id)
 
-    def request_reads(self) -> None:
-        """Ask for the producers of new readers. A core that is being loaded cannot emit effects."""
-        while self._reads:
-            self._effects.emit(self._reads.pop())
-
-    def on_read(self, event: ProducersRead) -> None:
-        """Take a page of producers. One that is in memory may be newer than its row."""
-        upstream = self._upstreams.get(event.upstream)
-        if upstream is None or upstream.read_id != event.id:
-            self._effects.reply(event.correlation_id, False)
-            return
-        for task in event.tasks:
-            self.keep(self.producers.get(task.id, task))
-        if event.is_last:
-            self._end_read(upstream)
-        self._effects.reply(event.correlation_id, not upstream.is_truncated)
+    def advance(self) -> None:
+        """Read the producers of new readers. Call it when the loop has seen the last page."""
+        for name, walk in list(self._walks.items()):
+            if walk.is_done or self._upstreams[name].is_truncated:
+                del self._walks[name]
+                self._requeue_readers(self._upstreams[name])
+            else:
+                walk.read_next()
 
     def keep(self, task: Task) -> None:
-        """Keep the newest version of a final task, if a live task reads outputs of it."""
+        """Keep a final task in memory if a live task reads outputs of it."""
         if not self.is_read(task.id) or task.state is not TaskState.SUCCEEDED:
             return
         if not any(run.outputs for run in task.runs):
@@ -116,13 +101,11 @@ class TaskInputs:
         self.producers[task.id] = task
         for upstream in self._upstreams_of(task.id):
             upstream.producers.add(task.id)
-        self._on_change(task.id)
+        self._catalog.mark(task.id)
 
     def on_deleted(self, task_id: str) -> None:
-        """Drop a deleted task, and ignore a read that could bring it back."""
+        """Drop a deleted task."""
         self._drop(task_id)
-        for upstream in self._upstreams_of(task_id):
-            self._end_read(upstream)
 
     def is_read(self, task_id: str) -> bool:
         """Return whether a live task has outputs of this task or of its array as an input."""
@@ -151,19 +134,15 @@ class TaskInputs:
                     "that file"
                 )
                 return _wait(task, producer.display_name or task_id, region, advice)
-            if upstream.read_id:  # Until the copies are known, only the regions that ran it count.
+            if name in self._walks:  # Until the copies are known, only its own regions count.
                 regions = (r for each in task.producers if each.task == name for r in each.regions)
-                for region in filterfalse(self._holders.is_connected, regions):
+                for region in filterfalse(self._regions.is_connected, regions):
                     return _wait(task, name, region)
         return None
 
-    def _end_read(self, upstream: _Upstream) -> None:
-        upstream.read_id = 0
-        self._requeue_readers(upstream)
-
     def _requeue_readers(self, upstream: _Upstream) -> None:
         for reader in sorted(upstream.readers):
-            self.requeue(reader)
+            self._requeue(reader)
 
     def _upstreams_of(self, task_id: str) -> list[_Upstream]:
         names = dict.fromkeys((task_id, array_id_of(task_id)))
@@ -174,25 +153,20 @@ class TaskInputs:
         upstream.readers.discard(reader)
         if not upstream.readers:
             del self._upstreams[name]
+            self._walks.pop(name, None)
             for task_id in sorted(upstream.producers):
                 if not self.is_read(task_id):
                     self._drop(task_id)
 
     def _drop(self, task_id: str) -> None:
-        """Let full holders delete a producer's copies, unless those may be the last ones."""
         self.set_unreachable(task_id, "")
         if (task := self.producers.pop(task_id, None)) is None:
             return
         self._per_project[task.project] -= 1
-        self._on_change(task_id)
-        for run in task.runs:
-            if self._holders.is_connected(run.stored_at) and self._holders.is_safe(run.stored_at):
-                release = ReleaseCopy(task=str(task.name), run=run.n, when_full=True)
-                for region in run.copied_to:
-                    self._effects.send(region, release)
+        self._catalog.mark(task_id)
 
     def _report_limit(self, producer: Task) -> None:
-        message = f"some inputs get no copy: the project reads more than {MAX_PRODUCERS} tasks"
+        message = f"some inputs may lose their copy: the project reads over {MAX_PRODUCERS} tasks"
         for upstream in self._upstreams_of(producer.id):
             if not upstream.is_truncated:
                 upstream.is_truncated = True

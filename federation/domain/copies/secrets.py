@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from federation.domain.copies.holders import NO_HOLDER, CopyHolders
+from federation.domain.copies.regions import NO_DESTINATION, CopyRegions
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfer, CopyTransfers
 from federation.domain.deletions import write_secret
 from federation.domain.effects import EffectBuffer
@@ -20,16 +20,16 @@ class SecretHandover:
     """Knows the secrets that regions store. `problems` says what holds one up, by its key."""
 
     def __init__(
-        self, effects: EffectBuffer, holders: CopyHolders, transfers: CopyTransfers
+        self, effects: EffectBuffer, regions: CopyRegions, transfers: CopyTransfers
     ) -> None:
         self._effects = effects
-        self._holders = holders
+        self._regions = regions
         self._transfers = transfers
         self._stored: dict[str, StoredSecret] = {}
         self._missing: set[tuple[str, str]] = set()
         """The versions that a leaving region has lost, as (region, version)."""
         self._backoff_ns: dict[tuple[str, str], int] = {}
-        """Until when a holder is not asked again (boot_ns), by holder and project."""
+        """Until when a destination is not asked again (boot_ns), by destination and project."""
         self.problems: dict[str, str] = {}
 
     def on_change(self, put: StoredSecret | None, removed: Iterable[StoredSecret] = ()) -> None:
@@ -44,8 +44,8 @@ class SecretHandover:
 
     def left(self, region: str) -> list[StoredSecret]:
         """Return the secrets that a region must still hand over."""
-        held = (each for each in self._stored.values() if region in each.secret.regions)
-        return [each for each in held if (region, each.version) not in self._missing]
+        stored = (each for each in self._stored.values() if region in each.secret.regions)
+        return [each for each in stored if (region, each.version) not in self._missing]
 
     def reconcile(self, region: str) -> None:
         """Advance the handover of a leaving region. Its drain calls this regularly."""
@@ -56,7 +56,7 @@ class SecretHandover:
                 self._start(stored, region)
             elif stall := self._transfers.advance(transfers[0]):
                 self._transfers.remove(transfers[0])
-                self._on_failure(stored, transfers[0].holder, stall)
+                self._on_failure(stored, transfers[0].destination, stall)
 
     def stop(self) -> None:
         """End all transfers, because no region is leaving."""
@@ -72,17 +72,19 @@ class SecretHandover:
             payload=PayloadRef(),
         )
         project, now_ns = stored.project, self._effects.now.boot_ns
-        permitted = self._holders.permitted(project, spec, source, having=stored.secret.regions)
+        permitted = self._regions.permitted(project, spec, source, having=stored.secret.regions)
         if not permitted:
-            self.problems[stored.key] = NO_HOLDER
-        holder = next((r for r in permitted if self._backoff_ns.get((r, project), 0) <= now_ns), "")
-        if holder and self._transfers.has_capacity(holder, project):
-            regions = {*stored.secret.regions, *stored.copied_to, holder}
+            self.problems[stored.key] = NO_DESTINATION
+        destination = next(
+            (r for r in permitted if self._backoff_ns.get((r, project), 0) <= now_ns), ""
+        )
+        if destination and self._transfers.has_capacity(destination, project):
+            regions = {*stored.secret.regions, *stored.copied_to, destination}
             self._save(changed(stored, copied_to=tuple(sorted(regions))))
             origin = CheckpointOrigin(task=f"projects/{project}", run=0, region=source)
-            request = self._holders.request(origin.task, spec, origin)
-            request = changed(request, secret=stored.version, proof_for=holder)
-            self._transfers.start(stored.key, holder, request)
+            request = self._regions.request(origin.task, spec, origin)
+            request = changed(request, secret=stored.version, proof_for=destination)
+            self._transfers.start(stored.key, destination, request)
 
     def on_result(self, transfer: CopyTransfer, status: CopyStatus) -> None:
         """Apply the result of a transfer that has ended."""
@@ -93,11 +95,11 @@ class SecretHandover:
         elif status.error == Reason.NOT_FOUND:
             self._missing.add((transfer.recipient, stored.version))
         else:
-            self._on_failure(stored, transfer.holder, status.message)
+            self._on_failure(stored, transfer.destination, status.message)
 
-    def _on_failure(self, stored: StoredSecret, holder: str, text: str) -> None:
-        self._backoff_ns[holder, stored.project] = self._effects.now.boot_ns + BACKOFF_NS
-        self.problems[stored.key] = f"{holder}: {text}"
+    def _on_failure(self, stored: StoredSecret, destination: str, text: str) -> None:
+        self._backoff_ns[destination, stored.project] = self._effects.now.boot_ns + BACKOFF_NS
+        self.problems[stored.key] = f"{destination}: {text}"
 
     def _save(self, stored: StoredSecret) -> None:
         self.on_change(stored)

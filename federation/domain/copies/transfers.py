@@ -1,16 +1,16 @@
-"""Track the requests that holders are working on. They are kept in memory only.
+"""Track the requests that destinations are working on. They are kept in memory only.
 
 A transfer keeps its snapshot until it ends, also across disconnects. Otherwise a task that saves
 faster than its snapshots can be copied would never get a copy.
 
-A handover does not rely on what the holder reports. Its request then goes to the source, which must
-compute the same proof from its own data, or confirm that the data is missing or damaged.
+A handover does not rely on what the destination reports. Its request then goes to the source, which
+must compute the same proof from its own data, or confirm that the data is missing or damaged.
 """
 
 from dataclasses import dataclass
 from itertools import count
 
-from federation.domain.copies.holdings import Holding
+from federation.domain.copies.snapshots import SnapshotLocation
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from intertie.base.interfaces import NS_PER_MS
@@ -18,13 +18,14 @@ from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.names import project_of
+from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.units import format_millis
 
-MAX_PER_HOLDER = 16
-"""How many copies a holder makes at once. One project can have half of them."""
+MAX_PER_DESTINATION = 16
+"""How many copies a destination makes at once. One project can have half of them."""
 BAD_DATA = (Reason.NOT_FOUND, Reason.DIGEST_MISMATCH)
 BACKOFF_NS = 120_000 * NS_PER_MS
-"""How long a holder is not asked again after a failure."""
+"""How long a destination is not asked again after a failure."""
 RESEND_NS = 5_000 * NS_PER_MS
 MAX_STALL_NS = 300_000 * NS_PER_MS
 """A transfer fails after this long without progress."""
@@ -32,17 +33,19 @@ MAX_STALL_NS = 300_000 * NS_PER_MS
 
 @dataclass(slots=True, eq=False)
 class CopyTransfer:
-    """A request to `holder` for `task`, a task's ID or a secret's key. Times are boot_ns.
+    """A request to `destination` for `task`, a task's ID or a secret's key. Times are boot_ns.
 
-    `source` is set if it copies a checkpoint. `session` is the one that the request was sent on,
-    or 0 while it waits until `resend_ns`. `claim` is the holder's result, while the source
+    `source` is set if it copies a checkpoint, and `item` for any other data of a task.
+    `session` is the one that the request was sent on,
+    or 0 while it waits until `resend_ns`. `claim` is the destination's result, while the source
     checks it. `checked_bytes` is the progress of that check.
     """
 
     task: str
-    holder: str
+    destination: str
     request: CopyRequest | ReleaseCopy
-    source: Holding | None
+    source: SnapshotLocation | None
+    item: StoredItem | None
     progress_ns: int
     copied_bytes: int = 0
     session: int = 0
@@ -57,20 +60,20 @@ class CopyTransfer:
         return isinstance(self.request, CopyRequest) and bool(self.request.proof_for)
 
     @property
-    def payload(self) -> str:
-        """The digest of the payload that it hands over, or ""."""
-        return self.request.payload if isinstance(self.request, CopyRequest) else ""
+    def kind(self) -> ItemKind:
+        """What a transfer for a task is about."""
+        return self.item.kind if self.item is not None else ItemKind.CHECKPOINT
 
     def replace_source(self, regions: tuple[str, ...]) -> tuple[str, ...]:
-        """Return `regions` with the holder of a finished handover instead of its source."""
-        return tuple(dict.fromkeys(self.holder if r == self.recipient else r for r in regions))
+        """Return `regions` with the destination of a finished handover instead of its source."""
+        return tuple(dict.fromkeys(self.destination if r == self.recipient else r for r in regions))
 
     @property
     def recipient(self) -> str:
         """The region whose answer is awaited."""
         if isinstance(self.request, CopyRequest) and self.claim is not None:
             return self.request.source.region
-        return self.holder
+        return self.destination
 
     def result(self, status: CopyStatus) -> CopyStatus:
         """Return the result of the transfer, given the last status of the recipient."""
@@ -94,13 +97,13 @@ class CopyTransfer:
 
 
 class CopyTransfers:
-    """The open transfers, by holder and by task."""
+    """The open transfers, by destination and by task."""
 
     def __init__(self, effects: EffectBuffer, fleet: Fleet) -> None:
         self._effects = effects
         self._fleet = fleet
         self._ids = count(1)
-        self._by_holder: dict[str, dict[int, CopyTransfer]] = {}
+        self._by_destination: dict[str, dict[int, CopyTransfer]] = {}
         self._by_id: dict[int, CopyTransfer] = {}
         self._by_task: dict[str, list[CopyTransfer]] = {}
 
@@ -108,40 +111,46 @@ class CopyTransfers:
         """Return the transfers of a task."""
         return list(self._by_task.get(task_id, ()))
 
-    def has_capacity(self, holder: str, project: str, is_spare: bool = False) -> bool:
-        """Return whether a holder can take another request of a project.
+    def has_capacity(self, destination: str, project: str, is_spare: bool = False) -> bool:
+        """Return whether a destination can take another request of a project.
 
         `is_spare` is for outputs that no task reads. They must not delay checkpoints.
         """
-        transfers = self._by_holder.get(holder, {}).values()
-        if len(transfers) >= MAX_PER_HOLDER:
+        transfers = self._by_destination.get(destination, {}).values()
+        if len(transfers) >= MAX_PER_DESTINATION:
             return False
-        if is_spare and sum(bool(each.request.run) for each in transfers) >= MAX_PER_HOLDER // 4:
+        if (
+            is_spare
+            and sum(bool(each.request.run) for each in transfers) >= MAX_PER_DESTINATION // 4
+        ):
             return False
         own = sum(project_of(transfer.request.task) == project for transfer in transfers)
-        return own < MAX_PER_HOLDER // 2
+        return own < MAX_PER_DESTINATION // 2
 
-    def source_for(self, holder: str, name: str, consumer: str) -> str:
-        """Return the region from which a holder is copying data of a task or project, or ""."""
-        for transfer in self._by_holder.get(holder, {}).values():
+    def source_for(self, destination: str, name: str, consumer: str, run: int = 0) -> str:
+        """Return the region from which another is copying data of a task or project, or ""."""
+        for transfer in self._by_destination.get(destination, {}).values():
             request = transfer.request
             if not isinstance(request, CopyRequest) or request.consumer != consumer:
                 continue
-            if request.source.task == name:
+            if request.source.task == name and run in (0, request.source.run):
                 return request.source.region
         return ""
 
     def start(
         self,
         task_id: str,
-        holder: str,
+        destination: str,
         request: CopyRequest | ReleaseCopy,
-        source: Holding | None = None,
+        source: SnapshotLocation | None = None,
+        item: StoredItem | None = None,
     ) -> None:
         """Send a new request."""
         request = changed(request, id=next(self._ids))
-        transfer = CopyTransfer(task_id, holder, request, source, self._effects.now.boot_ns)
-        self._by_holder.setdefault(holder, {})[request.id] = transfer
+        transfer = CopyTransfer(
+            task_id, destination, request, source, item, self._effects.now.boot_ns
+        )
+        self._by_destination.setdefault(destination, {})[request.id] = transfer
         self._by_id[request.id] = transfer
         self._by_task.setdefault(task_id, []).append(transfer)
         self.advance(transfer)
@@ -188,9 +197,9 @@ class CopyTransfers:
         return transfer
 
     def remove(self, transfer: CopyTransfer) -> None:
-        """Stop tracking a transfer. The holder can then no longer start to read from the source."""
+        """Stop tracking a transfer. Its destination can then start no more reads."""
         del self._by_id[transfer.request.id]
-        del self._by_holder[transfer.holder][transfer.request.id]
+        del self._by_destination[transfer.destination][transfer.request.id]
         self._by_task[transfer.task].remove(transfer)
         if not self._by_task[transfer.task]:
             del self._by_task[transfer.task]

@@ -272,7 +272,7 @@ class Router:
         """Return how many regions only their price keeps from running a scheduling class."""
         return int((self.candidate_set(scheduling_class, now).fails == BIT["budget"]).sum())
 
-    def may_hold(self, task: Task, region: str, now: Now) -> bool:
+    def may_store(self, task: Task, region: str, now: Now) -> bool:
         """Return whether placement and residency allow a task, with its checkpoint, in a region."""
         fails = self.candidate_set(self.classes.of_task(task), now).fails
         row = self._columns.index.get(region)

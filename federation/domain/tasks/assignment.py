@@ -321,7 +321,7 @@ class Assigner:
                 last_seen=last_seen,
                 preparation=preparation,
                 names_user=task.region in self._projects.trust(task.project).regions,
-                has_other_copy=bool(self._checkpoints.other_holder(task)),
+                has_other_copy=bool(self._checkpoints.other_location(task)),
                 max_share=task.run.max_share if task.run and has_quota else 0,
                 image_digests=self._image_digests(task),
                 queue=self._projects.queue_info(task, self._router.classes.work_ms(task)),

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from federation.domain.copies.fallback import MAX_WAIT_MS
-from federation.domain.copies.holdings import untried_holders
+from federation.domain.copies.snapshots import untried_regions
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
@@ -95,7 +95,7 @@ class CheckpointWaits:
         old = self._waiting.pop(task.id, None)
         if task.checkpoint is None:
             return None
-        self._queued[_holder(task)].add(task.id)
+        self._queued[_primary_region(task)].add(task.id)
         new = self.wait_of(task)
         if new is None:
             return None
@@ -109,7 +109,7 @@ class CheckpointWaits:
     def on_dequeue(self, task: Task) -> None:
         """Stop tracking a task, given as it was when it entered the queue."""
         if task.checkpoint is not None:
-            self._queued[_holder(task)].discard(task.id)
+            self._queued[_primary_region(task)].discard(task.id)
             self._waiting.pop(task.id, None)
 
     def tasks_to_review(self, region: str) -> list[str]:
@@ -117,14 +117,18 @@ class CheckpointWaits:
         changed_ids = []
         for task_id in sorted(self._queued.get(region, ())):
             task = self._tasks.live.get(task_id)
-            if task is None or task.checkpoint is None or _holder(task) != region:
+            if task is None or task.checkpoint is None or _primary_region(task) != region:
                 self._queued[region].discard(task_id)
             elif self.wait_of(task) != self._waiting.get(task_id):
                 changed_ids.append(task_id)
         if self._state_of(region) in _GONE:  # It may have had the last copy.
             for task_id, waiting in self._waiting.items():
                 task = self._tasks.live[task_id]
-                if task.copies and _holder(task) != region and self.wait_of(task) != waiting:
+                if (
+                    task.copies
+                    and _primary_region(task) != region
+                    and self.wait_of(task) != waiting
+                ):
                     changed_ids.append(task_id)
         return changed_ids
 
@@ -152,14 +156,14 @@ class CheckpointWaits:
         is_gone = state in _GONE
         detail = f"{snapshot} is at {region}, which is unreachable"
         next_step = f"continues when {region} returns; {_FROM_START}"
-        holders = (c.region for c in task.copies if c.checkpoint and not c.is_abandoned)
-        others = (r for r in holders if self._state_of(r) not in _GONE)
-        holder = next((other for other in others if other != region), "")
-        if holder and is_gone:
-            detail = f"{region} is gone, and the copy in {holder} is unreachable"
-            next_step = f"continues when {holder} returns; {_FROM_START}"
-        elif holder:
-            next_step = f"continues when {region} returns, or from the copy in {holder}"
+        regions = (c.region for c in task.copies if c.checkpoint and not c.is_abandoned)
+        others = (r for r in regions if self._state_of(r) not in _GONE)
+        second = next((other for other in others if other != region), "")
+        if second and is_gone:
+            detail = f"{region} is gone, and the copy in {second} is unreachable"
+            next_step = f"continues when {second} returns; {_FROM_START}"
+        elif second:
+            next_step = f"continues when {region} returns, or from the copy in {second}"
         elif state is RegionState.REMOVED:
             detail = f"all copies of {snapshot} are gone: {region} was removed"
             next_step = f"waits until it is cancelled; {_FROM_START}"
@@ -177,9 +181,9 @@ class CheckpointWaits:
             next_ms = now.utc_ms + max(0, restart_ns - now.boot_ns) // NS_PER_MS
         return CheckpointWait(_wait(task, detail, next_step, next_ms), restart_ns=restart_ns)
 
-    def other_holder(self, task: Task) -> str:
+    def other_location(self, task: Task) -> str:
         """Return a region whose copy is tried before a damaged snapshot is given up, or ""."""
-        for region in untried_holders(task):
+        for region in untried_regions(task):
             since_ns = self._fleet.unreachable_since(region)
             if since_ns is None:
                 return region
@@ -199,13 +203,13 @@ class CheckpointWaits:
         if may_restart(task):
             wait = _wait(task, run.message, "starts from the beginning", now.utc_ms)
             return CheckpointWait(wait, restart_ns=now.boot_ns)
-        holder = self.other_holder(task)
-        if holder and (since_ns := self._fleet.unreachable_since(holder)) is not None:
+        second = self.other_location(task)
+        if second and (since_ns := self._fleet.unreachable_since(second)) is not None:
             due_ns = since_ns + MAX_WAIT_MS * NS_PER_MS
             detail = (
-                f"{run.message.rstrip('.')}; the other copy is in {holder}, which is unreachable"
+                f"{run.message.rstrip('.')}; the other copy is in {second}, which is unreachable"
             )
-            next_step = f"continues when {holder} returns, or else tries the previous snapshot"
+            next_step = f"continues when {second} returns, or else tries the previous snapshot"
             next_ms = now.utc_ms + (due_ns - now.boot_ns) // NS_PER_MS
             return CheckpointWait(_wait(task, detail, next_step, next_ms), route_ns=due_ns)
         failed = takewhile(lambda r: r.failure_class is FailureClass.CHECKPOINT, task.runs[::-1])
@@ -296,7 +300,7 @@ def _needed_runs(task: Task | None) -> set[tuple[str, int | str]]:
     return {(each.task, part) for each in origins for part in (each.run, task.checkpoint.manifest)}
 
 
-def _holder(task: Task) -> str:
+def _primary_region(task: Task) -> str:
     origin = task.checkpoint_origin
     return origin.region if origin is not None else ""
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from federation.domain.copies.holdings import best_holding
+from federation.domain.copies.snapshots import best_location
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry, membership_error
 from federation.domain.routing.router import Router
@@ -44,4 +44,4 @@ class MoveDestinations:
         origin = task.checkpoint_origin
         if origin is None or origin.in_s3 or may_restart(task):
             return True
-        return best_holding(task, lambda r: self.fleet.unreachable_since(r) is None) is not None
+        return best_location(task, lambda r: self.fleet.unreachable_since(r) is None) is not None

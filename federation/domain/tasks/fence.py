@@ -13,8 +13,8 @@ stays unreachable until its lease expires, `ReservationLedger.expire_fenced` rel
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from federation.domain.copies.holders import GONE
-from federation.domain.copies.holdings import best_holding
+from federation.domain.copies.regions import GONE
+from federation.domain.copies.snapshots import best_location
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import FenceRun
 from federation.domain.regions.fleet import Fleet
@@ -141,7 +141,7 @@ def fence_advice(task: Task) -> str:
     if origin is None or origin.in_s3 or task.state is TaskState.CANCELLING:
         return advice
     lost = task.region if task.state is TaskState.UNKNOWN else ""
-    copy = best_holding(task, lambda region: region != lost)
+    copy = best_location(task, lambda region: region != lost)
     if copy is None:
         return f"{advice}; no other region has the task's checkpoint"
     return f"{advice}; the task then resumes from snapshot {copy.checkpoint.step} in {copy.region}"

@@ -152,12 +152,12 @@ class TaskPreparations:
         now = self.effects.now
         placement = lifecycle.spec_of(task).placement
         scheduling_class = router.classes.of_task(changed(task, attempts=task.attempts - 1))
-        holders = {copy.region for copy in task.copies}
+        with_copy = {copy.region for copy in task.copies}
 
         def rank(region: str) -> tuple[float, bool]:
-            """The holder of a copy is assumed to have half of the last snapshot."""
+            """A region with a copy is assumed to have half of the last snapshot."""
             resume_ms = router.resume_ms(scheduling_class, region, now)
-            return (resume_ms / 2, False) if region in holders else (resume_ms, True)
+            return (resume_ms / 2, False) if region in with_copy else (resume_ms, True)
 
         # The last round accepts any risk, because the safest region may be the one that it leaves.
         for is_preferred, waited_ms in ((True, 0), (False, 0), (False, sys.maxsize)):
@@ -175,7 +175,7 @@ class TaskPreparations:
 
     def _may_prepare(self, task: Task, region: str) -> bool:
         router = self.router
-        return router.may_hold(task, region, self.effects.now) and not router.approval_error(task)
+        return router.may_store(task, region, self.effects.now) and not router.approval_error(task)
 
     def _start(self, task: Task, region: str, variant: int) -> bool:
         run = task.runs[-1]

@@ -10,7 +10,7 @@ from itertools import filterfalse
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PurgeDecisions, PurgeTasks
 from federation.domain.routing.decisions import DECISION
-from federation.domain.rows import DONE, INDEX, SPEC
+from federation.domain.rows import CATALOG, DONE, INDEX, SPEC
 from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
@@ -38,6 +38,7 @@ def purge_tasks(
     for task_id in event.tasks:
         if task_id not in tasks.live:  # It may have been retried since the sweep read it.
             effects.emit(Erase(event.shard, DONE, task_id))
+            effects.emit(Erase(event.shard, CATALOG, task_id))
     for key in event.index_keys:
         if key.partition("/")[0] not in tasks.live:
             effects.emit(Erase(event.shard, INDEX, key))

@@ -9,7 +9,6 @@ from federation.domain.events import (
     CancelTask,
     CreateTask,
     FenceRun,
-    LastDiskDropped,
     RetryTask,
     ShareTask,
     TaskRequest,
@@ -303,12 +302,6 @@ class TaskRequests:
             self._tasks.update(task, after, "SHARED")
             self._tasks.record_event(task, after, "SHARED", event.reason, actor=event.actor)
             self._effects.reply(event.correlation_id, after)
-
-    def on_last_disk_dropped(self, event: LastDiskDropped) -> None:
-        """Record the event, also for a task that has ended."""
-        task = self._tasks.live.get(event.task.id, event.task)
-        text = f"{event.region} needed space, and deleted the last disk of run {event.run}"
-        self._tasks.record_event(task, task, "LAST_DISK_DROPPED", text, actor=event.region)
 
     def _find_or_fail(self, event: TaskRequest, final: Task | None = None) -> Task | None:
         """Return the live task of a request, or else `final`. Fail the request on a mismatch."""

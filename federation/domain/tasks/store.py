@@ -6,6 +6,7 @@ never existed, and a region that still reports a run of it may close that run.
 
 from collections.abc import Callable
 
+from federation.domain.copies.entries import erase_entry
 from federation.domain.effects import EffectBuffer
 from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from federation.domain.tasks.index import update_index
@@ -103,18 +104,12 @@ class TaskStore:
                 if notice not in known:
                     self.record_event(after, after, *notice)
 
-    def update_final(self, task: Task) -> None:
-        """Store a final task whose data has moved to another region."""
-        assert task.is_final, "a live task changes through `update`"
-        stored = changed(task, spec=None) if task.spec_ref else task
-        scope, order = scope_of(task.project, task.group), order_of_id(task.id)
-        self._effects.write_with_task(task.id, DONE, task.id, stored, scope, order)
-
     def reopen(self, failed: Task, after: Task, message: str, *, actor: str) -> None:
         """Make a FAILED task live again."""
         self.load(after)
         self._effects.erase_with_task(after.id, DONE, after.id)
         self._write(after)
+        erase_entry(failed, self._effects)
         update_index(failed, after, self._effects)
         self.record_event(failed, after, "RETRY", message, actor=actor)
 

@@ -1,10 +1,12 @@
 """Access to checkpoints, which regions store and the federation only relays."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 
-from federation.domain.copies.holdings import holdings_of, is_superseded
-from federation.domain.events import LastDiskDropped
+from federation.domain.compatibility import dropped_kind_of_0_5
+from federation.domain.copies.items import find_item
+from federation.domain.copies.snapshots import is_superseded, locations_of
+from federation.domain.events import DataLost
 from federation.domain.tasks.resume import check_residency, matching_variant
 from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
@@ -20,9 +22,12 @@ from intertie.model.names import TaskName
 from intertie.model.outputs import continued_runs
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import TaskSpec
+from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.call import caller
+from serverlib.runtime.commit_loop import CommitLoop
+from serverlib.runtime.runtime import commit_unconfirmed_error
 
 
 class CheckpointReader:
@@ -34,9 +39,9 @@ class CheckpointReader:
         ownership: Ownership,
         relay: RegionReader,
         egress: FederationEgress,
-        post: Callable[[LastDiskDropped], object],
+        commit_loop: CommitLoop,
     ) -> None:
-        self._post = post
+        self._commit_loop = commit_loop
         self._tasks = tasks
         self._ownership = ownership
         self._relay = relay
@@ -54,11 +59,11 @@ class CheckpointReader:
             run = run_of(task, request.run)
             task = changed(task, checkpoint=run.last_disk or run.checkpoint)
         region, read = _locate(self._tasks.core.copies.fallback.readable(task))
-        copy_source = self._tasks.copy_source(name, identity, request.consumer)
+        regions = [region]
         if request.run:
-            region = copy_source or await self._region_of(task, request)
-            read = changed(read, task=str(name), run=request.run, for_copy=bool(copy_source))
-        self._egress.check(task, region, identity)
+            source = self._tasks.copy_source(name, identity, request.consumer, request.run)
+            regions = [source] if source else await self._regions_of(task, request)
+            read = changed(read, task=str(name), run=request.run, for_copy=bool(source))
         read = changed(
             read,
             checkpoint_blob=request.sha256,
@@ -68,22 +73,49 @@ class CheckpointReader:
             reader=self._egress.reader(identity),
             reader_region=identity.region or "",
         )
-        async with aclosing(read_to_end(self._relay, region, read)) as chunks:
-            async for chunk in chunks:
-                yield pb.ReadTaskCheckpointResponse(data=chunk.data, offset=chunk.offset)
+        for region in regions:
+            self._egress.check(task, region, identity)
+            try:
+                async with aclosing(read_to_end(self._relay, region, read)) as chunks:
+                    async for chunk in chunks:
+                        read = changed(read, offset=chunk.next_offset)
+                        yield pb.ReadTaskCheckpointResponse(data=chunk.data, offset=chunk.offset)
+                return
+            except IntertieError as exc:
+                if exc.reason is not Reason.NOT_FOUND or region == regions[-1]:
+                    raise
 
-    async def _region_of(self, task: Task, request: pb.ReadTaskCheckpointRequest) -> str:
-        """Return a connected region that has snapshots of the run, or else the run's own."""
+    async def _regions_of(self, task: Task, request: pb.ReadTaskCheckpointRequest) -> list[str]:
+        """Return the connected regions that have snapshots of the run, or else the run's own.
+
+        A request names only a blob, and a run's checkpoint and last disk can be in two regions.
+        """
         owners = [task]
         if caller().role is Role.SCHEDULER and request.consumer not in ("", request.name):
             owners.insert(0, await self._tasks.get(TaskName.parse(request.consumer)))
-        is_connected = self._tasks.core.copies.holders.is_connected
-        origins = [holding.origin for owner in owners for holding in holdings_of(owner)]
-        for origin in (*origins, *(copy.origin for copy in task.copies if copy.is_abandoned)):
-            is_match = (origin.task, origin.run) == (request.name, request.run)
-            if is_match and is_connected(origin.region):
-                return origin.region
-        return run_of(task, request.run).region
+        is_connected = self._tasks.core.copies.regions.is_connected
+        origins = [location.origin for owner in owners for location in locations_of(owner)]
+        origins += [copy.origin for copy in task.copies if copy.is_abandoned]
+        regions = [o.region for o in origins if (o.task, o.run) == (request.name, request.run)]
+        if disk := find_item(task, ItemKind.LAST_DISK, request.run):
+            regions.append(disk.primary_region)
+        connected = list(dict.fromkeys(filter(is_connected, regions)))
+        return connected or [run_of(task, request.run).region]
+
+    async def _report_loss(self, task: Task, stored: pb.StoredRun) -> None:
+        kind = stored.lost_item or dropped_kind_of_0_5(task, stored.run)
+        if kind not in list(ItemKind):
+            raise invalid("runs.lost_item", f"{kind[:40]!r} is not one of {', '.join(ItemKind)}")
+        loss = DataLost(
+            task=task,
+            region=caller().region or "",
+            kind=ItemKind(kind),
+            run=stored.run,
+            manifest=stored.manifest,
+            is_damaged=stored.is_damaged,
+        )
+        if not await self._commit_loop.call(lambda id_: changed(loss, correlation_id=id_)):
+            raise commit_unconfirmed_error()
 
     async def status(self, stored: pb.StoredRun) -> pb.StoredRunStatus:
         """Tell the calling region whether it must still keep the data of a run."""
@@ -99,15 +131,14 @@ class CheckpointReader:
             if exc.reason is not Reason.NOT_FOUND:
                 raise
             return status
-        for run in task.runs:
-            if stored.drops_last_disk and (run.n, run.region) == (stored.run, caller().region):
-                self._post(LastDiskDropped(task=task, run=run.n, region=run.region))
+        if stored.lost_item or stored.drops_last_disk:
+            await self._report_loss(task, stored)
         status.is_live = not task.is_final
         status.is_superseded = not may_resume and is_superseded(task, stored.run, stored.manifest)
         status.is_continued = stored.run in continued_runs(task.runs)
         if (origin := task.checkpoint_origin) is not None and origin.region != caller().region:
-            holders = core.copies.holders
-            status.is_elsewhere = holders.is_connected(origin.region) and holders.is_safe(
+            regions = core.copies.regions
+            status.is_elsewhere = regions.is_connected(origin.region) and regions.is_safe(
                 origin.region
             )
         return status

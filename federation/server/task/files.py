@@ -100,7 +100,7 @@ class FileReader:
             raise denied("A region may read only the stream `report`.")
         task = await self._tasks.get_for(name, caller(), request.consumer)
         await self._ownership.check(AccessKind.READ, task)
-        run = self._tasks.readable(await self._find_run(name, request))
+        run = self._tasks.readable(task, await self._find_run(name, request))
         if stream == REPORT and run.outputs and not request.tail_bytes:  # It lists the outputs.
             _check_reachable(self._tasks, task, run)
         relay, reader = _check_residency(self._egress, task, run)
@@ -185,7 +185,7 @@ class _RelayedOutputs:
         return _locations(self.tasks, self.task, n, all_runs)
 
     async def stored(self, run: int) -> Sequence[OutputTree]:
-        found = self.tasks.readable(run_of(self.task, run))
+        found = self.tasks.readable(self.task, run_of(self.task, run))
         if found.outputs and self.task.spec and self.task.spec.payload:
             request = changed(self._request(found), stream=REPORT)
             chunks = read_to_end(self.relay, found.stored_at, request)
@@ -200,7 +200,7 @@ class _RelayedOutputs:
     async def read_blob(
         self, run: int, sha256: str, offset: int, size: int = 0
     ) -> AsyncGenerator[bytes, None]:
-        found = self.tasks.readable(run_of(self.task, run))
+        found = self.tasks.readable(self.task, run_of(self.task, run))
         request = changed(self._request(found), result_blob=sha256, offset=offset)
         if 0 < size <= CHUNK:  # A stream would read ahead into the bundle's other files.
             chunk = await self.relay.read(found.stored_at, changed(request, limit=size))
@@ -220,9 +220,11 @@ def _check_reachable(tasks: TaskReader, task: Task, run: Run) -> None:
     """Raise WRONG_STATE after a lasting outage, because clients would retry for minutes."""
     if caller().role is Role.SCHEDULER or not task.is_final:
         return
-    holders = tasks.core.copies.holders
-    if not holders.is_connected(run.stored_at) and not holders.is_safe(run.stored_at):
-        raise lost_outputs_error(task, run.stored_at, _reachable_snapshot(tasks, task))
+    regions = tasks.core.copies.regions
+    if not regions.is_connected(run.stored_at) and not regions.is_safe(run.stored_at):
+        raise lost_outputs_error(
+            tasks.core.copies.view.describe(task), run.stored_at, _reachable_snapshot(tasks, task)
+        )
 
 
 def _reachable_snapshot(tasks: TaskReader, task: Task) -> str:
@@ -232,7 +234,7 @@ def _reachable_snapshot(tasks: TaskReader, task: Task) -> str:
         for selector in (f"{run.n}", f"{run.n}:previous"):
             with suppress(IntertieError):  # The run has no such snapshot.
                 origin = copies.fallback.readable(with_selected(task, selector)).checkpoint_origin
-                if origin is not None and copies.holders.is_connected(origin.region):
+                if origin is not None and copies.regions.is_connected(origin.region):
                     return f"{task.id}@{selector}"
     return ""
 
@@ -261,7 +263,7 @@ def _locations(tasks: TaskReader, task: Task, n: int, all_runs: bool) -> list[pb
     continued = continued_runs(task.runs)
     return [
         pb.RunLocation(n=run.n, region=run.stored_at, is_continued=run.n in continued)
-        for run in map(tasks.readable, runs)
+        for run in (tasks.readable(task, each) for each in runs)
     ]
 
 

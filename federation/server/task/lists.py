@@ -172,7 +172,7 @@ class TaskLister:
         """Return a run by its resource name."""
         name = RunName.parse(text)
         task = await self._tasks.get(name.task)
-        return run_of(task, name.n)
+        return self._tasks.readable(task, run_of(task, name.n))
 
     async def runs(self, request: pb.ListRunsRequest) -> pb.ListRunsResponse:
         """List the runs of a task, oldest first."""
@@ -181,7 +181,7 @@ class TaskLister:
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = int(self._tokens.open_page("runs", bound, request.page_token) or 0)
-        remaining = [run for run in task.runs if run.n > after]
+        remaining = [self._tasks.readable(task, run) for run in task.runs if run.n > after]
         page = take_batch(map(run_to_pb, remaining[:size]))
         more = str(remaining[len(page) - 1].n) if len(remaining) > len(page) else ""
         return pb.ListRunsResponse(

@@ -28,7 +28,7 @@ def rank_regions(
     allowed = [
         record
         for record in core.registry.records.values()
-        if core.copies.holders.stays(record.id)
+        if core.copies.regions.stays(record.id)
         and not router.refusal(project, record.id, placement)
     ]
     return sorted(allowed, key=rank)

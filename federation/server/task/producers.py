@@ -51,7 +51,9 @@ def _producer(tasks: TaskReader, task: Task) -> pb.ProducerRuns:
         task=str(task.name),
         display_name=task.display_name,
         index=task.index,
-        runs=[_location(tasks.readable(run), continued) for run in runs_with_outputs(task.runs)],
+        runs=[
+            _location(tasks.readable(task, run), continued) for run in runs_with_outputs(task.runs)
+        ],
         max_run_bytes=max_written_bytes(task.spec) if task.spec else 0,
     )
 

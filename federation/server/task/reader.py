@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 
+from federation.adapters.catalog_reader import decode_task, with_entries
 from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, INDEX, LIVE, SPEC
@@ -37,7 +38,6 @@ from serverlib.runtime.runtime import commit_unconfirmed_error
 _SCAN_PAGE = 500
 _INDEXED = ("state", "region", "display_name", "labels")
 
-decode_task = decoder(Task)
 decode_spec = decoder(TaskSpec)
 decode_decision = decoder(Decision)
 
@@ -75,8 +75,10 @@ class TaskReader:
         task, shard = self._live(id_), shard_of_id(id_)
         if task is None and shard in self._commit_loop.heads:
             body = await self._commit_loop.store.get(shard, DONE, id_)
-            # The task may have ended, or been retried, between the two reads.
-            task = self._with_spec(decode_task(body)) if body is not None else self._live(id_)
+            if body is None:
+                return self._live(id_)  # It may have been retried between the two reads.
+            ended = self._with_spec(decode_task(body))
+            (task,) = await with_entries(self._commit_loop.store, [ended])
         return task
 
     async def failed(self, scope: str, after: str = "") -> AsyncIterator[Task]:
@@ -84,11 +86,11 @@ class TaskReader:
         store = self._commit_loop.store
         while rows := await store.list_rows(DONE, scope, after=after, limit=_SCAN_PAGE):
             after = rows[-1].ord
-            for row in rows:
-                # The search is much faster than decoding every row.
-                task = decode_task(row.body) if b"FAILED" in row.body else None
-                if task is not None and task.state is TaskState.FAILED:
-                    yield self._with_spec(task)
+            # The search is much faster than decoding every row.
+            tasks = (decode_task(row.body) for row in rows if b"FAILED" in row.body)
+            failed = [task for task in tasks if task.state is TaskState.FAILED]
+            for task in await with_entries(store, failed):
+                yield self._with_spec(task)
 
     async def get_for(self, name: TaskName, caller: Identity, consumer: str = "") -> Task:
         """Return a task whose data the caller wants to read. Raises NOT_FOUND.
@@ -118,11 +120,13 @@ class TaskReader:
             message = f"No data may be sent there: {refusal}."
             raise error(Reason.RESIDENCY_VIOLATION, message, remedy=TRUST_REMEDY)
 
-    def copy_source(self, name: TaskName | str, caller: Identity, consumer: str) -> str:
+    def copy_source(
+        self, name: TaskName | str, caller: Identity, consumer: str, run: int = 0
+    ) -> str:
         """Return the region from which the caller was asked to copy data of `name`, or ""."""
         if caller.role is not Role.SCHEDULER or consumer not in COPY_CONSUMERS:
             return ""
-        return self.core.copies.transfers.source_for(caller.region or "", str(name), consumer)
+        return self.core.copies.transfers.source_for(caller.region or "", str(name), consumer, run)
 
     def request_rate(self, default: int, project: str) -> int:
         """Return the calls per second of a project, or `default` while the core is not loaded."""
@@ -163,16 +167,13 @@ class TaskReader:
         core = self._commit_loop.runtime.core
         if not task.is_final and isinstance(core, FederationCore):
             task = changed(task, wait=core.explainer.wait_of(task, self._clock.now()))
-        if task.copies and isinstance(core, FederationCore):
-            task = core.copies.fallback.readable(task)
-        if any(run.copied_to for run in task.runs):
-            task = changed(task, runs=tuple(map(self.readable, task.runs)))
+        if task.items or isinstance(core, FederationCore):
+            task = self.core.copies.view.describe(task)
         return task_to_pb(abridged(task))
 
-    def readable(self, run: Run) -> Run:
+    def readable(self, task: Task, run: Run) -> Run:
         """Return a run whose `stored_at` is the region to read its results from now."""
-        is_copied = run.copied_to and self._commit_loop.is_loaded
-        return self.core.copies.holders.readable_run(run) if is_copied else run
+        return self.core.copies.view.readable_run(task, run) if task.items else run
 
     async def page(self, scope: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
         """Return a page of a scope's live and finished tasks with their sort keys, newest first."""
@@ -182,7 +183,8 @@ class TaskReader:
             rows = await store.list_rows(kind, scope, before=before, limit=limit, descending=True)
             found.update((row.ord, row) for row in rows)
         newest = sorted(found.values(), key=lambda row: row.ord, reverse=True)[:limit]
-        return [(row.ord, self._read(row)) for row in newest]
+        tasks = await with_entries(store, [self._read(row) for row in newest])
+        return [(row.ord, task) for row, task in zip(newest, tasks, strict=True)]
 
     async def candidates(
         self, project: str, required: Mapping[str, str], before: str, limit: int, max_reads: int

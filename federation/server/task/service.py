@@ -6,6 +6,7 @@ from functools import partial
 
 import grpc.aio
 
+from federation.domain.copies.view import payload_of
 from federation.domain.events import PlanTask
 from federation.domain.ownership import AccessKind
 from federation.domain.regions.unreachable import describe_policy
@@ -174,7 +175,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         task = await self._tasks.get_for(TaskName.parse(request.name), caller())
         if task.group:
             task = await self._tasks.get(TaskName(task.project, task.group))
-        return pb.LocatePayloadResponse(regions=task.payload.regions if task.payload else ())
+        payload = payload_of(task)
+        return pb.LocatePayloadResponse(regions=payload.regions if payload else ())
 
     async def CheckPayloads(
         self, request: pb.CheckPayloadsRequest, context: Context
@@ -321,7 +323,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
 
     def _with_recipients(self, plan: Plan, project: str, spec: TaskSpec) -> Plan:
         core = self._tasks.core
-        copies = core.copies.holders.describe(project, spec, plan)
+        copies = core.copies.regions.describe(project, spec, plan)
         return changed(plan, copies=copies, callers=core.routes.describe_callers(project, spec))
 
     def _with_read_warnings(self, plan: Plan, spec: TaskSpec) -> Plan:

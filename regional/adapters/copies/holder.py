@@ -42,6 +42,7 @@ from regional.adapters.egress import RegionEgress
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller, PullSource, TransferProgress
 from regional.storage.task_data import (
+    LAST_DISK,
     TaskData,
     id_of,
     task_of,
@@ -107,7 +108,7 @@ class CopyHolder:
         self, request: CopyRequest | ReleaseCopy, send: Callable[[CopyStatus], None]
     ) -> None:
         """Send the progress and the result of a request. It replaces one for the same copy."""
-        key = f"{request.task}/{_payload_or_secret(request) or request.run}"
+        key = f"{request.task}/{_name_of(request).replace('/', ' ')}"
         progress = self._puller.progress(self._reference(request))
         if isinstance(request, CopyRequest) and request.proof_only:
             key += f" for {request.proof_for}"  # Several holders may wait for their proofs.
@@ -167,7 +168,7 @@ class CopyHolder:
         return changed(done, error=code.value, message=text)
 
     def _reference(self, request: CopyRequest | ReleaseCopy) -> Reference:
-        task, name = request.task, _payload_or_secret(request) or copy_name(request.run)
+        task, name = request.task, _name_of(request)
         return self._references.new(project_of(task), id_of(task), name, StorageClass.COPY)
 
     def _index(self, reference: Reference, copy: StoredCopy | None) -> None:
@@ -189,6 +190,8 @@ class CopyHolder:
     ) -> CopyStatus:
         source, keep = request.source, request.keep
         expires_ms = request.since_ms + self._data.retention_ms
+        if request.is_last_disk:  # The source may have kept it for longer than this region would.
+            expires_ms = self._references.clock.now().utc_ms + self._data.last_disk_ms
         run = source.run if source.task == request.task else 0
         reference = changed(self._reference(request), expires_ms=expires_ms, run=run)
         old = await self._references.get(reference.project, reference.path)
@@ -276,6 +279,13 @@ class CopyHolder:
             results=bool(request.run),
         )
         return replace(source, tasks=(writer, id_of(request.task), *heirs[:1]))
+
+
+def _name_of(request: CopyRequest | ReleaseCopy) -> str:
+    """Return the name of the reference that a request is about."""
+    if isinstance(request, CopyRequest) and request.is_last_disk:
+        return f"{LAST_DISK}{request.source.run}/copy"
+    return _payload_or_secret(request) or copy_name(request.run)
 
 
 def _payload_or_secret(request: CopyRequest | ReleaseCopy) -> str:

@@ -7,7 +7,6 @@ fences, check claims, then apply all changes atomically. Latency and failures ar
 
 from collections.abc import Callable, Mapping, Sequence
 
-from federation.domain.rows import COPYING
 from intertie.base.interfaces import (
     ConflictError,
     Delete,
@@ -41,6 +40,8 @@ class Disk:
     def __init__(self, on_commit: Callable[[Rows, Sequence[object]], None]) -> None:
         self.rows: dict[str, dict[str, object]] = {}
         self.claimed: dict[tuple[str, str], NameClaim] = {}
+        self.listing: dict[tuple[str, str], tuple[str, str]] = {}
+        """The scope and the sort key of each listed row, by its kind and key."""
         self.heads: dict[int, ShardHead] = {}
         self._on_commit = on_commit
 
@@ -72,11 +73,11 @@ class Disk:
         rows = [
             (kind, key, backup.get(kind, key))
             for kind in {**self.rows, **backup.rows}
-            if kind != COPYING  # Checkers would take these duplicates for tasks.
             for key in {**self.rows.get(kind, {}), **backup.rows.get(kind, {})}
             if self.get(kind, key) is not backup.get(kind, key)
         ]
         self.rows = {kind: dict(values) for kind, values in backup.rows.items()}
+        self.listing = dict(backup.listing)
         self.claimed, self.heads = dict(backup.claimed), dict(backup.heads)
         return rows
 
@@ -155,9 +156,12 @@ class Disk:
                 assert isinstance(change.body, Body), "bodies must be created by wrap_body"
                 value = change.body.value
                 self.rows.setdefault(change.kind, {})[change.key] = value
+                if change.ord:
+                    self.listing[change.kind, change.key] = change.scope, change.ord
                 rows.append((change.kind, change.key, value))
             elif isinstance(change, Delete):
                 self.rows.get(change.kind, {}).pop(change.key, None)
+                self.listing.pop((change.kind, change.key), None)
                 rows.append((change.kind, change.key, None))
             else:
                 self.claimed[change.space, change.name] = change

@@ -13,26 +13,22 @@ from federation.domain.effects import (
     CloseSession,
     FederationAlarm,
     PublishMark,
+    ReadCatalog,
     ReadGrant,
-    ReadProducers,
-    ScanEndedTasks,
     Send,
     SendAssignment,
 )
 from federation.domain.events import (
-    EndedTasksRead,
     GrantRead,
     MessageReceived,
-    ProducersRead,
     SessionClosed,
     SessionOpened,
 )
 from federation.domain.routing.prices import Prices
-from federation.domain.rows import DONE, GRANT, SPEC
+from federation.domain.rows import GRANT
 from federation.domain.timing import Timing
 from federation.server.rows import DECODERS, UNCACHED_KINDS
 from intertie.base.interfaces import Now
-from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.errors import IntertieError
 from intertie.model.circuit_breaker import CircuitBreakerChanged
@@ -43,7 +39,6 @@ from intertie.model.federation_session import (
 )
 from intertie.model.names import SHARDS
 from intertie.model.spec import Priority, TaskSpec
-from intertie.model.task import Task
 from intertie.wire.canonical import spec_sha256
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import BreakerEvent, MessageSent
@@ -51,6 +46,7 @@ from tests.simulator.engine.host import Host
 from tests.simulator.engine.network import Stream
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.services.messages import VerifiedAssignment
+from tests.support.catalog import read_catalog
 
 FEDERATION = "federation"
 """Name of the federation's store and circuit breaker in the history, for all replicas."""
@@ -181,8 +177,8 @@ class FederationService:
                 self._send_assignment(effect)
             case ReadGrant():
                 self.host.call_later(1, self._read_grant, effect)
-            case ScanEndedTasks() | ReadProducers():
-                self.host.call_later(5, self._scan, effect)
+            case ReadCatalog():
+                self.host.call_later(5, self._read_catalog, effect)
             case CloseSession(region=region):
                 session = self._sessions.get(region)
                 if session is not None:
@@ -225,14 +221,7 @@ class FederationService:
         if isinstance(grant, bytes):
             self.host.push(GrantRead(task=effect.task, epoch=effect.epoch, grant=grant))
 
-    def _scan(self, effect: ScanEndedTasks | ReadProducers) -> None:
+    def _read_catalog(self, read: ReadCatalog) -> None:
+        """The page arrives later, so the tasks in it can have changed."""
         disk = self.host.disk
-        ended = (row.value for row in disk.load((DONE,)) if isinstance(row.value, Task))
-        tasks = tuple(changed(t, spec=t.spec or disk.get(SPEC, t.spec_ref)) for t in ended)
-        event: EndedTasksRead | ProducersRead
-        if isinstance(effect, ReadProducers):
-            tasks = tuple(task for task in tasks if effect.upstream in (task.id, task.group))
-            event = ProducersRead(id=effect.id, upstream=effect.upstream, tasks=tasks)
-        else:
-            event = EndedTasksRead(scan=effect.id, tasks=tasks, is_last=True)
-        self.host.request(lambda id_: changed(event, correlation_id=id_), lambda _: None)
+        self.host.call_later(50, self.host.push, read_catalog(read, disk.get, disk.listing))

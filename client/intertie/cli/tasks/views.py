@@ -17,9 +17,10 @@ from intertie.formats.text import (
 from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
 from intertie.model.disconnect import disconnect_policy, is_autonomous
-from intertie.model.outputs import TaskOutput
+from intertie.model.outputs import TaskOutput, runs_with_outputs
 from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import OnDisconnect, TaskState
+from intertie.model.stored_items import ItemKind
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.model.variants import variant_name
 from intertie.sdk.protojson import json_of
@@ -126,9 +127,19 @@ def _copies(task: Task) -> str:
     return ", ".join(texts) or ("none" if task.checkpoint and not is_in_s3 else "")
 
 
-def _results_holders(task: Task) -> str:
-    moved = [run for run in task.runs if run.holders or run.copied_to]
-    return ", ".join(sorted({each for run in moved for each in (run.stored_at, *run.copied_to)}))
+def _result_copies(task: Task) -> str:
+    """Say for each run how many regions have its logs and outputs, and why not more."""
+    runs = {run.n for run in (*runs_with_outputs(task.runs), *task.runs[-1:])}
+    items = [item for item in task.items if item.kind is ItemKind.RESULTS and item.run in runs]
+    lines = []
+    for item in items:
+        regions = item.intact_regions
+        line = f"run {item.run}: " if len(task.runs) > 1 else ""
+        line += f"{len(regions)} ({', '.join(regions)})" if regions else "0"
+        if item.problem or item.lacks_copy:
+            line += f"; {item.problem or 'another is being made'}"
+        lines.append(line)
+    return "\n".join(lines)
 
 
 def _links(task: Task) -> str:
@@ -205,7 +216,7 @@ TASK: View[Task] = View(
         Column("submitted from", lambda task: task.submitted_from),
         Column("submit limit", lambda task: str(task.submit_limit or "")),
         Column("checkpoint writers", lambda task: ", ".join(task.writers)),
-        Column("results stored in", _results_holders),
+        Column("result copies", _result_copies),
         Column("created", lambda task: format_time(task.created_ms)),
         Column("updated", lambda task: format_time(task.updated_ms)),
         Column("ended", lambda task: format_time(task.ended_ms)),

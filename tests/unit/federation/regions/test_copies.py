@@ -35,6 +35,10 @@ class Scene:
         return self.harness.read(self.task.id)
 
     @property
+    def shown(self) -> Task:
+        return self.harness.shown(self.task)
+
+    @property
     def held(self) -> dict[str, int]:
         return {c.region: c.checkpoint.step for c in self.current.copies if c.checkpoint}
 
@@ -289,7 +293,7 @@ def test_region_leaves_only_after_the_handover() -> None:
 
     assert scene.has_left()
     assert present(scene.current.checkpoint_origin).region == "us"
-    assert scene.current.runs[0].stored_at == "us"
+    assert scene.shown.runs[0].stored_at == "us"
     assert scene.events("DATA_LEFT_BEHIND") == []
 
 
@@ -327,20 +331,6 @@ def test_forced_departure_tells_the_user(way: str) -> None:
     scene.harness.advance(1)
     assert scene.events("DATA_LEFT_BEHIND") == [
         "eu is gone and did not hand over snapshot 1, the logs and outputs of run 1"
-    ]
-
-
-def test_an_orderly_departure_names_the_last_disk_that_it_leaves() -> None:
-    scene = Scene("us")
-    token = Token(scene.current.epoch, 1)
-    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
-    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,), last_disk=disk)
-    scene.leave()
-    scene.hand_over()
-    scene.harness.advance(1)
-    assert scene.has_left()
-    assert scene.events("DATA_LEFT_BEHIND") == [
-        "eu is gone and did not hand over the last disk of run 1"
     ]
 
 
@@ -400,7 +390,7 @@ def test_task_that_may_restart_prefers_an_older_copy() -> None:
 
 
 def test_plan_names_the_holder_and_the_cost() -> None:
-    holders = Scene("us").harness.core.copies.holders
+    holders = Scene("us").harness.core.copies.regions
     spec = make_spec(checkpoint=CheckpointSpec(interval=10 * MINUTE_MS, size=100 << 20))
     text = holders.describe("demo", spec, Plan(verdicts=(), chosen="eu"))
     assert "from eu to us" in text
@@ -408,7 +398,7 @@ def test_plan_names_the_holder_and_the_cost() -> None:
 
 
 def test_plan_names_the_default_copy_and_a_limit_that_prevents_one() -> None:
-    holders, plan = Scene("us").harness.core.copies.holders, Plan(verdicts=(), chosen="eu")
+    holders, plan = Scene("us").harness.core.copies.regions, Plan(verdicts=(), chosen="eu")
     text = holders.describe("demo", make_spec(), plan)
     assert "if the task saves any, are copied from eu to us" in text
     assert "one snapshot every 10m and stores up to three snapshots. Copies are not billed" in text
@@ -440,7 +430,7 @@ def test_lying_holder_does_not_end_a_handover(lie: dict[str, Any], data: str) ->
     scene.hand_over()
     assert scene.has_left()
     origin = scene.current.checkpoint_origin
-    assert (origin.region if origin else scene.current.runs[0].stored_at) == "honest"
+    assert (origin.region if origin else scene.shown.runs[0].stored_at) == "honest"
 
 
 @pytest.mark.parametrize("outcome", [Outcome.SUCCEEDED, Outcome.EVICTED])

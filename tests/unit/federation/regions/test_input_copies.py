@@ -14,8 +14,8 @@ from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 
 
 def produced(*regions: str, **spec: Any) -> Scene:
-    scene = Scene(*regions, checkpoint=CheckpointSpec(uri="s3://bucket/run"), **spec)
-    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene = Scene(*regions, **spec)
+    scene.end(Outcome.SUCCEEDED, outputs=(changed(OUTPUT, is_call_results=True),))
     assert scene.requests() == [], "nothing reads the output yet"
     return scene
 
@@ -34,11 +34,11 @@ def test_reader_uses_the_copy_after_a_restart_and_a_lost_region_is_replaced() ->
     harness.connect("us")
     assert scene.answer().check_only
     assert harness.place_after_backoff("us")
-    assert harness.core.copies.holders.readable_run(scene.current.runs[0]).stored_at == "us"
+    assert scene.shown.runs[0].stored_at == "us"
 
     harness.connect("third")
     assert scene.answer().source.region == "us"
-    assert scene.current.runs[0].copied_to == ("us", "third")
+    assert scene.shown.runs[0].copied_to == ("us", "third")
 
 
 def test_copy_is_released_with_the_last_reader_and_checked_for_the_next() -> None:
@@ -57,7 +57,7 @@ def test_copy_is_released_with_the_last_reader_and_checked_for_the_next() -> Non
     assert "are in eu, which is unreachable" in present(harness.wait_of(reader)).detail
     harness.connect("eu")
     scene.answer()
-    assert scene.current.runs[0].copied_to == ("us",)
+    assert scene.shown.runs[0].copied_to == ("us",)
     assert harness.place_after_backoff("eu")
 
 
@@ -87,7 +87,7 @@ def test_output_is_not_copied_against_its_residency() -> None:
     add_reader(scene)
     assert scene.requests() == []
     scene.harness.advance(60)
-    assert "cannot make a copy" in scene.events("COPY_FAILED")[0]
+    assert scene.events("COPY_FAILED") == []
 
 
 def test_members_are_copied_before_their_array_ends() -> None:
@@ -101,7 +101,11 @@ def test_members_are_copied_before_their_array_ends() -> None:
     add_reader(scene)
     harness.end(later, outputs=(OUTPUT,))
     scene.hand_over()
-    assert [m.runs[0].copied_to for m in harness.members(scene.task)] == [("us",), ("us",), ()]
+    assert [harness.shown(m).runs[0].copied_to for m in harness.members(scene.task)] == [
+        ("us",),
+        ("us",),
+        (),
+    ]
 
 
 def test_run_that_cannot_reach_its_input_uses_no_attempt() -> None:

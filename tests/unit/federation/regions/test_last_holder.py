@@ -52,7 +52,7 @@ class Stored(Scene):
 
     @property
     def regions(self) -> tuple[str, ...]:
-        return self.secret.secret.regions if self.key else present(self.current.payload).regions
+        return self.secret.secret.regions if self.key else present(self.shown.payload).regions
 
     def delete(self) -> set[str]:
         """Return the regions that are asked to delete it."""
@@ -133,7 +133,7 @@ def test_second_copies_are_handed_over_when_they_are_the_last() -> None:
     scene.harness.connect("third")
     scene.hand_over()
     assert scene.has_left("second")
-    assert (scene.current.runs[0].stored_at, scene.held["third"]) == ("third", 1)
+    assert (scene.shown.runs[0].stored_at, scene.held["third"]) == ("third", 1)
 
 
 @pytest.mark.parametrize("uri", ["", "s3://bucket/run"])
@@ -157,4 +157,4 @@ def test_report_of_a_run_that_never_started_is_handed_over() -> None:
     scene.harness.connect("second")
     scene.leave()
     scene.hand_over()
-    assert scene.current.runs[0].stored_at == "second"
+    assert scene.shown.runs[0].stored_at == "second"

@@ -4,14 +4,13 @@ from typing import Any
 
 import pytest
 
-from federation.domain.copies import controller
 from federation.domain.events import DeleteTasks
 from intertie.base.values import changed
 from intertie.model.copies import CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import Outcome
-from intertie.model.task import OutputTree, Task
+from intertie.model.task import OutputTree
 from tests.support.federation import make_spec, messages, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 from tests.unit.federation.regions.test_input_copies import add_reader
@@ -27,7 +26,7 @@ def test_outputs_get_a_spare_copy_that_a_later_reader_confirms() -> None:
     scene.answer()
     assert (released_runs(scene), scene.requests()) == ([1], [])
     scene.harness.disconnect("eu")
-    assert scene.harness.core.copies.holders.readable_run(scene.current.runs[0]).stored_at == "us"
+    assert scene.shown.runs[0].stored_at == "us"
     add_reader(scene)
     assert scene.answer().check_only
     assert scene.harness.place_after_backoff("us")
@@ -69,7 +68,7 @@ def test_outputs_can_take_the_space_of_the_tasks_own_checkpoint() -> None:
     assert released_runs(scene) == [0]
     scene.harness.advance(121)
     scene.answer()
-    assert scene.current.runs[0].copied_to == ("us",)
+    assert scene.shown.runs[0].copied_to == ("us",)
 
 
 def test_many_outputs_do_not_delay_a_checkpoint() -> None:
@@ -122,7 +121,7 @@ def test_copy_continues_after_a_restart(array: int) -> None:
         assert [request.run for request in requests] == unfinished
         if requests:
             harness.receive(CopyStatus(id=requests[0].id, done=True), "us")
-    assert (scene.held, scene.current.runs[0].copied_to) == ({"us": 1}, ("us",))
+    assert (scene.held, scene.shown.runs[0].copied_to) == ({"us": 1}, ("us",))
 
 
 def test_restart_does_not_copy_a_deleted_task() -> None:
@@ -144,30 +143,8 @@ def test_deletion_reaches_a_holder_that_was_asked_before_a_restart() -> None:
     scene.harness.connect("eu")
     scene.harness.connect("third")
     scene.answer()
-    assert scene.current.runs[0].copied_to == ("third",)
+    assert scene.shown.runs[0].copied_to == ("third",)
     scene.harness.connect("us")
     scene.harness.connect("unused")
     effects = scene.harness.handle(DeleteTasks(tasks=(scene.current,)))
     assert dict(messages(effects, DeleteData)).keys() == {"eu", "us", "third"}
-
-
-def test_sweep_leaves_places_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(controller, "MAX_ENDED", 8)
-    scene = Scene()
-    harness = scene.harness
-    sweep = [harness.run_task() for _ in range(9)]
-    other = harness.submit(project="other")
-    harness.place("eu")
-    harness.connect("us")
-
-    def is_refused_at_end(task: Task) -> bool:
-        harness.end(task, outputs=(OUTPUT,))
-        return any(event.reason == "COPY_FAILED" for event in harness.events(task))
-
-    assert [is_refused_at_end(task) for task in sweep[:8]] == [False] * 4 + [True] * 4
-    assert not is_refused_at_end(other)
-    scene.save(1)
-    scene.end(Outcome.SUCCEEDED)
-    scene.hand_over()
-    assert (scene.held, harness.task(other).runs[0].copied_to) == ({"us": 1}, ("us",))
-    assert not is_refused_at_end(sweep[8])

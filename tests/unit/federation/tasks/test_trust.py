@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from federation.domain.copies.holdings import copy_at
+from federation.domain.copies.snapshots import copy_at
 from federation.domain.effects import SendAssignment
 from federation.domain.events import ChangeRegion, SetProjectTrust, Subscribe
 from federation.domain.notifications.outbox import SUBSCRIPTION, Subscription

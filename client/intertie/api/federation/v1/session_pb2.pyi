@@ -108,7 +108,7 @@ class FederationMessage(_message.Message):
     def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., delete_data: _Optional[_Union[DeleteData, _Mapping]] = ..., service_routes: _Optional[_Union[_service_routes_pb2.ServiceRoutes, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., release_copy: _Optional[_Union[ReleaseCopy, _Mapping]] = ..., start_move: _Optional[_Union[StartMove, _Mapping]] = ..., stop_preparation: _Optional[_Union[StopPreparation, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ..., keep_snapshots: _Optional[_Union[_task_pb2.KeepSnapshots, _Mapping]] = ...) -> None: ...
 
 class RegionHello(_message.Message):
-    __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes", "gates_drains", "max_project_bytes")
+    __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes", "gates_drains", "max_project_bytes", "takes_last_disks")
     REGION_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     JURISDICTION_FIELD_NUMBER: _ClassVar[int]
@@ -124,6 +124,7 @@ class RegionHello(_message.Message):
     COPY_BYTES_FIELD_NUMBER: _ClassVar[int]
     GATES_DRAINS_FIELD_NUMBER: _ClassVar[int]
     MAX_PROJECT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TAKES_LAST_DISKS_FIELD_NUMBER: _ClassVar[int]
     region: str
     incarnation: str
     jurisdiction: str
@@ -139,7 +140,8 @@ class RegionHello(_message.Message):
     copy_bytes: int
     gates_drains: bool
     max_project_bytes: int
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ..., gates_drains: bool = ..., max_project_bytes: _Optional[int] = ...) -> None: ...
+    takes_last_disks: bool
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ..., gates_drains: bool = ..., max_project_bytes: _Optional[int] = ..., takes_last_disks: bool = ...) -> None: ...
 
 class HighWater(_message.Message):
     __slots__ = ("generation", "mark_ms", "proof")
@@ -759,7 +761,7 @@ class DataDeleted(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class CopyRequest(_message.Message):
-    __slots__ = ("is_continued", "id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only", "check_only", "payload", "secret")
+    __slots__ = ("is_continued", "id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only", "check_only", "payload", "secret", "is_last_disk")
     IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -776,6 +778,7 @@ class CopyRequest(_message.Message):
     CHECK_ONLY_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_DISK_FIELD_NUMBER: _ClassVar[int]
     is_continued: bool
     id: int
     task: str
@@ -792,7 +795,8 @@ class CopyRequest(_message.Message):
     check_only: bool
     payload: str
     secret: str
-    def __init__(self, is_continued: bool = ..., id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ..., payload: _Optional[str] = ..., secret: _Optional[str] = ...) -> None: ...
+    is_last_disk: bool
+    def __init__(self, is_continued: bool = ..., id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ..., payload: _Optional[str] = ..., secret: _Optional[str] = ..., is_last_disk: bool = ...) -> None: ...
 
 class ReleaseCopy(_message.Message):
     __slots__ = ("id", "task", "run", "when_full")

@@ -1,27 +1,31 @@
-"""Decide which regions can hold a copy, and which ones a copy can rely on."""
+"""Decide which regions can store a copy, and which ones a copy can rely on."""
 
 from hashlib import sha256
 
-from federation.domain.copies.holdings import wanted_copies
+from federation.domain.copies.snapshots import wanted_copies
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.router import Router
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
-from intertie.base.values import changed
 from intertie.model.copies import CopyRequest
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RegionState
-from intertie.model.task import CheckpointOrigin, Plan, Run, Task
+from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
+from intertie.model.task import CheckpointOrigin, Plan, Task
 from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.rules.residency import Hop, check_egress, constraints_of, day_of
 
 GRACE_NS = 60_000 * NS_PER_MS
-"""A holder that is unreachable for this long is replaced."""
+"""A copy that a live task needs is replaced when its region is unreachable for this long."""
+LOST_AFTER_NS = 86_400_000 * NS_PER_MS
+"""The same for all other copies."""
 GONE = (RegionState.LEFT, RegionState.REMOVED)
-NO_HOLDER = "no other region is reachable, is permitted to hold the data and offers enough space"
+NO_DESTINATION = (
+    "no other region is reachable, is permitted to hold the data and offers enough space"
+)
 
 
 def data_classes_of(spec: TaskSpec) -> tuple[str, ...]:
@@ -31,7 +35,7 @@ def data_classes_of(spec: TaskSpec) -> tuple[str, ...]:
     return tuple(sorted(names - {""}))
 
 
-class CopyHolders:
+class CopyRegions:
     """Answers questions about regions. `leaving` has those that leave when their drain ends."""
 
     def __init__(
@@ -72,18 +76,45 @@ class CopyHolders:
         series = self._router.refusals.repeated(region, self._effects.now.boot_ns)
         return series is not None and series.applies_to(project)
 
-    def readable_run(self, run: Run) -> Run:
-        """Return a run whose `stored_at` is a connected region, if one has its results."""
-        if run.copied_to and not self.is_connected(run.stored_at):
-            for region in filter(self.is_connected, run.copied_to):
-                return changed(run, holders=(*run.holders, region))
-        return run
+    def is_durable(self, region: str) -> bool:
+        """Like `is_safe`, for data that no live task needs. It is not replaced in short outages."""
+        since_ns = self._fleet.unreachable_since(region)
+        is_lost = since_ns is not None and self._effects.now.boot_ns >= since_ns + LOST_AFTER_NS
+        return self.stays(region) and not is_lost
+
+    def connected_leaving(self) -> list[str]:
+        """Return the regions that can hand data over now."""
+        return sorted(filter(self.is_connected, self.leaving))
+
+    def lacks_copy(self, task: Task, item: StoredItem) -> bool:
+        """Return whether too few regions have an item, and one of them could serve a copy."""
+        if item.wanted_copies < 2 or all(map(self.is_gone, item.intact_regions)):
+            return False
+        counted = [r for r in item.intact_regions if self.is_durable(r) and self.may_store(task, r)]
+        return len(counted) < item.wanted_copies
+
+    def depends_on(self, item: StoredItem, region: str) -> bool:
+        """Return whether a region must hand an item over before it leaves.
+
+        It need not if a region that stays has written the item or proven its copy. Nobody has
+        checked the upload of a payload. Damaged data gives no proof, so any intact copy will do.
+        """
+        own = item.location(region)
+        if own is None or not own.has_data:
+            return False
+        trusted = (LocationState.PROVEN,) if item.kind is ItemKind.PAYLOAD else PRIMARY_STATES
+        others = (each for each in item.locations if each.is_intact and self.is_safe(each.region))
+        return not any(own.is_damaged or each.state in trusted for each in others)
+
+    def supports(self, region: str, kind: ItemKind) -> bool:
+        """Return whether a connected region can copy a kind of item."""
+        return kind is not ItemKind.LAST_DISK or self._fleet.members[region].hello.takes_last_disks
 
     def jurisdiction_of(self, region: str) -> str:
         """Return a region's jurisdiction path, or "" if it is unknown."""
         return self._router.places.get(region, "")
 
-    def may_hold(self, task: Task, region: str) -> bool:
+    def may_store(self, task: Task, region: str) -> bool:
         """Return whether the project's trust and the task's placement allow a copy in a region."""
         return not self._router.refusal(task.project, region, spec_of(task).placement)
 
@@ -168,7 +199,7 @@ class CopyHolders:
         """Say where the snapshots of a planned task would be copied to, and what that costs."""
         source = plan.chosen or next((v.region for v in plan.verdicts if v.feasible), "")
         if not wanted_copies(spec):
-            return ""
+            return self._describe_outputs(project, spec, source)
         if spec.checkpoint is None and (spec.service is not None or len(plan.verdicts) == 1):
             return ""  # Nobody expects a copy for a service, or in a federation of one region.
         subject = "Snapshots" if spec.checkpoint else "Checkpoints, if the task saves any,"
@@ -183,6 +214,13 @@ class CopyHolders:
         if spec.service is None and spec.workspace is None and wanted_copies(spec) > 1:
             current += " The same rules apply to outputs when the task ends."
         return f"{current} Regions that may get a copy: {', '.join(eligible)}."
+
+    def _describe_outputs(self, project: str, spec: TaskSpec, source: str) -> str:
+        """For a task whose snapshots go to its own bucket."""
+        eligible = self.eligible(project, spec, source)
+        if not eligible or (spec.checkpoint is not None and spec.checkpoint.copies == 1):
+            return ""
+        return f"Outputs are copied when the task ends, to one of: {', '.join(eligible)}."
 
     def _describe_current(self, project: str, spec: TaskSpec, source: str, subject: str) -> str:
         checkpoint = spec.checkpoint or CheckpointSpec()
@@ -199,11 +237,11 @@ class CopyHolders:
                 f"project more than {offered} (`retention.max_copy_bytes`)."
             )
         if not regions:
-            return f"{subject} stay only in {source}: {NO_HOLDER}."
+            return f"{subject} stay only in {source}: {NO_DESTINATION}."
         size = format_size(checkpoint.size) if checkpoint.size else "one snapshot"
         space = format_size(3 * checkpoint.size) if checkpoint.size else "three snapshots"
         period = f" every {format_millis(checkpoint.interval or CHECKPOINT_INTERVAL_MS)}"
-        fewer = f" That is fewer than requested: {NO_HOLDER}." if len(regions) < extra else ""
+        fewer = f" That is fewer than requested: {NO_DESTINATION}." if len(regions) < extra else ""
         return (
             f"{subject} are copied from {source} to {', '.join(regions)}. Each copy transfers up "
             f"to {size}{period} and stores up to {space}. Copies are not billed.{fewer}"

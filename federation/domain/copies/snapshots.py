@@ -1,6 +1,6 @@
 """Pure functions over the places that have a task's checkpoint.
 
-A holding is a complete snapshot in one region: the primary one, or a copy.
+A location is a complete snapshot in one region: the primary one, or a copy.
 """
 
 from collections.abc import Callable
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
-from intertie.model.spec import PayloadRef, TaskSpec
+from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, CheckpointRef, Run, Task
 from intertie.model.token import Token
@@ -17,7 +17,7 @@ from intertie.model.token import Token
 DEFAULT_COPIES = 2
 
 
-class Holding(NamedTuple):
+class SnapshotLocation(NamedTuple):
     """The snapshots that the region `origin.region` has."""
 
     origin: CheckpointOrigin
@@ -30,7 +30,7 @@ class Holding(NamedTuple):
 
     @property
     def position(self) -> tuple[Token, int]:
-        """Orders holdings by the age of their newest snapshot."""
+        """Orders locations by the age of their newest snapshot."""
         return self.checkpoint.token, self.checkpoint.step
 
 
@@ -41,17 +41,8 @@ def wanted_copies(spec: TaskSpec) -> int:
     return 0 if spec.checkpoint.uri else spec.checkpoint.copies or DEFAULT_COPIES
 
 
-def wants_output_copies(task: Task) -> bool:
-    """Return whether a task has ended with outputs that get a copy even if no task reads them."""
-    trees = (tree for run in task.runs for tree in run.outputs)
-    if not task.is_final or all(tree.is_call_results for tree in trees):
-        return False
-    spec = spec_of(task)
-    return spec.service is None and spec.workspace is None and wanted_copies(spec) > 1
-
-
-def holdings_of(task: Task) -> list[Holding]:
-    """Return the primary holding, if it is known, and then the copies, newest first."""
+def locations_of(task: Task) -> list[SnapshotLocation]:
+    """Return the primary location, if it is known, and then the copies, newest first."""
     ref, origin = task.checkpoint, task.checkpoint_origin
     # A task that saves to S3 can still resume from a snapshot that a region stores.
     if ref is None or (origin.in_s3 if origin else not wanted_copies(spec_of(task))):
@@ -61,24 +52,24 @@ def holdings_of(task: Task) -> list[Holding]:
         if copy.checkpoint is None or copy.is_abandoned or copy.origin == origin:
             continue
         # After `retry --previous-checkpoint`, a copy can be ahead of the task.
-        held = Holding(copy.origin, ref if _is_ahead(copy, ref) else copy.checkpoint)
+        stored = SnapshotLocation(copy.origin, ref if _is_ahead(copy, ref) else copy.checkpoint)
         if copy.has(ref) or not _is_ahead(copy, ref):
-            copies.append(held)
+            copies.append(stored)
     copies.sort(key=lambda each: (each.position, is_proven_at(task, each.region)), reverse=True)
-    return copies if origin is None else [Holding(origin, ref), *copies]
+    return copies if origin is None else [SnapshotLocation(origin, ref), *copies]
 
 
 def _is_ahead(copy: CheckpointCopy, ref: CheckpointRef) -> bool:
-    held = copy.checkpoint
-    return held is not None and (held.token, held.step) > (ref.token, ref.step)
+    stored = copy.checkpoint
+    return stored is not None and (stored.token, stored.step) > (ref.token, ref.step)
 
 
-def reliable_holdings(task: Task) -> list[Holding]:
-    """Like `holdings_of`, without the copies that a full region may delete."""
-    holdings = holdings_of(task)
+def reliable_locations(task: Task) -> list[SnapshotLocation]:
+    """Like `locations_of`, without the copies that a full region may delete."""
+    locations = locations_of(task)
     if task.state is not TaskState.SUCCEEDED:
-        return holdings
-    return holdings[:1] + [each for each in holdings[1:] if is_proven_at(task, each.region)]
+        return locations
+    return locations[:1] + [each for each in locations[1:] if is_proven_at(task, each.region)]
 
 
 def is_proven_at(task: Task, region: str) -> bool:
@@ -87,22 +78,22 @@ def is_proven_at(task: Task, region: str) -> bool:
     return copy is not None and copy.is_proven
 
 
-def successors(task: Task, leaving: Holding) -> list[Holding]:
-    """Return the holdings that can replace one whose region is leaving.
+def successors(task: Task, leaving: SnapshotLocation) -> list[SnapshotLocation]:
+    """Return the locations that can replace one whose region is leaving.
 
     A newer one needs no proof: the leaving region has lost that snapshot, and cannot check it.
     """
-    proven = [each for each in reliable_holdings(task) if is_proven_at(task, each.region)]
-    newer = [each for each in holdings_of(task) if each.position > leaving.position]
+    proven = [each for each in reliable_locations(task) if is_proven_at(task, each.region)]
+    newer = [each for each in locations_of(task) if each.position > leaving.position]
     return newer + [each for each in proven if each.position == leaving.position]
 
 
-def best_holding(task: Task, is_usable: Callable[[str], bool]) -> Holding | None:
-    """Return the newest holding in a usable region."""
-    return next((holding for holding in holdings_of(task) if is_usable(holding.region)), None)
+def best_location(task: Task, is_usable: Callable[[str], bool]) -> SnapshotLocation | None:
+    """Return the newest location in a usable region."""
+    return next((location for location in locations_of(task) if is_usable(location.region)), None)
 
 
-def untried_holders(task: Task) -> list[str]:
+def untried_regions(task: Task) -> list[str]:
     """Return the other regions with the newest snapshot, except those that just failed a run."""
     ref, origin = task.checkpoint, task.checkpoint_origin
     if ref is None or origin is None or not task.copies:
@@ -112,9 +103,9 @@ def untried_holders(task: Task) -> list[str]:
     tried = {origin.region}
     for run in failed:
         tried.add(run.region if run.token.epoch == ref.token.epoch else run.checkpoint_from)
-    # The region that wrote the snapshot is not among the holdings while a copy replaces it.
-    holdings = (*holdings_of(changed(task, copies=())), *holdings_of(task))
-    current = [each.region for each in holdings if each.position == (ref.token, ref.step)]
+    # The region that wrote the snapshot is not among the locations while a copy replaces it.
+    locations = (*locations_of(changed(task, copies=())), *locations_of(task))
+    current = [each.region for each in locations if each.position == (ref.token, ref.step)]
     return [region for region in current if region not in tried]
 
 
@@ -149,11 +140,11 @@ def with_copy(task: Task, region: str, copy: CheckpointCopy | None) -> Task:
     return changed(task, copies=others if copy is None else (*others, copy))
 
 
-def with_primary(task: Task, holding: Holding) -> Task:
+def with_primary(task: Task, location: SnapshotLocation) -> Task:
     """Make a copy the task's checkpoint. The work that only newer snapshots have becomes lost."""
-    copies = tuple(changed(copy, is_primary=copy.origin == holding.origin) for copy in task.copies)
-    runs = tuple(_with_work_lost_after(run, holding.checkpoint) for run in task.runs)
-    return changed(task, checkpoint=holding.checkpoint, copies=copies, runs=runs)
+    copies = tuple(changed(copy, is_primary=copy.origin == location.origin) for copy in task.copies)
+    runs = tuple(_with_work_lost_after(run, location.checkpoint) for run in task.runs)
+    return changed(task, checkpoint=location.checkpoint, copies=copies, runs=runs)
 
 
 def _with_work_lost_after(run: Run, kept: CheckpointRef) -> Run:
@@ -169,30 +160,3 @@ def _with_work_lost_after(run: Run, kept: CheckpointRef) -> Run:
     lost_ms = min(lost_ms, max(0, last.committed_ms - kept.committed_ms))
     useful_ms = run.useful_ms - lost_ms
     return changed(run, useful_ms=useful_ms, lost_ms=run.lost_ms + lost_ms, checkpoint=kept)
-
-
-def results_at(task: Task, region: str) -> list[Run]:
-    """Return the ended runs whose report, logs and outputs a region serves or has copied."""
-    return [
-        run
-        for run in task.runs
-        if region in (run.stored_at, *run.copied_to)
-        and run.state is RunState.ENDED
-        and (run.started_ms or run.logs or run.outputs or run.is_redacted)
-    ]
-
-
-def payload_at(task: Task, region: str) -> PayloadRef | None:
-    """Return a task's payload if a region stores it. An array owns the payload of its members."""
-    payload = task.payload
-    return payload if payload and region in payload.regions and not task.group else None
-
-
-def with_results_copy(task: Task, n: int, region: str, *, exists: bool) -> Task:
-    """Record whether a region has a second copy of the logs and outputs of run `n`."""
-
-    def updated(run: Run) -> Run:
-        others = tuple(each for each in run.copied_to if each != region)
-        return changed(run, copied_to=(*others, region) if exists else others)
-
-    return changed(task, runs=tuple(updated(run) if run.n == n else run for run in task.runs))

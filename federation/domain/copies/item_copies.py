@@ -1,0 +1,225 @@
+"""Copy, hand over, confirm and release the items whose content never changes.
+
+A region is recorded before it is asked, so that a deletion reaches it. Its copy counts once it is
+complete.
+"""
+
+from dataclasses import dataclass
+
+from federation.domain.copies.attempts import CopyAttempts
+from federation.domain.copies.catalog import DataCatalog
+from federation.domain.copies.inputs import TaskInputs
+from federation.domain.copies.items import (
+    allows_copies,
+    describe_item,
+    stored_items,
+    with_item,
+)
+from federation.domain.copies.regions import CopyRegions
+from federation.domain.copies.snapshots import DEFAULT_COPIES
+from federation.domain.copies.transfers import BAD_DATA, CopyTransfer, CopyTransfers
+from federation.domain.effects import EffectBuffer
+from federation.domain.tasks.lifecycle import spec_of
+from intertie.base.values import changed
+from intertie.errors import Reason
+from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
+from intertie.model.outputs import continued_runs, runs_with_outputs
+from intertie.model.stored_items import (
+    COPY_STATES,
+    PRIMARY_STATES,
+    ItemKind,
+    LocationState,
+    StoredItem,
+)
+from intertie.model.task import CheckpointOrigin, Task
+
+
+@dataclass(frozen=True, slots=True)
+class ItemCopies:
+    """The step of the loop for all items but checkpoints."""
+
+    effects: EffectBuffer
+    catalog: DataCatalog
+    regions: CopyRegions
+    transfers: CopyTransfers
+    attempts: CopyAttempts
+    inputs: TaskInputs
+
+    def reconcile(self, task: Task) -> None:
+        """Start the next transfer of each kind, for the newest run first."""
+        read = self._read_items(task)
+        for item in reversed(stored_items(task)):
+            busy = {transfer.kind for transfer in self.transfers.of_task(task.id)}
+            if item.kind is not ItemKind.CHECKPOINT and item.kind not in busy:
+                self._reconcile(self.catalog.current(task), item, is_read=item in read)
+
+    def check_reachable(self, task: Task) -> None:
+        """Make the readers of a producer wait while no connected region has its outputs."""
+        confirmed, unreachable = self.attempts.state(task).confirmed, ""
+        for item in self._read_items(task):
+            copies = [region for region in item.intact_regions if (region, item.run) in confirmed]
+            if not any(map(self.regions.is_connected, (item.primary_region, *copies))):
+                unreachable = item.primary_region
+        self.inputs.set_unreachable(task.id, unreachable)
+
+    def _read_items(self, task: Task) -> list[StoredItem]:
+        """Return the results that a live task has as inputs."""
+        if task.id not in self.inputs.producers:
+            return []
+        runs = {run.n for run in runs_with_outputs(task.runs)}
+        return [i for i in stored_items(task) if i.kind is ItemKind.RESULTS and i.run in runs]
+
+    def _reconcile(self, task: Task, item: StoredItem, *, is_read: bool) -> None:
+        for region in self.regions.connected_leaving():
+            if self.regions.depends_on(item, region):
+                self._hand_over(task, item, region)
+                return
+        primaries = [e.region for e in item.locations if e.is_intact and e.state in PRIMARY_STATES]
+        primaries = list(filter(self.regions.is_durable, primaries))
+        if is_read or not primaries:
+            if self._keep_copies(task, item, is_read=is_read):
+                return
+        elif any(map(self.regions.is_connected, primaries)) and self._release_copy(task, item):
+            return
+        if is_read and allows_copies(task):
+            count = sum(self.attempts.counts(task, region) for region in item.intact_regions)
+            if count < DEFAULT_COPIES:
+                self._copy(task, item, is_spare=False)
+        elif task.is_final and item.lacks_copy and item.retry_ms <= self.effects.now.utc_ms:
+            self._copy(task, item, is_spare=True)
+
+    def _hand_over(self, task: Task, item: StoredItem, source: str) -> None:
+        """Ask even a region that already has the item, because only a proof shows that."""
+        # The source keeps one snapshot of a task for each region that reads.
+        is_busy = any(
+            t.source and t.source.region == source for t in self.transfers.of_task(task.id)
+        )
+        if item.kind is ItemKind.LAST_DISK and is_busy:
+            return
+        if region := self.attempts.choose(task, item, source, prefer=item.intact_regions):
+            request = changed(self._request(task, item, source), proof_for=region)
+            self._start(task, item, region, request)
+
+    def _keep_copies(self, task: Task, item: StoredItem, *, is_read: bool) -> bool:
+        """Have a region confirm its copy and keep it when full. Return whether one must."""
+        for location in item.locations:
+            region = location.region
+            is_copy = location.is_intact and location.state in COPY_STATES
+            if not (is_copy and self.regions.is_connected(region)):
+                continue
+            may_be_gone = is_read and not self.attempts.is_confirmed(task, region, item.run)
+            is_due = may_be_gone or location.state is LocationState.SPARE
+            is_usable = self.attempts.counts(task, region)
+            if is_due and is_usable and not self.attempts.is_backing_off(task, region):
+                if self.attempts.has_capacity(task, region):
+                    request = changed(self._request(task, item, region), check_only=True)
+                    self._start(task, item, region, request)
+                return True
+        return False
+
+    def _release_copy(self, task: Task, item: StoredItem) -> bool:
+        """Let a region delete its copy when it is full. Return whether one was released."""
+        for location in item.locations:
+            is_kept = location.is_intact and location.state is LocationState.COPY
+            if is_kept and self.regions.is_connected(location.region):
+                release = ReleaseCopy(task=str(task.name), run=item.run, when_full=True)
+                self.effects.send(location.region, release)
+                self._save(task, item.with_location(location.region, LocationState.SPARE))
+                return True
+        return False
+
+    def _copy(self, task: Task, item: StoredItem, *, is_spare: bool) -> None:
+        have = item.intact_regions
+        damaged = [each.region for each in item.locations if each.is_damaged]
+        for source in filter(self.regions.is_connected, have):
+            if not self.regions.eligible(task.project, spec_of(task), source):
+                continue
+            region = self.attempts.choose(
+                task, item, source, skip=have, prefer=damaged, is_spare=is_spare
+            )
+            if region:
+                self._start(task, item, region, self._request(task, item, source))
+                return
+
+    def _request(self, task: Task, item: StoredItem, source: str) -> CopyRequest:
+        origin = CheckpointOrigin(task=str(task.name), run=item.run, region=source)
+        request = self.regions.request(origin.task, spec_of(task), origin)
+        request = changed(request, since_ms=task.ended_ms or request.since_ms)
+        if item.kind is ItemKind.PAYLOAD:
+            return changed(request, payload=item.sha256)
+        if item.kind is ItemKind.LAST_DISK:
+            (disk,) = (run.last_disk for run in task.runs if run.n == item.run and run.last_disk)
+            return changed(request, snapshots=disk.snapshots[:1], is_last_disk=True)
+        return changed(request, run=item.run, is_continued=item.run in continued_runs(task.runs))
+
+    def _start(self, task: Task, item: StoredItem, region: str, request: CopyRequest) -> None:
+        if item.location(region) is None:
+            self._save(task, item.with_location(region, LocationState.REQUESTED))
+        self.transfers.start(task.id, region, request, item=item)
+
+    # --- results of transfers ---
+
+    def on_result(self, task: Task, transfer: CopyTransfer, status: CopyStatus) -> None:
+        """Apply the result of a transfer that has ended."""
+        region, item = transfer.destination, _item_of(task, transfer)
+        if item is None:  # The start of a workspace has replaced the payload.
+            return
+        if status.error:
+            self._on_failure(task, item, transfer, status)
+            return
+        item = changed(item, problem="", failures=0, retry_ms=0)
+        if transfer.is_handover:
+            item = item.with_location(transfer.recipient, LocationState.RETIRED)
+            item = item.with_location(region, LocationState.PROVEN)
+            message = f"{region} now keeps {describe_item(item)}"
+            self._save(task, item, f"{item.kind}_HANDED_OVER", message)
+            return
+        self.attempts.confirm(task, region, item.run)
+        old = item.location(region)
+        copied = item.with_location(region, LocationState.COPY)
+        if old is not None and old.is_damaged:
+            repaired = (
+                item.with_location(region, old.state) if old.state in PRIMARY_STATES else copied
+            )
+            message = f"{region} has repaired {describe_item(item)} from another copy"
+            self._save(task, repaired, "DATA_REPAIRED", message)
+        elif old is not None and old.is_intact:
+            self._save(task, copied)
+        else:
+            message = f"{region} has a copy of the outputs of run {item.run}"
+            self._save(task, copied, "OUTPUTS_COPIED", message)
+
+    def _on_failure(
+        self, task: Task, item: StoredItem, transfer: CopyTransfer, status: CopyStatus
+    ) -> None:
+        region, what = transfer.destination, describe_item(item)
+        is_checked = transfer.claim is not None
+        if is_checked:
+            self.on_cancelled(task, transfer)
+        # A source reports an expired snapshot as damaged. Damaged results block the handover
+        # instead, because their other files are intact.
+        gone = BAD_DATA if item.kind is ItemKind.LAST_DISK else (Reason.NOT_FOUND,)
+        is_check = isinstance(transfer.request, CopyRequest) and transfer.request.check_only
+        if (is_checked and status.error in gone) or (is_check and status.error == COPY_MISSING):
+            lost = item.with_location(transfer.recipient, LocationState.LOST)
+            self._save(task, lost, "COPY_LOST", f"{transfer.recipient} no longer has {what}")
+            return
+        self.attempts.back_off(task, region)
+        message = f"{region} could not copy {what}: {status.message}"
+        self.attempts.report_failure(task, item, region, status.error, message)
+
+    def on_cancelled(self, task: Task | None, transfer: CopyTransfer) -> None:
+        """Release a copy of results that no reader would find. `task` is None if it was deleted."""
+        item = _item_of(task, transfer) if task is not None else None
+        location = item.location(transfer.destination) if item is not None else None
+        request = transfer.request
+        if request.run and (location is None or not location.has_data):
+            self.effects.send(transfer.destination, ReleaseCopy(task=request.task, run=request.run))
+
+    def _save(self, task: Task, item: StoredItem, reason: str = "", message: str = "") -> None:
+        self.catalog.save(task, with_item(task, item), reason, message)
+
+
+def _item_of(task: Task, transfer: CopyTransfer) -> StoredItem | None:
+    key = transfer.item.key if transfer.item else ""
+    return next((item for item in stored_items(task) if item.key == key), None)

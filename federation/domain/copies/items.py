@@ -1,0 +1,142 @@
+"""List the items that regions store for a task. A new kind of data starts here.
+
+An item begins in the region that wrote it. `Task.items` records what has happened to it since.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from federation.domain.copies.snapshots import (
+    DEFAULT_COPIES,
+    is_proven_at,
+    locations_of,
+    wanted_copies,
+)
+from federation.domain.tasks.lifecycle import spec_of
+from intertie.base.values import changed
+from intertie.model.outputs import runs_with_outputs
+from intertie.model.states import RunState
+from intertie.model.stored_items import ItemKind, ItemLocation, LocationState, StoredItem
+from intertie.model.task import Task
+
+_MAX_SIZE = 1 << 62
+"""Regions report the sizes, and their sum must fit a signed 64-bit field."""
+_DESCRIPTIONS = {
+    ItemKind.CHECKPOINT: "the checkpoint",
+    ItemKind.PAYLOAD: "the task's command and files",
+    ItemKind.RESULTS: "the logs and outputs of run {run}",
+    ItemKind.LAST_DISK: "the last disk of run {run}",
+}
+
+
+def stored_items(task: Task) -> list[StoredItem]:
+    """Return all items of a task, with their current locations."""
+    recorded = {item.key: item for item in task.items}
+    items = []
+    for new in (*_checkpoint(task), *_payload(task), *_results(task), *_last_disks(task)):
+        item = changed(recorded.get(new.key, new), wanted_copies=new.wanted_copies, size=new.size)
+        if item.kind is ItemKind.CHECKPOINT:
+            # `Task.copies` locates snapshots. The record only adds the losses that it cannot show.
+            losses = {e.region: e for e in item.locations if e.is_damaged or not e.has_data}
+            item = changed(item, locations=tuple(losses.get(e.region, e) for e in new.locations))
+        items.append(item)
+    return items
+
+
+def find_item(task: Task, kind: ItemKind, run: int = 0) -> StoredItem | None:
+    """Return a task's item of a kind. `run` is 0 for a checkpoint or a payload."""
+    return next((item for item in stored_items(task) if (item.kind, item.run) == (kind, run)), None)
+
+
+def with_item(task: Task, item: StoredItem) -> Task:
+    """Record a changed item, and drop the records of items that the task no longer has."""
+    items = tuple(item if each.key == item.key else each for each in stored_items(task))
+    return changed(task, items=items)
+
+
+def describe_item(item: StoredItem) -> str:
+    """Name an item in an event."""
+    return _DESCRIPTIONS[item.kind].format(run=item.run)
+
+
+def allows_copies(task: Task) -> bool:
+    """Return False if the user has asked for a single copy."""
+    checkpoint = spec_of(task).checkpoint
+    return checkpoint is None or checkpoint.copies != 1
+
+
+def _written_in(regions: Iterable[str]) -> tuple[ItemLocation, ...]:
+    return tuple(ItemLocation(region=region, state=LocationState.ORIGINAL) for region in regions)
+
+
+def _checkpoint(task: Task) -> Iterator[StoredItem]:
+    ref, locations = task.checkpoint, dict[str, ItemLocation]()
+    if ref is None:
+        return
+    for each in locations_of(task):
+        if each.position != (ref.token, ref.step):
+            state = LocationState.OUTDATED
+        elif is_proven_at(task, each.region):
+            state = LocationState.PROVEN
+        elif each.origin == task.checkpoint_origin:
+            state = LocationState.ORIGINAL
+        else:
+            state = LocationState.COPY
+        locations.setdefault(each.region, ItemLocation(region=each.region, state=state))
+    # The members of an array copy what they inherit, and so does the task that wrote it.
+    is_copied = task.members is None and not (task.is_final and ref.is_inherited)
+    if locations:
+        yield StoredItem(
+            kind=ItemKind.CHECKPOINT,
+            sha256=ref.manifest,
+            size=ref.size,
+            wanted_copies=max(1, wanted_copies(spec_of(task))) if is_copied else 1,
+            locations=tuple(locations.values()),
+        )
+
+
+def _payload(task: Task) -> Iterator[StoredItem]:
+    """An array owns the payload of its members."""
+    ref = spec_of(task).payload
+    if ref is not None and ref.regions and not task.group:
+        yield StoredItem(
+            kind=ItemKind.PAYLOAD, sha256=ref.sha256, locations=_written_in(ref.regions)
+        )
+
+
+def _results(task: Task) -> Iterator[StoredItem]:
+    copied = {run.n for run in runs_with_outputs(task.runs)} if _copies_outputs(task) else set()
+    for run in task.runs:
+        has_data = run.started_ms or run.logs or run.outputs or run.is_redacted
+        if run.state is RunState.ENDED and has_data:
+            size = sum(tree.size for tree in run.outputs) + sum(log.size for log in run.logs)
+            yield StoredItem(
+                kind=ItemKind.RESULTS,
+                run=run.n,
+                size=min(size, _MAX_SIZE),
+                wanted_copies=DEFAULT_COPIES if run.n in copied else 1,
+                locations=_written_in([run.region]),
+            )
+
+
+def _copies_outputs(task: Task) -> bool:
+    """Return whether a task has ended with outputs that get a copy even if no task reads them."""
+    trees = (tree for run in task.runs for tree in run.outputs)
+    if not task.is_final or all(tree.is_call_results for tree in trees):
+        return False
+    spec = spec_of(task)
+    return spec.service is None and spec.workspace is None and allows_copies(task)
+
+
+def _last_disks(task: Task) -> Iterator[StoredItem]:
+    checkpoint = spec_of(task).checkpoint
+    if checkpoint is not None and checkpoint.uri:
+        return
+    for run in task.runs:
+        if run.state is RunState.ENDED and run.last_disk is not None:
+            yield StoredItem(
+                kind=ItemKind.LAST_DISK,
+                run=run.n,
+                sha256=run.last_disk.manifest,
+                size=run.last_disk.size,
+                locations=_written_in([run.region]),
+            )

@@ -1,0 +1,64 @@
+"""Apply a region's report that it has dropped an item for space, or found it damaged.
+
+A region can only change its own location, so a false report costs at most one more copy.
+"""
+
+from federation.domain.copies.catalog import DataCatalog
+from federation.domain.copies.items import describe_item, find_item, with_item
+from federation.domain.copies.queues import DAY_MS
+from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
+from federation.domain.events import DataLost
+from intertie.base.values import changed
+from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
+from intertie.model.task import CheckpointCopy, Task
+
+
+def record_loss(catalog: DataCatalog, task: Task, loss: DataLost, now_ms: int) -> None:
+    """Stop counting the location of a task that is in memory. A repeated report changes nothing."""
+    region, is_checkpoint = loss.region, loss.kind is ItemKind.CHECKPOINT
+    item = find_item(task, loss.kind, 0 if is_checkpoint else loss.run)
+    location = item.location(region) if item is not None else None
+    if item is None or location is None or not location.has_data:
+        return
+    if (location.is_damaged and loss.is_damaged) or (is_checkpoint and not _applies(task, loss)):
+        return
+    what = describe_item(item)
+    if loss.is_damaged:
+        item = item.with_location(region, location.state, is_damaged=True)
+        reason, message = "DATA_DAMAGED", f"{region} has found damage in {what}"
+        message += "; another copy is intact" if item.intact_regions else "; no copy is intact"
+    else:
+        # A new copy would push out the next one, so each wait is as long as the item's age.
+        wait_ms = max(DAY_MS, now_ms - task.ended_ms) if task.is_final else DAY_MS
+        reason, message = "COPY_LOST", f"{region} needed space, and deleted its copy of {what}"
+        if location.state in PRIMARY_STATES and loss.kind is not ItemKind.RESULTS:
+            reason = "LAST_DISK_DROPPED"
+            message = f"{region} needed space, and deleted the last disk of run {loss.run}"
+        item = item.with_location(region, LocationState.LOST)
+        item = changed(item, retry_ms=now_ms + wait_ms, problem=message)
+    after = with_item(task, item)
+    if is_checkpoint:
+        after = _without_snapshots(after, item, loss)
+    catalog.save(task, after, reason, message)
+
+
+def _applies(task: Task, loss: DataLost) -> bool:
+    """Return whether a report is about the newest snapshot that its region is known to have."""
+    own = next(each for each in locations_of(task) if each.region == loss.region)
+    if loss.manifest:
+        return loss.manifest == own.checkpoint.manifest
+    return loss.run == own.origin.run
+
+
+def _without_snapshots(task: Task, item: StoredItem, loss: DataLost) -> Task:
+    """Stop using a region's snapshots. Damaged ones stay if no other region has the newest."""
+    origin = task.checkpoint_origin
+    other = next((each for each in locations_of(task) if each.region in item.intact_regions), None)
+    is_primary = origin is not None and origin.region == loss.region
+    if other is None and (is_primary or loss.is_damaged):
+        return task
+    if other is not None and is_primary:
+        task = with_primary(task, other)
+    if (copy := copy_at(task, loss.region)) is not None:
+        task = with_copy(task, loss.region, CheckpointCopy(origin=copy.origin))
+    return task

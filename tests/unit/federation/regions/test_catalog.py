@@ -1,0 +1,244 @@
+"""The catalog repairs the copies of ended tasks for as long as they are kept."""
+
+import pytest
+
+from federation.domain.copies import attempts, catalog
+from federation.domain.copies.queues import COPY_QUEUE
+from federation.domain.effects import ReadCatalog
+from federation.domain.events import DataLost, DeleteTasks, PurgeTasks, SetProjectTrust
+from federation.domain.rows import CATALOG, DONE
+from intertie.base.values import changed
+from intertie.model.copies import ReleaseCopy
+from intertie.model.project import TRUST_ALL, ProjectTrust
+from intertie.model.snapshot_choice import with_selected
+from intertie.model.spec import CheckpointSpec
+from intertie.model.states import FailureClass, Outcome
+from intertie.model.stored_items import ItemKind, StoredItem
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Token
+from serverlib.runtime.effects import Tick, Write
+from tests.support.catalog import read_catalog
+from tests.support.federation import all_of, messages, present
+from tests.unit.federation.regions.test_copies import OUTPUT, Scene
+
+HOUR_S = 3600
+
+
+def item_of(scene: Scene, kind: ItemKind = ItemKind.RESULTS) -> StoredItem:
+    return next(item for item in scene.shown.items if item.kind is kind)
+
+
+def reads(scene: Scene) -> int:
+    return len(all_of(scene.harness.effects, ReadCatalog))
+
+
+def skip(scene: Scene, seconds: int) -> None:
+    scene.harness.clock.advance_ns(seconds * 10**9)
+    scene.harness.handle(Tick())
+
+
+def restart(scene: Scene, *regions: str) -> None:
+    scene.harness.restart()
+    for region in regions:
+        scene.harness.connect(region)
+
+
+def finished(*regions: str) -> Scene:
+    scene = Scene(*regions)
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.hand_over()
+    return scene
+
+
+@pytest.mark.parametrize("uri", ["", "s3://bucket/run"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_outputs_get_their_copy_when_the_other_region_returns(uri: str, restarts: bool) -> None:
+    scene = Scene("us", checkpoint=CheckpointSpec(uri=uri))
+    scene.harness.disconnect("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    if restarts:
+        restart(scene, "eu")
+    skip(scene, 20 * HOUR_S)
+    assert "no other region is reachable" in item_of(scene).problem
+    assert reads(scene) == 0
+
+    scene.harness.connect("us")
+    scene.hand_over()
+    assert (item_of(scene).intact_regions, item_of(scene).problem) == (("eu", "us"), "")
+    assert sum(write.kind == DONE for write in all_of(scene.harness.effects, Write)) == 1
+    skip(scene, 20 * HOUR_S)
+    assert reads(scene) == 1
+
+
+def test_item_without_a_permitted_region_causes_no_work_until_trust_changes() -> None:
+    scene = Scene("us")
+    trust = SetProjectTrust(correlation_id=1, id="demo", trust=ProjectTrust(regions=("eu",)))
+    scene.harness.handle(trust)
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    restart(scene, "eu", "us")
+    scene.harness.advance(700)
+    assert (reads(scene), scene.events("COPY_FAILED")) == (0, [])
+    assert item_of(scene).problem == "no other region may store it"
+    scene.harness.handle(changed(trust, trust=TRUST_ALL))
+    scene.hand_over()
+    assert item_of(scene).intact_regions == ("eu", "us")
+
+
+def test_sweep_that_ends_faster_than_it_is_copied_waits_in_the_store(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for module in (attempts, catalog):
+        monkeypatch.setattr(module, "PAGE", 4)
+    scene = Scene()
+    harness = scene.harness
+    sweep = [harness.run_task() for _ in range(40)]
+    harness.connect("us")
+    for task in sweep:
+        harness.end(task, outputs=(OUTPUT,))
+    assert len(harness.core.copies.catalog.active) < 16
+    scene.hand_over()
+    assert {harness.shown(task).runs[0].copied_to for task in sweep} == {("us",)}
+    scene.end(Outcome.SUCCEEDED)
+    scene.leave()
+    assert harness.core.copies.departures.progress("eu").tasks == 41
+    scene.hand_over()
+    assert scene.has_left()
+    assert {harness.shown(task).runs[0].stored_at for task in sweep} == {"us"}
+
+
+def test_failing_copy_backs_off_across_restarts_and_has_one_event() -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    for wait_s in (120, 240, 480):
+        scene.answer(error="QUOTA_EXCEEDED", message="it is full")
+        restart(scene, "eu", "us")
+        scene.harness.advance(wait_s - 5)
+        assert scene.requests() == []
+        scene.harness.advance(5)
+    assert scene.events("COPY_FAILED") == [item_of(scene).problem]
+    scene.answer()
+    assert not item_of(scene).lacks_copy
+
+
+@pytest.mark.parametrize("kind", [ItemKind.RESULTS, ItemKind.CHECKPOINT])
+@pytest.mark.parametrize("region", ["eu", "us"])
+@pytest.mark.parametrize("is_damaged", [True, False])
+def test_damage_is_repaired_at_once_and_a_dropped_copy_after_a_day(
+    kind: ItemKind, region: str, is_damaged: bool
+) -> None:
+    scene = finished("us")
+    loss = DataLost(task=scene.current, region=region, kind=kind, run=1, is_damaged=is_damaged)
+    scene.harness.handle(changed(loss, region="stranger"))
+    scene.harness.handle(loss)
+    scene.harness.handle(loss)
+    assert len(item_of(scene, kind).intact_regions) == 1
+    if not is_damaged:
+        scene.hand_over()
+        skip(scene, 23 * HOUR_S)
+        scene.hand_over()
+        assert "needed space" in item_of(scene, kind).problem
+        skip(scene, HOUR_S)
+    scene.hand_over()
+    assert set(item_of(scene, kind).intact_regions) == {"eu", "us"}
+    assert len(scene.events("DATA_DAMAGED")) == is_damaged
+
+
+@pytest.mark.parametrize("fate", ["is removed", "stays away"])
+def test_the_last_copy_is_kept_and_copied_again(fate: str) -> None:
+    scene = finished("us")
+    scene.harness.connect("third")
+    scene.harness.disconnect("eu")
+    skip(scene, 23 * HOUR_S)
+    assert scene.requests() == []
+    seen = len(scene.harness.effects)
+    if fate == "is removed":
+        scene.remove("eu")
+    else:
+        skip(scene, 2 * HOUR_S)
+    scene.hand_over()
+    assert all({"us", "third"} <= set(item.intact_regions) for item in scene.shown.items)
+    assert not messages(scene.harness.effects[seen:], ReleaseCopy)
+
+
+def test_last_disk_is_handed_over_but_not_to_a_region_of_0_5() -> None:
+    scene = Scene("old")
+    member = scene.harness.core.fleet.members["old"]
+    scene.harness.core.fleet.update(member, hello=changed(member.hello, takes_last_disks=False))
+    token = Token(scene.current.epoch, 1)
+    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
+    scene.end(Outcome.SUCCEEDED, last_disk=disk)
+    assert scene.requests() == []
+    scene.leave()
+    scene.hand_over()
+    assert not scene.has_left()
+    assert "upgrade" in scene.harness.core.copies.departures.progress("eu").problem
+    scene.harness.connect("new")
+    scene.hand_over()
+    assert scene.has_left()
+    assert present(with_selected(scene.shown, "1:last-disk").checkpoint_origin).region == "new"
+    assert scene.events("DATA_LEFT_BEHIND") == []
+
+
+def test_region_does_not_leave_if_its_successor_fails_during_the_drain() -> None:
+    scene = Scene()
+    running = scene.harness.run_task()
+    scene.harness.connect("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.leave()
+    scene.hand_over()
+    scene.harness.disconnect("us")
+    scene.harness.end(running)
+    scene.harness.handle(DeleteTasks(tasks=(scene.harness.read(running.id),)))
+    scene.harness.advance(100)
+    assert not scene.has_left()
+    scene.harness.connect("third")
+    scene.hand_over()
+    assert scene.has_left()
+    assert scene.shown.runs[0].stored_at == "third"
+
+
+def catalog_rows(scene: Scene) -> list[str]:
+    listing = scene.harness.listing.items()
+    return [key for (kind, key), (scope, _) in listing if kind == CATALOG or scope[:1] == "/"]
+
+
+def test_retry_keeps_a_handover_that_ended_after_the_server_read_the_task(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    scene = Scene("us")
+    scene.end(Outcome.FAILED, failure=FailureClass.USER, outputs=(OUTPUT,))
+    stale = scene.current
+    scene.leave()
+    scene.hand_over()
+    with monkeypatch.context() as patch:
+        patch.setattr(type(scene.harness), "read", lambda *_: stale)
+        scene.harness.retry(scene.task)
+    assert (scene.shown.runs[0].stored_at, catalog_rows(scene)) == ("us", [])
+
+
+def test_slow_read_does_not_bring_a_deleted_task_back() -> None:
+    scene = finished()
+    harness = scene.harness
+    effects = harness.core.effects.begin(harness.clock.now())
+    harness.core.copies.catalog.read(ReadCatalog(kind=DONE, scope="demo"), lambda _: None)
+    page = read_catalog(all_of(list(effects), ReadCatalog)[0], harness.stored, harness.listing)
+    harness.handle(DeleteTasks(tasks=page.tasks))
+    other = harness.run_task()
+    skip(scene, HOUR_S)
+    harness.end(other)
+    harness.handle(DeleteTasks(tasks=(harness.read(other.id),)))
+    harness.connect("us")
+    harness.handle(page)
+    assert (scene.requests(), catalog_rows(scene)) == ([], [])
+
+
+def test_queue_expires_with_its_tasks() -> None:
+    scene = finished()
+    harness = scene.harness
+    skip(scene, 25 * HOUR_S)
+    later = harness.submit()
+    harness.cancel(later)
+    for task, queues in ((scene.task, 1), (later, 0)):
+        harness.handle(PurgeTasks(correlation_id=1, shard=1, tasks=(task.id,)))
+        assert sum(kind == COPY_QUEUE for kind, _ in harness.rows) == queues
