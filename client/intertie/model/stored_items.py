@@ -15,6 +15,11 @@ class ItemKind(StrEnum):
     PAYLOAD = "PAYLOAD"
     RESULTS = "RESULTS"
     LAST_DISK = "LAST_DISK"
+    EARLIER_CHECKPOINT = "EARLIER_CHECKPOINT"
+
+
+RUN_SNAPSHOTS = (ItemKind.LAST_DISK, ItemKind.EARLIER_CHECKPOINT)
+"""The snapshots of an ended run that only its user restores."""
 
 
 class LocationState(StrEnum):

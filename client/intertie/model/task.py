@@ -559,20 +559,23 @@ class Task(Value, frozen=True, kw_only=True):
                 return copy.origin
         if ref is None or ref.is_inherited:
             return self.resumed_from
-        disks = (item for item in self.items if item.kind is ItemKind.LAST_DISK)
-        disk = next(
-            (d for d in disks if (d.run, d.sha256) == (ref.token.epoch.n, ref.manifest)), None
-        )
         for run in self.runs:
             if run.n == ref.token.epoch.n:
                 return CheckpointOrigin(
                     task=str(self.name),
                     run=run.n,
-                    region=disk.primary_region if disk else run.region,
+                    region=self._region_with(run, ref),
                     variant=run.variant,
                     in_s3=bool(self.spec and self.spec.checkpoint and self.spec.checkpoint.uri),
                 )
         return None
+
+    def _region_with(self, run: Run, ref: CheckpointRef) -> str:
+        """Return the region that has a snapshot of a run, which may have been handed over."""
+        is_last_disk = run.last_disk is not None and run.last_disk.manifest == ref.manifest
+        kind = ItemKind.LAST_DISK if is_last_disk else ItemKind.EARLIER_CHECKPOINT
+        items = (item for item in self.items if (item.kind, item.run) == (kind, run.n))
+        return next((item.primary_region for item in items), run.region)
 
     @property
     def writers(self) -> tuple[str, ...]:

@@ -98,6 +98,7 @@ _ALIASES: Mapping[str, str] = {
     "decided_ms": "decide_time",
     "reclaimed_ms": "reclaim_time",
     "returned_ms": "return_time",
+    "retry_ms": "retry_time",
     "until_ms": "until_time",
     "share": "share_millis",
     "left_cpu": "left_cpu_millis",

@@ -12,6 +12,7 @@ from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.items import (
     allows_copies,
     describe_item,
+    snapshot_of,
     stored_items,
     with_item,
 )
@@ -27,6 +28,7 @@ from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.stored_items import (
     COPY_STATES,
     PRIMARY_STATES,
+    RUN_SNAPSHOTS,
     ItemKind,
     LocationState,
     StoredItem,
@@ -91,10 +93,9 @@ class ItemCopies:
     def _hand_over(self, task: Task, item: StoredItem, source: str) -> None:
         """Ask even a region that already has the item, because only a proof shows that."""
         # The source keeps one snapshot of a task for each region that reads.
-        is_busy = any(
-            t.source and t.source.region == source for t in self.transfers.of_task(task.id)
-        )
-        if item.kind is ItemKind.LAST_DISK and is_busy:
+        requests = (transfer.request for transfer in self.transfers.of_task(task.id))
+        sources = {r.source.region for r in requests if isinstance(r, CopyRequest) and r.snapshots}
+        if item.kind in RUN_SNAPSHOTS and source in sources:
             return
         if region := self.attempts.choose(task, item, source, prefer=item.intact_regions):
             request = changed(self._request(task, item, source), proof_for=region)
@@ -147,9 +148,9 @@ class ItemCopies:
         request = changed(request, since_ms=task.ended_ms or request.since_ms)
         if item.kind is ItemKind.PAYLOAD:
             return changed(request, payload=item.sha256)
-        if item.kind is ItemKind.LAST_DISK:
-            (disk,) = (run.last_disk for run in task.runs if run.n == item.run and run.last_disk)
-            return changed(request, snapshots=disk.snapshots[:1], is_last_disk=True)
+        if item.kind in RUN_SNAPSHOTS:
+            (ref,) = filter(None, (snapshot_of(r, item.kind) for r in task.runs if r.n == item.run))
+            return changed(request, snapshots=ref.snapshots, is_last_disk=True)
         return changed(request, run=item.run, is_continued=item.run in continued_runs(task.runs))
 
     def _start(self, task: Task, item: StoredItem, region: str, request: CopyRequest) -> None:
@@ -198,7 +199,7 @@ class ItemCopies:
             self.on_cancelled(task, transfer)
         # A source reports an expired snapshot as damaged. Damaged results block the handover
         # instead, because their other files are intact.
-        gone = BAD_DATA if item.kind is ItemKind.LAST_DISK else (Reason.NOT_FOUND,)
+        gone = BAD_DATA if item.kind in RUN_SNAPSHOTS else (Reason.NOT_FOUND,)
         is_check = isinstance(transfer.request, CopyRequest) and transfer.request.check_only
         if (is_checked and status.error in gone) or (is_check and status.error == COPY_MISSING):
             lost = item.with_location(transfer.recipient, LocationState.LOST)

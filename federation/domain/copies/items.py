@@ -8,15 +8,23 @@ from collections.abc import Iterable, Iterator
 from federation.domain.copies.snapshots import (
     DEFAULT_COPIES,
     is_proven_at,
+    is_superseded,
     locations_of,
     wanted_copies,
 )
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.model.outputs import runs_with_outputs
+from intertie.model.snapshot_choice import written_by
 from intertie.model.states import RunState
-from intertie.model.stored_items import ItemKind, ItemLocation, LocationState, StoredItem
-from intertie.model.task import Task
+from intertie.model.stored_items import (
+    RUN_SNAPSHOTS,
+    ItemKind,
+    ItemLocation,
+    LocationState,
+    StoredItem,
+)
+from intertie.model.task import CheckpointRef, Run, Task
 
 _MAX_SIZE = 1 << 62
 """Regions report the sizes, and their sum must fit a signed 64-bit field."""
@@ -25,6 +33,7 @@ _DESCRIPTIONS = {
     ItemKind.PAYLOAD: "the task's command and files",
     ItemKind.RESULTS: "the logs and outputs of run {run}",
     ItemKind.LAST_DISK: "the last disk of run {run}",
+    ItemKind.EARLIER_CHECKPOINT: "the checkpoint of run {run}",
 }
 
 
@@ -32,7 +41,7 @@ def stored_items(task: Task) -> list[StoredItem]:
     """Return all items of a task, with their current locations."""
     recorded = {item.key: item for item in task.items}
     items = []
-    for new in (*_checkpoint(task), *_payload(task), *_results(task), *_last_disks(task)):
+    for new in (*_checkpoint(task), *_payload(task), *_results(task), *_run_snapshots(task)):
         item = changed(recorded.get(new.key, new), wanted_copies=new.wanted_copies, size=new.size)
         if item.kind is ItemKind.CHECKPOINT:
             # `Task.copies` locates snapshots. The record only adds the losses that it cannot show.
@@ -127,16 +136,31 @@ def _copies_outputs(task: Task) -> bool:
     return spec.service is None and spec.workspace is None and allows_copies(task)
 
 
-def _last_disks(task: Task) -> Iterator[StoredItem]:
+def _run_snapshots(task: Task) -> Iterator[StoredItem]:
     checkpoint = spec_of(task).checkpoint
     if checkpoint is not None and checkpoint.uri:
         return
     for run in task.runs:
-        if run.state is RunState.ENDED and run.last_disk is not None:
-            yield StoredItem(
-                kind=ItemKind.LAST_DISK,
-                run=run.n,
-                sha256=run.last_disk.manifest,
-                size=run.last_disk.size,
-                locations=_written_in([run.region]),
-            )
+        for kind in RUN_SNAPSHOTS if run.state is RunState.ENDED else ():
+            ref = snapshot_of(run, kind)
+            if ref is not None and (kind is ItemKind.LAST_DISK or _is_kept(task, run, ref)):
+                yield StoredItem(
+                    kind=kind,
+                    run=run.n,
+                    sha256=ref.manifest,
+                    size=ref.size,
+                    locations=_written_in([run.region]),
+                )
+
+
+def snapshot_of(run: Run, kind: ItemKind) -> CheckpointRef | None:
+    """Return the snapshots of a run for one of `RUN_SNAPSHOTS`."""
+    if kind is ItemKind.LAST_DISK:
+        return run.last_disk and changed(run.last_disk, previous=None)
+    return written_by(run)
+
+
+def _is_kept(task: Task, run: Run, ref: CheckpointRef) -> bool:
+    """Return whether a region keeps a run's checkpoint beside that of the task."""
+    is_current = task.checkpoint is not None and task.checkpoint.token.epoch.n == run.n
+    return not is_current and not is_superseded(task, run.n, ref.manifest)

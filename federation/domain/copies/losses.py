@@ -15,11 +15,11 @@ from intertie.model.task import CheckpointCopy, Task
 
 def record_loss(catalog: DataCatalog, task: Task, loss: DataLost, now_ms: int) -> None:
     """Stop counting the location of a task that is in memory. A repeated report changes nothing."""
-    region, is_checkpoint = loss.region, loss.kind is ItemKind.CHECKPOINT
-    item = find_item(task, loss.kind, 0 if is_checkpoint else loss.run)
+    region, item = loss.region, _reported_item(task, loss)
     location = item.location(region) if item is not None else None
     if item is None or location is None or not location.has_data:
         return
+    is_checkpoint = item.kind is ItemKind.CHECKPOINT
     if (location.is_damaged and loss.is_damaged) or (is_checkpoint and not _applies(task, loss)):
         return
     what = describe_item(item)
@@ -40,6 +40,14 @@ def record_loss(catalog: DataCatalog, task: Task, loss: DataLost, now_ms: int) -
     if is_checkpoint:
         after = _without_snapshots(after, item, loss)
     catalog.save(task, after, reason, message)
+
+
+def _reported_item(task: Task, loss: DataLost) -> StoredItem | None:
+    """A region does not know whether the task has moved on from a checkpoint."""
+    earlier = find_item(task, ItemKind.EARLIER_CHECKPOINT, loss.run)
+    if earlier is not None and earlier.sha256 == loss.manifest:
+        return earlier
+    return find_item(task, loss.kind, 0 if loss.kind is ItemKind.CHECKPOINT else loss.run)
 
 
 def _applies(task: Task, loss: DataLost) -> bool:

@@ -12,7 +12,13 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.model.copies import CopyRequest
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RegionState
-from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
+from intertie.model.stored_items import (
+    PRIMARY_STATES,
+    RUN_SNAPSHOTS,
+    ItemKind,
+    LocationState,
+    StoredItem,
+)
 from intertie.model.task import CheckpointOrigin, Plan, Task
 from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
@@ -108,7 +114,7 @@ class CopyRegions:
 
     def supports(self, region: str, kind: ItemKind) -> bool:
         """Return whether a connected region can copy a kind of item."""
-        return kind is not ItemKind.LAST_DISK or self._fleet.members[region].hello.takes_last_disks
+        return kind not in RUN_SNAPSHOTS or self._fleet.members[region].hello.takes_last_disks
 
     def jurisdiction_of(self, region: str) -> str:
         """Return a region's jurisdiction path, or "" if it is unknown."""

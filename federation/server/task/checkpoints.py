@@ -22,7 +22,7 @@ from intertie.model.names import TaskName
 from intertie.model.outputs import continued_runs
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import TaskSpec
-from intertie.model.stored_items import ItemKind
+from intertie.model.stored_items import RUN_SNAPSHOTS, ItemKind
 from intertie.model.task import Task
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.call import caller
@@ -97,8 +97,8 @@ class CheckpointReader:
         origins = [location.origin for owner in owners for location in locations_of(owner)]
         origins += [copy.origin for copy in task.copies if copy.is_abandoned]
         regions = [o.region for o in origins if (o.task, o.run) == (request.name, request.run)]
-        if disk := find_item(task, ItemKind.LAST_DISK, request.run):
-            regions.append(disk.primary_region)
+        items = (find_item(task, kind, request.run) for kind in RUN_SNAPSHOTS)
+        regions += [item.primary_region for item in items if item is not None]
         connected = list(dict.fromkeys(filter(is_connected, regions)))
         return connected or [run_of(task, request.run).region]
 

@@ -284,7 +284,7 @@ class CopyHolder:
 def _name_of(request: CopyRequest | ReleaseCopy) -> str:
     """Return the name of the reference that a request is about."""
     if isinstance(request, CopyRequest) and request.is_last_disk:
-        return f"{LAST_DISK}{request.source.run}/copy"
+        return f"{LAST_DISK}{request.source.run}/{request.snapshots[0].manifests[0][:16]}/copy"
     return _payload_or_secret(request) or copy_name(request.run)
 
 

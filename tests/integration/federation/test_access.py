@@ -28,6 +28,7 @@ from intertie.model.debug import DialBack
 from intertie.model.gateway import Gateway
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
+from intertie.model.token import Epoch, Token
 from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import spec_from_pb
@@ -335,8 +336,12 @@ async def test_a_region_gets_a_home_to_resume_from_but_not_with_an_input(scene: 
 
 
 async def test_an_ended_task_gets_an_event_when_its_last_disk_is_dropped(scene: Scene) -> None:
-    task = await scene.ended()
-    runs = [{"task": task, "run": n, "drops_last_disk": True} for n in (2, 1)]
+    task = await scene.running()
+    token = Token(Epoch(1, 1), 1)
+    disk = CheckpointRef(step=1, manifest=DIGEST, size=1, token=token, committed_ms=1)
+    await scene.eu.report(task, state=RunState.ENDED, outcome=Outcome.SUCCEEDED, last_disk=disk)
+    await wait_for_state(scene._tasks, task, "SUCCEEDED")
+    runs = [{"task": task, "run": n, "drops_last_disk": True} for n in (2, 1, 1)]
     await scene.call("eu", "TaskService/CheckCheckpoints", runs=runs)
 
     async def messages() -> list[str]:

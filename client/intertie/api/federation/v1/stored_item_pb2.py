@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,intertie/api/federation/v1/stored_item.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa6\x02\n\nStoredItem\x12\x32\n\x04kind\x18\x01 \x01(\x0e\x32$.intertie.api.federation.v1.ItemKind\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0e\n\x06sha256\x18\x03 \x01(\t\x12\x0c\n\x04size\x18\x04 \x01(\x03\x12\x15\n\rwanted_copies\x18\x05 \x01(\x05\x12;\n\tlocations\x18\x06 \x03(\x0b\x32(.intertie.api.federation.v1.ItemLocation\x12\x12\n\nlacks_copy\x18\x07 \x01(\x08\x12\x0f\n\x07problem\x18\x08 \x01(\t\x12\x10\n\x08\x66\x61ilures\x18\t \x01(\x05\x12.\n\nretry_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"l\n\x0cItemLocation\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x38\n\x05state\x18\x02 \x01(\x0e\x32).intertie.api.federation.v1.LocationState\x12\x12\n\nis_damaged\x18\x03 \x01(\x08*\x86\x01\n\x08ItemKind\x12\x19\n\x15ITEM_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14ITEM_KIND_CHECKPOINT\x10\x01\x12\x15\n\x11ITEM_KIND_PAYLOAD\x10\x02\x12\x15\n\x11ITEM_KIND_RESULTS\x10\x03\x12\x17\n\x13ITEM_KIND_LAST_DISK\x10\x04*\x8a\x02\n\rLocationState\x12\x1e\n\x1aLOCATION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18LOCATION_STATE_REQUESTED\x10\x01\x12\x1b\n\x17LOCATION_STATE_ORIGINAL\x10\x02\x12\x19\n\x15LOCATION_STATE_PROVEN\x10\x03\x12\x17\n\x13LOCATION_STATE_COPY\x10\x04\x12\x18\n\x14LOCATION_STATE_SPARE\x10\x05\x12\x1b\n\x17LOCATION_STATE_OUTDATED\x10\x06\x12\x1a\n\x16LOCATION_STATE_RETIRED\x10\x07\x12\x17\n\x13LOCATION_STATE_LOST\x10\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,intertie/api/federation/v1/stored_item.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa6\x02\n\nStoredItem\x12\x32\n\x04kind\x18\x01 \x01(\x0e\x32$.intertie.api.federation.v1.ItemKind\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\x0e\n\x06sha256\x18\x03 \x01(\t\x12\x0c\n\x04size\x18\x04 \x01(\x03\x12\x15\n\rwanted_copies\x18\x05 \x01(\x05\x12;\n\tlocations\x18\x06 \x03(\x0b\x32(.intertie.api.federation.v1.ItemLocation\x12\x12\n\nlacks_copy\x18\x07 \x01(\x08\x12\x0f\n\x07problem\x18\x08 \x01(\t\x12\x10\n\x08\x66\x61ilures\x18\t \x01(\x05\x12.\n\nretry_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"l\n\x0cItemLocation\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x38\n\x05state\x18\x02 \x01(\x0e\x32).intertie.api.federation.v1.LocationState\x12\x12\n\nis_damaged\x18\x03 \x01(\x08*\xa8\x01\n\x08ItemKind\x12\x19\n\x15ITEM_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14ITEM_KIND_CHECKPOINT\x10\x01\x12\x15\n\x11ITEM_KIND_PAYLOAD\x10\x02\x12\x15\n\x11ITEM_KIND_RESULTS\x10\x03\x12\x17\n\x13ITEM_KIND_LAST_DISK\x10\x04\x12 \n\x1cITEM_KIND_EARLIER_CHECKPOINT\x10\x05*\x8a\x02\n\rLocationState\x12\x1e\n\x1aLOCATION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18LOCATION_STATE_REQUESTED\x10\x01\x12\x1b\n\x17LOCATION_STATE_ORIGINAL\x10\x02\x12\x19\n\x15LOCATION_STATE_PROVEN\x10\x03\x12\x17\n\x13LOCATION_STATE_COPY\x10\x04\x12\x18\n\x14LOCATION_STATE_SPARE\x10\x05\x12\x1b\n\x17LOCATION_STATE_OUTDATED\x10\x06\x12\x1a\n\x16LOCATION_STATE_RETIRED\x10\x07\x12\x17\n\x13LOCATION_STATE_LOST\x10\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,9 +33,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ITEMKIND']._serialized_start=517
-  _globals['_ITEMKIND']._serialized_end=651
-  _globals['_LOCATIONSTATE']._serialized_start=654
-  _globals['_LOCATIONSTATE']._serialized_end=920
+  _globals['_ITEMKIND']._serialized_end=685
+  _globals['_LOCATIONSTATE']._serialized_start=688
+  _globals['_LOCATIONSTATE']._serialized_end=954
   _globals['_STOREDITEM']._serialized_start=110
   _globals['_STOREDITEM']._serialized_end=404
   _globals['_ITEMLOCATION']._serialized_start=406

@@ -17,6 +17,7 @@ class ItemKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ITEM_KIND_PAYLOAD: _ClassVar[ItemKind]
     ITEM_KIND_RESULTS: _ClassVar[ItemKind]
     ITEM_KIND_LAST_DISK: _ClassVar[ItemKind]
+    ITEM_KIND_EARLIER_CHECKPOINT: _ClassVar[ItemKind]
 
 class LocationState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -34,6 +35,7 @@ ITEM_KIND_CHECKPOINT: ItemKind
 ITEM_KIND_PAYLOAD: ItemKind
 ITEM_KIND_RESULTS: ItemKind
 ITEM_KIND_LAST_DISK: ItemKind
+ITEM_KIND_EARLIER_CHECKPOINT: ItemKind
 LOCATION_STATE_UNSPECIFIED: LocationState
 LOCATION_STATE_REQUESTED: LocationState
 LOCATION_STATE_ORIGINAL: LocationState
