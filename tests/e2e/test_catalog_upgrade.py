@@ -56,6 +56,7 @@ async def hand_over_in_0_5(work: Workload) -> None:
         return task.runs[0].stored_at == "west" and task.moved_payload is not None
 
     await eventually(has_moved, TIMEOUT_S)
+    work.cli("region", "drain", "east", "--cancel", "--reason=test", old=True)
     work.cli("region", "uncordon", "east", "--reason=test", old=True)
     (work.files / "finish").touch()
     await work.succeeds("blocker")

@@ -168,7 +168,8 @@ class ItemCopies:
         if status.error:
             self._on_failure(task, item, transfer, status)
             return
-        item = changed(item, problem="", failures=0, retry_ms=0)
+        if not _is_check(transfer):
+            item = changed(item, problem="", failures=0, retry_ms=0)
         if transfer.is_handover:
             item = item.with_location(transfer.recipient, LocationState.RETIRED)
             item = item.with_location(region, LocationState.PROVEN)
@@ -177,6 +178,8 @@ class ItemCopies:
             return
         self.attempts.confirm(task, region, item.run)
         old = item.location(region)
+        if _is_check(transfer) and region not in item.intact_regions:
+            return  # It has reported a loss since it was asked.
         copied = item.with_location(region, LocationState.COPY)
         if old is not None and old.is_damaged:
             repaired = (
@@ -200,7 +203,7 @@ class ItemCopies:
         # A source reports an expired snapshot as damaged. Damaged results block the handover
         # instead, because their other files are intact.
         gone = BAD_DATA if item.kind in RUN_SNAPSHOTS else (Reason.NOT_FOUND,)
-        is_check = isinstance(transfer.request, CopyRequest) and transfer.request.check_only
+        is_check = _is_check(transfer)
         if (is_checked and status.error in gone) or (is_check and status.error == COPY_MISSING):
             lost = item.with_location(transfer.recipient, LocationState.LOST)
             self._save(task, lost, "COPY_LOST", f"{transfer.recipient} no longer has {what}")
@@ -219,6 +222,10 @@ class ItemCopies:
 
     def _save(self, task: Task, item: StoredItem, reason: str = "", message: str = "") -> None:
         self.catalog.save(task, with_item(task, item), reason, message)
+
+
+def _is_check(transfer: CopyTransfer) -> bool:
+    return isinstance(transfer.request, CopyRequest) and transfer.request.check_only
 
 
 def _item_of(task: Task, transfer: CopyTransfer) -> StoredItem | None:

@@ -137,10 +137,10 @@ class CheckpointReader:
         status.is_superseded = not may_resume and is_superseded(task, stored.run, stored.manifest)
         status.is_continued = stored.run in continued_runs(task.runs)
         if (origin := task.checkpoint_origin) is not None and origin.region != caller().region:
-            regions = core.copies.regions
-            status.is_elsewhere = regions.is_connected(origin.region) and regions.is_safe(
-                origin.region
-            )
+            regions, item = core.copies.regions, find_item(task, ItemKind.CHECKPOINT)
+            is_intact = item is None or origin.region in item.intact_regions
+            is_safe = regions.is_connected(origin.region) and regions.is_safe(origin.region)
+            status.is_elsewhere = is_intact and is_safe
         return status
 
     async def retain(self, task: Task) -> None:
