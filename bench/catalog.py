@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any, cast
 
 from bench.harness import Figure, report
-from federation.adapters.catalog_reader import CatalogReader
 from federation.domain.copies.entries import region_scope
 from federation.domain.copies.queues import COPY_QUEUE
 from federation.domain.core import FederationCore
@@ -21,6 +20,7 @@ from federation.domain.effects import GLOBAL_SHARD, ReadCatalog, Send
 from federation.domain.events import CreateDrain, MessageReceived, SessionOpened
 from federation.domain.rows import CATALOG, DONE, INDEX, REGION
 from federation.domain.timing import Timing
+from federation.server.catalog_reader import CatalogReader
 from federation.server.rows import DECODERS, UNCACHED_KINDS
 from intertie.base.codec import encode_body
 from intertie.base.interfaces import NS_PER_S, Put, Row, ShardCommit, Store

@@ -10,7 +10,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from federation.adapters.assignments import SpecCache
-from federation.adapters.catalog_reader import CatalogReader
 from federation.adapters.dispatcher import EffectDispatcher
 from federation.adapters.enrollment import EnrollmentBackend, open_enrollment
 from federation.adapters.etcd import Compactor, start_etcd_session
@@ -42,6 +41,7 @@ from federation.server.billing.metering.billing import RATING_INTERVAL_S, Billin
 from federation.server.billing.metering.grants import Grants
 from federation.server.billing.metering.logs import LogCatalog
 from federation.server.blob_access import FederationBlobAccess
+from federation.server.catalog_reader import CatalogReader
 from federation.server.enrollment.context import EnrollmentContext, MemberAccess
 from federation.server.enrollment.credentials import CredentialStore
 from federation.server.enrollment.issuer import CertificateIssuer

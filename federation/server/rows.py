@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 
-from federation.adapters.catalog_reader import decode_task
 from federation.domain.compatibility import COPYING, CopyingTask
 from federation.domain.copies.queues import COPY_QUEUE, CopyQueue
 from federation.domain.deletions import DELETION, SECRET, Deletion
@@ -36,6 +35,7 @@ from federation.domain.tasks.billing.price_changes import (
     AnnouncedPrices,
     PublishedTariff,
 )
+from federation.server.catalog_reader import decode_task
 from federation.server.task.reader import decode_spec
 from intertie.base.codec import decoder
 from intertie.model.account import BillingAccount, Spending

@@ -8,11 +8,11 @@ from functools import partial
 
 import msgspec
 
-from federation.adapters.catalog_reader import decode_task
 from federation.domain.regions.registry import RegionRecord, membership_error
 from federation.domain.routing.prices import NO_PRICES
 from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from federation.domain.tasks.arrays import MIN_WINDOW
+from federation.server.catalog_reader import decode_task
 from federation.server.task.reader import TaskReader
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed

@@ -24,7 +24,7 @@ LEAVE_FILE = "if [ -e notes ]; then cat notes; else echo undeclared > notes; exi
 RESTRICTED = {"within": ["DE"]}
 DIE_AFTER_ONE_PAGE = """
 import os, runpy, signal
-from federation.adapters.catalog_reader import CatalogReader
+from federation.server.catalog_reader import CatalogReader
 
 start = CatalogReader.start
 CatalogReader.start = lambda self, read: (

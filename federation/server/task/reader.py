@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 
-from federation.adapters.catalog_reader import decode_task, with_entries
 from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, INDEX, LIVE, SPEC
 from federation.domain.tasks.descendants import is_visible
 from federation.domain.tasks.index import index_scope
 from federation.domain.tasks.lifecycle import spec_of
+from federation.server.catalog_reader import decode_task, with_entries
 from federation.server.task.abridged import abridged
 from intertie.api.federation.v1 import task_pb2
 from intertie.base.codec import decoder
