@@ -607,6 +607,9 @@ def _newest_checkpoint(task: Task, update: RunUpdate, now_ms: int) -> Checkpoint
     # The next node counts on from this step, and its region refuses one above the time in ms.
     if new is None or new.step > now_ms:
         return old
+    is_own = new.token.epoch == update.token.epoch
+    if old is not None and is_own and new == changed(old, previous=None):
+        return new  # A full region has dropped the previous snapshot.
     if old is not None and (old.token, old.step) >= (new.token, new.step):
         return old
     return new

@@ -12,7 +12,7 @@ from intertie.model.copies import ReleaseCopy
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import CheckpointSpec
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
@@ -242,3 +242,12 @@ def test_queue_expires_with_its_tasks() -> None:
     for task, queues in ((scene.task, 1), (later, 0)):
         harness.handle(PurgeTasks(correlation_id=1, shard=1, tasks=(task.id,)))
         assert sum(kind == COPY_QUEUE for kind, _ in harness.rows) == queues
+
+
+def test_task_stops_naming_a_previous_snapshot_that_its_region_has_dropped() -> None:
+    scene = Scene()
+    scene.save(1)
+    scene.save(2)
+    newest = changed(present(scene.current.checkpoint), previous=None)
+    scene.harness.update(scene.task, RunState.RUNNING, checkpoint=newest)
+    assert scene.current.checkpoint == newest
