@@ -2,6 +2,7 @@
 
 from tests.simulation.mutants import (
     agent,
+    catalog,
     federation,
     home_leases,
     isolation,
@@ -18,4 +19,5 @@ MUTANTS = (
     *projects.MUTANTS,
     *home_leases.MUTANTS,
     *isolation.MUTANTS,
+    *catalog.MUTANTS,
 )

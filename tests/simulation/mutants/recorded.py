@@ -106,4 +106,7 @@ DETECTIONS: Mapping[str, Detection] = {
     "resume_as_any_variant": Detection("I19"),
     "move_for_small_saving": Detection("I20"),
     "end_stopped_workspace": Detection("I21"),
+    "leave_last_disks_behind": Detection("I22"),
+    "keep_stale_index_row": Detection("I23"),
+    "never_retry_copy": Detection("L8"),
 }

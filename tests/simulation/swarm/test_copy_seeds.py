@@ -1,29 +1,23 @@
 """The invariants hold while regions copy checkpoints, hand over their data and leave."""
 
-import random
-from dataclasses import replace
+from collections import Counter
 
 import pytest
 
-from federation.domain.copies import holders
+from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, Placement, Residency, Resources, RunSpec, TaskSpec
 from intertie.model.task import TaskEvent
+from intertie.model.validate import validate
 from intertie.rules.residency.paths import ResidencyDecision
 from tests.simulator.engine.history import Committed, Entry
-from tests.simulator.swarm.generate import generate_plan
+from tests.simulator.swarm.features import DATA_FEATURES
+from tests.simulator.swarm.fuzz import fuzz
+from tests.simulator.swarm.generate import plan_of
 from tests.simulator.swarm.plan import ClientRequest, NodePlan, Plan, RegionPlan
 from tests.simulator.swarm.run import simulate
 
 
-def plan_with_copies(seed: int) -> Plan:
-    plan, rng = generate_plan(seed), random.Random(seed)
-    at_ms, region = rng.randint(5_000, plan.safety_ms), rng.choice(plan.regions).id
-    leave = ClientRequest(kind="leave", at_ms=at_ms, region=region, ms=5_000)
-    requests = (*plan.requests, leave) if seed % 2 == 0 else plan.requests
-    return replace(plan, has_copies=True, requests=requests)
-
-
-def departure(seed: int) -> Plan:
+def departure() -> Plan:
     """A task that must stay in China saves checkpoints in a region that then leaves."""
     sites = {"suzhou": "CN/CN-JS/park", "hangzhou": "CN/CN-ZJ/bay", "berlin": "DE/DE-BE/mitte"}
     regions = tuple(
@@ -33,34 +27,59 @@ def departure(seed: int) -> Plan:
     spec = TaskSpec(
         run=RunSpec(command=("true",)),
         resources=Resources(cpu=500, memory=1 << 28, disk=1 << 20),
-        checkpoint=CheckpointSpec(interval=1_000, copies=3),
+        checkpoint=CheckpointSpec(interval=10_000, copies=3),  # A handover is faster.
         placement=Placement(prefer=("suzhou",), spill_after=600_000),
         residency=Residency(within=("CN",)),
     )
     requests = (
-        ClientRequest(kind="submit", at_ms=1_000, spec=spec),
+        ClientRequest(kind="submit", at_ms=1_000, spec=spec, ms=40_000),
         ClientRequest(kind="leave", at_ms=20_000, region="suzhou", ms=1_000),
-        ClientRequest(kind="end", at_ms=61_000, n=0),
     )
-    return Plan(seed=seed, regions=regions, requests=requests, has_copies=True)
+    return Plan(seed=0, regions=regions, requests=requests, has_copies=True)
 
 
 def test_copies_are_made_used_and_handed_over() -> None:
     history: list[Entry] = []
-    for seed in range(4):  # Simulated holders fail at random.
-        assert not simulate(departure(seed), watch=history.append).violations
+    assert not simulate(departure(), watch=history.append).violations
     events = (event for e in history if isinstance(e, Committed) for event in e.events)
     reasons = {event.reason for event in events if isinstance(event, TaskEvent)}
     assert {"CHECKPOINT_COPIED", "CHECKPOINT_COPY_USED", "RESULTS_HANDED_OVER"} <= reasons
 
 
 def test_copy_in_a_forbidden_region_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holders, "check_egress", lambda *_: ResidencyDecision(True, "", ""))
-    violations = (each for seed in range(4) for each in simulate(departure(seed)).violations)
+    monkeypatch.setattr(
+        "federation.domain.copies.regions.check_egress", lambda *_: ResidencyDecision(True, "", "")
+    )
+    violations = simulate(departure()).violations
     assert any(violation.invariant == "I7" for violation in violations)
 
 
+def test_many_ordinary_plans_have_each_kind_of_data_and_valid_specs() -> None:
+    counts = Counter[str]()
+    for plan in map(plan_of, range(40)):
+        assert plan.has_copies
+        assert plan.workload.leaves_files
+        specs = [request.spec for request in plan.requests if request.spec is not None]
+        counts["departure"] += any(request.kind == "leave" for request in plan.requests)
+        counts["input"] += any(request.reads_upstream for request in plan.requests)
+        counts["payload"] += any(spec.payload for spec in specs)
+        counts["bucket"] += any(spec.checkpoint and spec.checkpoint.uri for spec in specs)
+        for spec in specs:
+            validate(changed(spec, payload=None))  # The client completes the payload.
+    assert min(counts.values()) >= 5, counts
+
+
+def test_fuzzer_counts_seeds_and_lists_the_features_that_none_has_reached() -> None:
+    lines: list[str] = []
+    fuzz([9], jobs=1, write=lines.append)
+    assert {"1  copy of results", "0  departure finished"} <= {line.strip() for line in lines}
+
+
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", range(60))
-def test_invariants_hold(seed: int) -> None:
-    assert not simulate(plan_with_copies(seed)).violations
+def test_every_feature_of_data_takes_effect_in_ordinary_seeds() -> None:
+    missing = set(DATA_FEATURES)
+    for seed in range(300):
+        missing -= simulate(plan_of(seed)).occurrences.keys()
+        if not missing:
+            return
+    pytest.fail(f"these never happened: {sorted(missing)}")

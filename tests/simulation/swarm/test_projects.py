@@ -3,32 +3,17 @@
 import pytest
 
 from intertie.model.validate import validate
+from tests.simulator.swarm.features import PROJECT_FEATURES
 from tests.simulator.swarm.generate import generate_base_plan, generate_plan
 from tests.simulator.swarm.plan import PROJECTS
 from tests.simulator.swarm.run import simulate
 
-EXPECTED = {
-    "budget exhausted",
-    "budget raised",
-    "preparation",
-    "delayed stop",
-    "grant renewed",
-    "run under a monthly budget",
-    "preemption for fair share",
-    "resume as the same variant",
-    "resume as another variant",
-    "move for cost",
-    "move for carbon",
-    "workspace stopped",
-    "workspace started with its home",
-    "workspace deleted or expired",
-}
 FIRST_SEEDS = (2, 554, 605, 700, 702)
 """Short seeds that together show everything. If that changes, the test only gets slower."""
 
 
 def test_every_feature_takes_effect_in_generated_seeds() -> None:
-    missing = set(EXPECTED)
+    missing = set(PROJECT_FEATURES)
     for seed in (*FIRST_SEEDS, *range(40)):
         result = simulate(generate_plan(seed))
         assert not result.violations

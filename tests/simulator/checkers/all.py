@@ -1,6 +1,9 @@
 """The list of all checkers."""
 
 from tests.simulator.checkers.base import Checker
+from tests.simulator.checkers.data.copies import CopyChecker
+from tests.simulator.checkers.data.departures import DepartureChecker
+from tests.simulator.checkers.data.indexes import CatalogIndexChecker
 from tests.simulator.checkers.home_leases import HomeLeaseChecker
 from tests.simulator.checkers.internal_errors import InternalErrorChecker
 from tests.simulator.checkers.isolation import IsolationChecker
@@ -58,7 +61,10 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         VariantChecker(),
         SavingsChecker(),
         WorkspaceChecker(),
+        DepartureChecker(federation),
+        CatalogIndexChecker(federation),
         MessageStormChecker(),
         LivenessChecker(federation),
         IsolationChecker(),
+        CopyChecker(federation),
     )

@@ -7,8 +7,8 @@
 - L5: the circuit breakers are closed.
 
 Work that depends on a permanently failed component may still wait. Examples are a `stay` run on a
-node without power, the cancellation or replacement of such a run, a task whose checkpoint is
-in a failed region, and one whose budget such a run has reserved.
+node without power, the cancellation or replacement of such a run, a task whose checkpoint or input
+is in a failed region, and one whose budget such a run has reserved.
 """
 
 from collections import Counter
@@ -18,8 +18,10 @@ from typing import Any
 from federation.domain.tasks.billing.ledger import RESERVATION, RunTimeReservation
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
+from intertie.model.dependencies import input_tasks
 from intertie.model.disconnect import disconnect_policy, waits_for_destination
 from intertie.model.lending import Lending
+from intertie.model.outputs import runs_with_outputs
 from intertie.model.pool import NodeCapability, ResourceRequest
 from intertie.model.project import Project
 from intertie.model.spec import IfUnavailable, TaskSpec
@@ -40,6 +42,7 @@ from tests.simulator.engine.history import (
     NodeJoined,
     ProcessEvent,
     StoreRestored,
+    TasksListed,
 )
 
 MAX_RETRIES = 20
@@ -70,6 +73,7 @@ class LivenessChecker(Checker):
         self._unschedulable: set[tuple[str, str]] = set()
         self._running: dict[tuple[str, str, Token], str] = {}
         self._healed: ClusterHealed | None = None
+        self._listed: Sequence[Task] = ()
         self._retries: Counter[str] = Counter()
         self._breaker_opened_ms: dict[str, int] = {}
 
@@ -82,6 +86,7 @@ class LivenessChecker(Checker):
             ProcessEvent: self._on_process,
             ClusterHealed: self._on_healed,
             BreakerEvent: self._on_breaker,
+            TasksListed: self._on_listing,
         }
 
     # --- State tracking --------------------------------------------------------------------------
@@ -91,6 +96,9 @@ class LivenessChecker(Checker):
 
     def _on_healed(self, entry: ClusterHealed) -> None:
         self._healed = entry
+
+    def _on_listing(self, entry: TasksListed) -> None:
+        self._listed = entry.tasks
 
     def _on_breaker(self, entry: BreakerEvent) -> None:
         if entry.is_open:
@@ -171,7 +179,8 @@ class LivenessChecker(Checker):
             self.fail("L1", at_ms, f"the array {task.id} is {task.state} without a live member")
         elif task.state is TaskState.PENDING:
             candidates = [r for r in sorted(healed.regions) if self._could_run(task, r, healed)]
-            if candidates and not self._waits_for_money(task, healed):
+            may_wait = self._waits_for_money(task, healed) or self._waits_for_input(task, healed)
+            if candidates and not may_wait:
                 self.fail(
                     "L1", at_ms, f"{task.id} is pending, but could run in {', '.join(candidates)}"
                 )
@@ -227,6 +236,13 @@ class LivenessChecker(Checker):
             if reservation.region not in healed.regions or not nodes <= healed.nodes:
                 return True
         return False
+
+    def _waits_for_input(self, task: Task, healed: ClusterHealed) -> bool:
+        """Return whether a task reads outputs of which no healthy region has a copy."""
+        names = set(input_tasks(self._spec(task)))
+        producers = (each for each in self._listed if names & {each.id, each.group})
+        runs = (run for producer in producers for run in runs_with_outputs(producer.runs))
+        return any(healed.regions.isdisjoint((run.stored_at, *run.copied_to)) for run in runs)
 
     def _waits_for_checkpoint(self, task: Task, healed: ClusterHealed) -> bool:
         """Return whether a task that may not restart needs a checkpoint from a failed region."""

@@ -1,16 +1,19 @@
 """History entries, which are the only input of the checkers.
 
 Entries describe only what can also be observed outside the simulator: commits, process lifetimes,
-client responses and sent messages. The same checkers can therefore verify real processes.
+stored files, client responses and sent messages. The same checkers can therefore verify real
+processes.
 
 All `at_ms` values of a history come from one clock: the true time in the simulator, or the
 recorder's clock for real processes.
 """
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from intertie.base.values import Value, field
 from intertie.model.pool import NodeCapability
+from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task
 from intertie.model.token import Token
 
@@ -115,6 +118,49 @@ class ProcessEvent(Value, frozen=True, kw_only=True):
     step: int = 0
 
 
+class ItemName(NamedTuple):
+    """Identifies stored data within its task. `run` is set only for results."""
+
+    kind: ItemKind
+    run: int
+    digests: tuple[str, ...]
+
+    def __str__(self) -> str:
+        short = "+".join(digest.lstrip("0") for digest in self.digests)
+        return f"{self.kind} {short or self.run}"
+
+
+class FilesChanged(Value, frozen=True):
+    """A region's store now has exactly these intact items of a task."""
+
+    at_ms: int
+    region: str
+    task: str
+    items: frozenset[ItemName]
+
+
+class ItemLost(Value, frozen=True):
+    """An item in a region's store was damaged, or else dropped for space."""
+
+    at_ms: int
+    region: str
+    task: str
+    item: ItemName
+    is_damaged: bool
+
+
+class TasksListed(Value, frozen=True):
+    """A client read all tasks, drains and regions from the API.
+
+    `handovers` has the leaving regions that have no runs left, each with the problem that it shows.
+    """
+
+    at_ms: int
+    tasks: Sequence[Task]
+    handovers: Mapping[str, str]
+    connected: frozenset[str]
+
+
 class FaultEvent(Value, frozen=True, kw_only=True):
     """An injected fault started, or ended if `is_over` is set."""
 
@@ -157,6 +203,9 @@ Entry = (
     | ShardAccessed
     | MessageSent
     | ProcessEvent
+    | FilesChanged
+    | ItemLost
+    | TasksListed
     | FaultEvent
     | ClusterHealed
     | BreakerEvent

@@ -51,7 +51,7 @@ from intertie.model.agent_session import (
 from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
-from intertie.model.task import OutputTree
+from intertie.model.task import KeepSnapshots, OutputTree, StoredFile
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import MessageSent
 from tests.simulator.engine.host import Host
@@ -224,6 +224,8 @@ class AgentService:
             )
         elif self._session_id and isinstance(message, PrepareRun | CancelPreparation):
             self._preparations.on_message(message)
+        elif isinstance(message, KeepSnapshots):
+            pass  # The contents of buckets are not simulated.
         elif self._session_id:
             self.host.push(
                 RegionMessage(session=self._session_id, message=message)  # type: ignore[arg-type] # the region sends only those
@@ -321,11 +323,21 @@ class AgentService:
         self.host.push(SnapshotTaken(key=scan.key, saved=saved))
 
     def _finish_collection(self, collect: Collect) -> None:
-        saved = self.supervisor.kernel.newest_checkpoint(collect.key, collect.snapshot.above_step)
-        process = self.supervisor.kernel.processes.get(collect.key)
-        diagnosis = process.behaviour.diagnosis if process and not process.signal else None
-        paths = process.command.outputs if process else ()
-        outputs = (OutputTree(sha256="a" * 64, size=len(paths)),) if paths else ()
+        kernel = self.supervisor.kernel
+        if (process := kernel.processes.get(collect.key)) is None:
+            self.host.push(Collected(key=collect.key))
+            return
+        behaviour = process.behaviour
+        saved = kernel.final_snapshot(collect.key, collect.snapshot.above_step)
+        is_saved = behaviour.leaves_files and bool(behaviour.step_ms)
+        tree = OutputTree(sha256="a" * 64, size=1, is_saved=is_saved)
+        log = StoredFile(path="stdout", sha256="b" * 64, size=1)
         self.host.push(
-            Collected(key=collect.key, outputs=outputs, saved=saved, diagnosis=diagnosis)
+            Collected(
+                key=collect.key,
+                outputs=(tree,) if process.command.outputs or behaviour.has_outputs else (),
+                logs=(log,) if behaviour.leaves_files else (),
+                saved=saved,
+                diagnosis=None if process.signal else behaviour.diagnosis,
+            )
         )

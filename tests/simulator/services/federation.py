@@ -25,10 +25,11 @@ from federation.domain.events import (
     SessionOpened,
 )
 from federation.domain.routing.prices import Prices
-from federation.domain.rows import GRANT
+from federation.domain.rows import DONE, GRANT, LIVE, SPEC
 from federation.domain.timing import Timing
 from federation.server.rows import DECODERS, UNCACHED_KINDS
 from intertie.base.interfaces import Now
+from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.errors import IntertieError
 from intertie.model.circuit_breaker import CircuitBreakerChanged
@@ -39,14 +40,16 @@ from intertie.model.federation_session import (
 )
 from intertie.model.names import SHARDS
 from intertie.model.spec import Priority, TaskSpec
+from intertie.model.task import Task
 from intertie.wire.canonical import spec_sha256
 from serverlib.runtime.runtime import Core, LoadedRow
-from tests.simulator.engine.history import BreakerEvent, MessageSent
+from tests.simulator.engine.disk import Disk
+from tests.simulator.engine.history import BreakerEvent, MessageSent, TasksListed
 from tests.simulator.engine.host import Host
 from tests.simulator.engine.network import Stream
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.services.messages import VerifiedAssignment
-from tests.support.catalog import read_catalog
+from tests.support.catalog import final_task, read_catalog
 
 FEDERATION = "federation"
 """Name of the federation's store and circuit breaker in the history, for all replicas."""
@@ -59,6 +62,14 @@ class _Session:
     hello: RegionHello
     stream: Stream
     is_welcomed: bool = False
+
+
+def read_task(disk: Disk, task_id: str) -> Task | None:
+    """Return a committed task, as a server reads it for a request."""
+    task = disk.get(LIVE, task_id)
+    if not isinstance(task, Task):
+        return final_task(disk.get, task_id)
+    return changed(task, spec=task.spec or disk.get(SPEC, task.spec_ref))
 
 
 class FederationService:
@@ -165,6 +176,23 @@ class FederationService:
                 self.host.push(
                     MessageReceived(session=session.session_id, region=region, message=message)  # type: ignore[arg-type] # regions send only those
                 )
+
+    # --- Reads -----------------------------------------------------------------------------------
+
+    def list_tasks(self) -> None:
+        """Record all tasks and departures as the API shows them, if this server is the leader."""
+        core, disk = self.host.runtime.core, self.host.disk
+        if not self.host.is_up or not isinstance(core, FederationCore):
+            return
+        stored = filter(None, (read_task(disk, row.key) for row in disk.load((LIVE, DONE))))
+        tasks = [core.copies.view.describe(task) for task in stored]
+        handovers = {
+            region: core.copies.departures.progress(region).problem
+            for region in core.registry.records
+            if core.drains.departure_of(region) and not core.tasks.at_region.get(region)
+        }
+        connected = frozenset(region for region, s in self._sessions.items() if s.is_welcomed)
+        self._recorder.add(TasksListed(self._recorder.now_ms, tasks, handovers, connected))
 
     # --- Effects ---------------------------------------------------------------------------------
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from edge_agent.domain.events import RunKey, SavedCheckpoint
+from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.token import Token
 from tests.simulator.engine.history import ProcessEvent
@@ -37,6 +38,11 @@ class TaskProcess:
     def is_running(self) -> bool:
         """Whether the process still exists."""
         return self.exited_ns is None
+
+
+def _manifest(token: Token, step: int) -> str:
+    """Return a digest that differs between the snapshots of a task, and is readable in a trace."""
+    return f"{token.epoch.generation}{token.epoch.n:02}{token.sub:02}{step:04}".zfill(64)
 
 
 class Kernel:
@@ -121,9 +127,27 @@ class Kernel:
         written_ns = process.started_ns + steps * step_ns
         return SavedCheckpoint(
             step=step,
-            manifest=f"{step:064x}",
+            manifest=_manifest(key.token, step),
             size=1,
             written_ns=written_ns,
+        )
+
+    def final_snapshot(self, key: RunKey, above_step: int) -> SavedCheckpoint | None:
+        """Return the disk of an ended run: a checkpoint, a torn save, or files without a save."""
+        saved = self.newest_checkpoint(key, above_step)
+        process = self.processes.get(key)
+        if process is None or not process.behaviour.leaves_files or process.command.workspace:
+            return saved
+        if saved is not None:
+            return changed(saved, is_torn=bool(process.signal) and process.behaviour.tears_save)
+        if above_step or process.command.has_checkpoint_section:
+            return None
+        return SavedCheckpoint(
+            step=1,
+            manifest=_manifest(key.token, 1),
+            size=1,
+            written_ns=self._last_running_ns(process),
+            starts_clean=True,
         )
 
     def _last_running_ns(self, process: TaskProcess) -> int:

@@ -26,6 +26,7 @@ from intertie.model.federation_session import (
     ResyncRequest,
     ResyncRun,
 )
+from intertie.model.gateway import Gateway
 from intertie.model.grid import GridData
 from intertie.model.health import CheckDevices
 from intertie.model.pool import Summary
@@ -81,10 +82,12 @@ from tests.simulator.engine.network import Endpoint, Network, Stream
 from tests.simulator.engine.recorder import Recorder
 from tests.simulator.services.copies import SimulatedHolder
 from tests.simulator.services.federation import FederationService
+from tests.simulator.services.files import SimulatedFiles
 from tests.simulator.services.messages import VerifiedAssignment
 
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 1_000
 RENEWALS = 6
+GATEWAY = Gateway(address="gateway.example:443", trust_pem="")
 STOP_TIMEOUT_MS = 2_000
 MAX_MISSED_HEARTBEATS = 3
 RESYNC_PAGE_SIZE = 3
@@ -160,7 +163,8 @@ class RegionService:
         self.refusal = ""
         """If set, the reason with which it refuses every assignment."""
         self._grid: GridData | None = None
-        self._copies = SimulatedHolder(host, self._can_read, self._send_to_federation)
+        self.files = SimulatedFiles(self.region, recorder)
+        self.copies = SimulatedHolder(host, self.files, self._files_of, self._send_to_federation)
         self.mirrored = 0
         """Number of metering records in the mirror: those written before the last lease grant."""
         self.fetched: Sequence[bytes] = ()
@@ -170,6 +174,11 @@ class RegionService:
     def incarnation(self) -> str:
         """ID of the current process incarnation."""
         return f"{self.region}-{self.host.start_count}"
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether it has a session with the federation."""
+        return bool(self._session_id)
 
     # --- Process lifecycle -----------------------------------------------------------------------
 
@@ -269,6 +278,8 @@ class RegionService:
             protocol_max=1,
             high_water=core.session.high_water,
             copy_bytes=1 << 30 if self.has_copies else None,
+            takes_last_disks=self.has_copies,
+            gateway=GATEWAY if self.has_copies else None,
         )
         self._network.loop.after(
             self._network.delay_ms, federation.host.call, federation.accept, stream, hello
@@ -281,7 +292,7 @@ class RegionService:
 
     def _on_close(self) -> None:
         session_id, self._stream, self._session_id = self._session_id, None, 0
-        self._copies.stop()
+        self.copies.stop()
         if not self.host.is_up:
             return
         if session_id:
@@ -320,7 +331,7 @@ class RegionService:
                     )
                 )
             case CopyRequest() | ReleaseCopy():
-                self._copies.serve(message)
+                self.copies.serve(message)
             case ResyncRequest():
                 self._send_to_federation(self._resync_page(message.page))
             case _:
@@ -469,9 +480,11 @@ class RegionService:
             case _:
                 assert_never(effect)
 
-    def _can_read(self, region: str) -> bool:
-        source = self.peers[region].host
-        return source.is_up and self._network.is_reachable(self.region, source.name)
+    def _files_of(self, region: str) -> SimulatedFiles | None:
+        """Return the files of a region, if it is up and reachable."""
+        source = self.peers[region]
+        can_read = source.host.is_up and self._network.is_reachable(self.region, region)
+        return source.files if can_read else None
 
     def _import(self, run: RegionRun) -> None:
         """Fetch a checkpoint if its region is up and reachable. The core repeats its request."""

@@ -34,6 +34,9 @@ class Behaviour:
         diagnosis: What the agent finds after the process has failed.
         stalls: Whether the agent also reports `diagnosis` halfway, so the region stops the run.
         needs_new_driver: Whether its software needs CUDA 13. This is the same for all its runs.
+        leaves_files: Whether it leaves a log, and a disk even if it saves no checkpoint.
+        has_outputs: Whether it writes outputs even if its task declares none.
+        tears_save: Whether a signal interrupts it within a save.
     """
 
     duration_ms: int
@@ -45,6 +48,9 @@ class Behaviour:
     diagnosis: Diagnosis | None = None
     stalls: bool = False
     needs_new_driver: bool = False
+    leaves_files: bool = False
+    has_outputs: bool = False
+    tears_save: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,13 +63,22 @@ class Workload:
     disk_full_rate: float = 0.0
     ignores_sigterm_rate: float = 0.0
     diagnosed_rate: float = 0.0
+    leaves_files: bool = False
+    torn_rate: float = 0.0
 
 
 def sample_behaviour(seed: int, workload: Workload, task: str, token: Token) -> Behaviour:
     """Sample the behaviour of one run."""
-    behaviour = _sample_process(random.Random(f"{seed}/{task}/{token}"), workload)
+    rng = random.Random(f"{seed}/{task}/{token}")
+    behaviour = _sample_process(rng, workload)
     needs_new_driver = random.Random(f"{seed}/{task}").random() < workload.diagnosed_rate
-    return replace(behaviour, needs_new_driver=needs_new_driver)
+    return replace(
+        behaviour,
+        needs_new_driver=needs_new_driver,
+        leaves_files=workload.leaves_files,
+        has_outputs=workload.leaves_files and rng.random() < 0.6,
+        tears_save=rng.random() < workload.torn_rate,
+    )
 
 
 def _sample_process(rng: random.Random, workload: Workload) -> Behaviour:

@@ -18,20 +18,24 @@ from federation.domain.events import (
     SetProjectHome,
 )
 from federation.domain.events import FenceRun as FenceTask
-from federation.domain.rows import DONE, LIVE, PROJECT, REQUESTS, SPEC
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.rows import DONE, LIVE, PROJECT, REGION, REQUESTS
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import InfrastructureError
-from intertie.model.dependencies import upstreams_of
+from intertie.model.arrays import new_array_id
+from intertie.model.dependencies import task_uri, upstreams_of
+from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.grid import GridData, GridPoint
 from intertie.model.lending import Lending, Quantity
 from intertie.model.money import Money
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import Budget, Placement, Resources
+from intertie.model.spec import Budget, DataItem, Placement, Resources, TaskSpec
 from intertie.model.states import FailureClass, RegionState, TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.units import DAY_MS
+from intertie.rules.residency.paths import check_path_bounds
 from regional.domain.events import (
     CreateNative,
     CreateReclaim,
@@ -46,7 +50,8 @@ from serverlib.runtime.effects import Replayed
 from tests.simulator.engine.clock import UTC_MS
 from tests.simulator.engine.history import TaskAcknowledged
 from tests.simulator.engine.host import EventFactory, IdempotencyKey, OnResponse
-from tests.simulator.services.federation import FEDERATION
+from tests.simulator.services.federation import FEDERATION, read_task
+from tests.simulator.services.files import payload_item
 from tests.simulator.swarm.cluster import Cluster, tariff
 from tests.simulator.swarm.plan import ClientRequest, request_number
 
@@ -136,20 +141,24 @@ class Clients:
             if other.project == request.project and other.spec and not other.spec.workspace
         ]
         depends_on = [earlier[request.n % len(earlier)]] if request.n and earlier else []
+        spec = self._with_payload_regions(request.spec, number)
 
         def make_event(correlation_id: int) -> CreateTask:
-            assert request.spec is not None, "a submission has a spec"
             tries[0] += 1
             uuid = f"01890000-{number:04x}-7000-8{tries[0] % 4096:03x}-{number:012x}"
             disk = self._cluster.hosts[FEDERATION].disk
-            ids = (*depends_on, *upstreams_of(request.spec))
+            ids = (*depends_on, *upstreams_of(spec))
             rows = (disk.get(LIVE, id_) or disk.get(DONE, id_) for id_ in ids)
             upstream = tuple(row for row in rows if isinstance(row, Task))
+            sent = changed(spec, depends_on=tuple(task.id for task in upstream))
+            if request.reads_upstream and upstream:
+                sent = changed(spec, data=(DataItem(name="input", uri=task_uri(upstream[0].id)),))
+            self._upload_payload(request.project, task_id(shard, uuid), spec)
             return CreateTask(
                 correlation_id=correlation_id,
                 project=request.project,
                 id=task_id(shard, uuid),
-                spec=changed(request.spec, depends_on=tuple(task.id for task in upstream)),
+                spec=sent,
                 upstream=upstream,
                 principal="p",
                 actor="p",
@@ -167,6 +176,31 @@ class Clients:
 
         idempotency_key = (REQUESTS, f"{request.project}/{request_id}", f"digest{number}")
         self._retry(FEDERATION, make_event, on_response, idempotency_key)
+
+    def _with_payload_regions(self, spec: TaskSpec, number: int) -> TaskSpec:
+        """Choose the gateways for a payload. Without any, the federation stores it."""
+        if spec.payload is None:
+            return spec
+        records = self._cluster.hosts[FEDERATION].disk.rows.get(REGION, {}).values()
+        bounds = spec.residency.within, spec.residency.not_within
+        regions = [
+            record.id
+            for record in records
+            if isinstance(record, RegionRecord)
+            and record.state is RegionState.ACTIVE
+            and self._cluster.hosts[record.id].is_up
+            and check_path_bounds(record.jurisdiction, *bounds).allowed
+        ]
+        count = 1 + number % PAYLOAD_COPIES  # A client goes on if only one upload succeeds.
+        payload = changed(spec.payload, regions=tuple(regions[:count]))
+        return changed(spec, payload=payload if regions else None)
+
+    def _upload_payload(self, project: str, id_: str, spec: TaskSpec) -> None:
+        name = TaskName(project, new_array_id(id_) if spec.array else id_)
+        if (payload := spec.payload) is not None:
+            for region in payload.regions:
+                files = self._cluster.regions[region].files
+                files.put(str(name), payload.sha256, [payload_item(payload.sha256)])
 
     def _stop_long_running(self, number: int, request: ClientRequest) -> None:
         """Cancel a long-running task, as soon as its submission has been acknowledged."""
@@ -203,9 +237,9 @@ class Clients:
         project = self._submissions[id_].project
 
         def failed_tasks() -> list[Task]:
-            ended = (row for row in disk.rows.get(DONE, {}).values() if isinstance(row, Task))
+            ended = filter(None, (read_task(disk, key) for key in disk.rows.get(DONE, {})))
             return [
-                changed(task, spec=task.spec or disk.get(SPEC, task.spec_ref))
+                task
                 for task in ended
                 if id_ in (task.id, task.group) and task.state is TaskState.FAILED
             ]

@@ -14,7 +14,7 @@ from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
 from regional.domain.settings import Timing as RegionTiming
 from tests.simulator.engine.clock import HostClock
-from tests.simulator.engine.disk import Disk
+from tests.simulator.engine.disk import Disk, Rows
 from tests.simulator.engine.history import Entry, InternalError, NodeJoined
 from tests.simulator.engine.host import EventFactory, Host, IdempotencyKey, OnResponse
 from tests.simulator.engine.loop import Loop
@@ -163,8 +163,20 @@ class Cluster:
         host.request(make_event, on_response, idempotency_key)
         return True
 
+    def list_tasks(self) -> None:
+        """Add the leader's view of all tasks to the history."""
+        for federation in self._federations:
+            federation.list_tasks()
+
     def _add_region(self, plan: RegionPlan) -> None:
-        host = self._host(plan.id, plan.ppm, plan.offset_ms)
+        record_commit = self.recorder.commit_observer(plan.id)
+
+        def on_commit(rows: Rows, events: Sequence[object]) -> None:
+            record_commit(rows, events)
+            if self.plan.has_copies:
+                region.files.on_commit(rows)
+
+        host = self._host(plan.id, plan.ppm, plan.offset_ms, Disk(on_commit))
         region = RegionService(
             host, plan.jurisdiction, REGION_TIMING, self.network, self._federations, self.recorder
         )

@@ -16,6 +16,7 @@ from tests.simulator.services.stale_leader import FIRST_LEADER, StaleLeader
 from tests.simulator.swarm.cluster import Cluster
 from tests.simulator.swarm.plan import Fault
 from tests.simulator.swarm.restores import federation_restore, region_restore
+from tests.simulator.swarm.store_faults import damaged_files, failing_copies, full_store
 
 Undo = Callable[[], None]
 Inject = Callable[[Cluster, Fault], Undo]
@@ -283,6 +284,10 @@ ALL_KINDS = {
     **KINDS,
     **{kind: _replica_fault(kind) for kind in REPLICA_FAULTS},
     "faulty_node": _faulty_node,
+    "failing_copies": failing_copies,
+    "full_store": full_store,
+    "damaged_files": damaged_files,
+    "long_outage": _crash,
     "planned_stop": _planned_stop,
     "home_node_partition": _home_node_partition,
     "leader_pause": _leader_pause,

@@ -8,6 +8,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
 from tests.simulator.checkers.transitions import Transition, format_coverage
+from tests.simulator.swarm.features import FEATURES
 from tests.simulator.swarm.generate import plan_of
 from tests.simulator.swarm.plan import Plan
 from tests.simulator.swarm.run import Result, simulate
@@ -26,7 +27,8 @@ class Totals:
     tasks: int = 0
     failed: list[int] = field(default_factory=list)
     faults: Counter[str] = field(default_factory=Counter)
-    occurrences: Counter[str] = field(default_factory=Counter)
+    features: Counter[str] = field(default_factory=Counter)
+    """The number of seeds that reached each feature."""
     transitions: Counter[Transition] = field(default_factory=Counter)
 
     def add(self, result: Result) -> None:
@@ -35,7 +37,7 @@ class Totals:
         self.events += result.events
         self.tasks += result.tasks
         self.faults.update(result.faults)
-        self.occurrences.update(result.occurrences)
+        self.features.update(name for name, count in result.occurrences.items() if count)
         self.transitions.update(result.transitions)
         if result.violations:
             self.failed.append(result.plan.seed)
@@ -60,8 +62,9 @@ def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer) -> Totals:
     )
     counts = ", ".join(f"{kind} {count}" for kind, count in sorted(total.faults.items()))
     write(f"faults: {sum(total.faults.values())}: {counts}")
-    counts = ", ".join(f"{name} {count}" for name, count in sorted(total.occurrences.items()))
-    write(f"features: {counts}")
+    write("seeds that reached each feature:")
+    for name in sorted({*FEATURES, *total.features}):
+        write(f"{total.features[name]:>7}  {name}")
     write(format_coverage(total.transitions))
     for seed in total.failed:
         write(f"seed {seed} failed; reproduce: python -m tests.simulator replay {seed} --trace")

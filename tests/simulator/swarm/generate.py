@@ -25,6 +25,7 @@ from intertie.model.states import OnDisconnect
 from tests.simulator.replicas.faults import MAGNITUDES as SHARED_SHARES
 from tests.simulator.replicas.faults import REPLICA_FAULTS
 from tests.simulator.services.workload import Workload
+from tests.simulator.swarm.data import add_data
 from tests.simulator.swarm.faults import KINDS
 from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
@@ -63,12 +64,12 @@ _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "re
 
 def plan_of(seed: int) -> Plan:
     """Return the plan that the command line runs for a seed. Every fifth has faulty parties."""
-    plan = generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed)
+    plan = add_data(generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed))
     return replace(plan, sample_ms=1_000) if seed % 2 else plan
 
 
 def generate_plan(seed: int) -> Plan:
-    """Return a plan whose hosts may fail, but report the truth."""
+    """Return a plan whose hosts may fail, but report the truth. It has no files or copies yet."""
     return add_projects(generate_base_plan(seed))
 
 

@@ -70,7 +70,7 @@ class ClientRequest:
 
     - "end", "stop", "start", "discard", "raise_budget": `n` is the number of the submission.
     - "submit": any `n` above 0 selects a task to depend on. With `ms`, the task saves checkpoints
-      and its first run takes that long.
+      and its first run takes that long. With `reads_upstream`, that task's outputs are an input.
     - "tariff", "grid": `n` is in euros per core-hour, or in grams of CO2e per kWh.
     - "name_home" is the side of a project's manager. "accept_home" and "refuse_home" are the
       side of the region's operator.
@@ -87,6 +87,7 @@ class ClientRequest:
     settings: ProjectSettings = field(default_factory=ProjectSettings)
     on_disconnect: OnDisconnect | None = None
     protect_guests: bool = False
+    reads_upstream: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,7 +125,7 @@ class Plan:
     replicas: int = 1
     """Number of federation replicas. Two or more share a database and an etcd cluster."""
     has_copies: bool = False
-    """Whether the regions hold copies for each other."""
+    """Whether the regions have gateways and hold copies for each other, as in every seed."""
     faulty: FaultyParties | None = None
     safety_ms: int = 60_000
     liveness_ms: int = 900_000

@@ -133,7 +133,7 @@ def _variants(rng: random.Random, plan: Plan) -> Plan:
             for node in region.nodes
         )
         regions.append(replace(region, nodes=nodes))
-    return _vary_specs(rng, replace(plan, regions=tuple(regions)), _with_variants)
+    return vary_specs(rng, replace(plan, regions=tuple(regions)), _with_variants)
 
 
 def _with_variants(rng: random.Random, spec: TaskSpec) -> TaskSpec:
@@ -179,7 +179,7 @@ def _workspaces(rng: random.Random, plan: Plan) -> Plan:
 
 def _task_budgets(rng: random.Random, plan: Plan) -> Plan:
     """Give some tasks a budget, and raise some of those that run out."""
-    plan = _vary_specs(rng, plan, _with_budget)
+    plan = vary_specs(rng, plan, _with_budget)
     long_running = {request.n for request in plan.requests if request.kind == "end"}
     raises = [
         ClientRequest(kind="raise_budget", at_ms=request.at_ms, n=number)
@@ -216,7 +216,7 @@ def _default_policy(rng: random.Random, plan: Plan) -> Plan:
     def vary(_rng: random.Random, spec: TaskSpec) -> TaskSpec:
         return changed(spec, tolerance=changed(spec.tolerance, on_disconnect=None, move_after=None))
 
-    return _vary_specs(rng, plan, vary)
+    return vary_specs(rng, plan, vary)
 
 
 def _checkpointing_spec(rng: random.Random, cpu: int) -> TaskSpec:
@@ -236,7 +236,7 @@ def _checkpointing_spec(rng: random.Random, cpu: int) -> TaskSpec:
     )
 
 
-def _vary_specs(
+def vary_specs(
     rng: random.Random, plan: Plan, vary: Callable[[random.Random, TaskSpec], TaskSpec]
 ) -> Plan:
     """Change the specs of half of the submissions."""

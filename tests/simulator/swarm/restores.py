@@ -81,6 +81,7 @@ def region_restore(cluster: Cluster, fault: Fault) -> Callable[[], None]:
             return  # The region only waits for nodes that are active in the backup (ADR 10).
         was_up = host.is_up
         host.crash()
+        region.files.on_restore()
         log = backup.rows.setdefault(PENDING, {})
         newer = list(host.disk.rows.get(PENDING, {}).items())[len(log) : region.mirrored]
         log.update(newer)

@@ -9,6 +9,7 @@ from intertie.base.garbage_collection import reduced_frequency
 from intertie.model.task import Task
 from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
+from tests.simulator.checkers.data.copies import CopyChecker
 from tests.simulator.checkers.liveness import LivenessChecker
 from tests.simulator.checkers.pool.capacity import CapacityChecker
 from tests.simulator.checkers.pool.usage import UsageChecker
@@ -25,9 +26,13 @@ from tests.simulator.swarm.plan import Fault, Plan
 
 _NEED_TRUE_REPORTS = (BudgetChecker, CapacityChecker, LivenessChecker, UsageChecker)
 """These compare the reports of all parties with the truth."""
+CATALOG_PAGE = 3
+"""It is small so that many events happen between the pages of a walk."""
 TAIL = 60
 POLL_MS = 2_000
 STUCK_MS = 75_000
+REPAIR_MS = 450_000
+"""Time for a transfer to count as stalled, and for the backoff before the next one."""
 QUIET_MS = 14_000
 """Time to continue after all work is done, to check that the state converges and stays stable. It
 is longer than the notice period plus the kill time of a superseded run.
@@ -62,6 +67,8 @@ def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Res
     with (
         patch("edge_agent.domain.usage.INTERVAL_MS", plan.sample_ms),
         patch("intertie.billing.metering.intervals.INTERVAL_MS", plan.sample_ms),
+        patch("federation.domain.copies.catalog.PAGE", CATALOG_PAGE),
+        patch("federation.domain.copies.attempts.PAGE", CATALOG_PAGE),
     ):
         return _simulate(plan, watch)
 
@@ -93,6 +100,8 @@ def _simulate(plan: Plan, watch: Callable[[Entry], None] | None) -> Result:
     if not checkers.violations:
         _heal(cluster, injector)
         _run_liveness_phase(cluster, clients)
+        if plan.has_copies:
+            _wait_for_copies(cluster, next(c for c in selected if isinstance(c, CopyChecker)))
     if not checkers.violations:
         checkers.finish(loop.now_ms)
     disk = cluster.hosts[FEDERATION].disk
@@ -141,7 +150,7 @@ def _healthy_hosts(plan: Plan) -> tuple[frozenset[str], frozenset[str]]:
 
 
 def _is_for_good(fault: Fault) -> bool:
-    return fault.is_permanent
+    return fault.is_permanent and fault.kind != "full_store"  # That region still runs tasks.
 
 
 def _run_liveness_phase(cluster: Cluster, clients: Clients) -> None:
@@ -161,6 +170,16 @@ def _run_liveness_phase(cluster: Cluster, clients: Clients) -> None:
         if (is_done and not is_committing) or loop.now_ms - since_ms > STUCK_MS:
             loop.run_until(min(end_ns, loop.now_ns + QUIET_MS * MS))
             return
+
+
+def _wait_for_copies(cluster: Cluster, checker: CopyChecker) -> None:
+    """Continue for up to `REPAIR_MS` while copies are missing. Most seeds need no time here."""
+    loop = cluster.loop
+    end_ms = loop.now_ms + REPAIR_MS
+    cluster.list_tasks()
+    while any(checker.problems()) and loop.now_ms < end_ms and not loop.is_stopped:
+        loop.run_until(loop.now_ns + QUIET_MS * MS)
+        cluster.list_tasks()
 
 
 def _versions(cluster: Cluster) -> dict[str, int]:

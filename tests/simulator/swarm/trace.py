@@ -9,13 +9,16 @@ from tests.simulator.engine.history import (
     Committed,
     Entry,
     FaultEvent,
+    FilesChanged,
     InternalError,
+    ItemLost,
     MessageSent,
     NodeJoined,
     ProcessEvent,
     ShardAccessed,
     StoreRestored,
     TaskAcknowledged,
+    TasksListed,
 )
 
 _ROUTINE = (AgentLease, Heartbeat, LeaseGrant, LeaseRenew, OfferRelease, Summary, RunInventory)
@@ -28,7 +31,7 @@ def format_entry(entry: Entry) -> str:
     return f"{entry.at_ms:>8} {text}" if text else ""
 
 
-def _text(entry: Entry) -> str:
+def _text(entry: Entry) -> str:  # noqa: C901 - one case per entry
     match entry:
         case Committed():
             rows = [f"{kind} {short_name(key)} {_value(value)}" for kind, key, value in entry.rows]
@@ -42,6 +45,12 @@ def _text(entry: Entry) -> str:
         case ProcessEvent():
             run_name = f"{short_name(entry.task)}@{entry.token}"
             return f"{entry.node}: process {run_name}: {entry.kind}"
+        case FilesChanged():
+            items = ", ".join(map(str, sorted(entry.items))) or "nothing"
+            return f"{entry.region} stores of {short_name(entry.task)}: {items}"
+        case ItemLost():
+            what = "damaged" if entry.is_damaged else "dropped"
+            return f"** {entry.region}: {entry.item} of {short_name(entry.task)} is {what}"
         case FaultEvent():
             phase = "ends" if entry.is_over else "begins"
             other = entry.detail.get("other") or ""
@@ -56,7 +65,7 @@ def _text(entry: Entry) -> str:
             return f"** {entry.host} internal error: {entry.error.splitlines()[0]}"
         case ShardAccessed(kind="acquired" | "fenced", shard=0):
             return f"shards {entry.kind}: {entry.process}, epoch {entry.epoch}"
-        case NodeJoined() | ShardAccessed() | StoreRestored():
+        case NodeJoined() | ShardAccessed() | StoreRestored() | TasksListed():
             return ""
 
 

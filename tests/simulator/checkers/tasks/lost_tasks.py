@@ -4,7 +4,6 @@ from collections.abc import Callable, Mapping
 from types import NoneType
 from typing import Any
 
-from intertie.base.values import changed
 from intertie.model.states import TaskState
 from intertie.model.task import Task, TaskEvent
 from tests.simulator.checkers.base import Checker
@@ -78,7 +77,7 @@ class LostTaskChecker(Checker):
         for kind, key, value in entry.rows:
             if kind == "done" and isinstance(value, Task):
                 before = self._done.get(key)
-                if before is not None and _result(before) != _result(value):
+                if before is not None and before != value:
                     text = f"{key} ended as {before.state} and then as {value.state}"
                     self.fail("I3", entry.at_ms, text)
                 self._done[key] = value
@@ -93,10 +92,3 @@ class LostTaskChecker(Checker):
         for key in deleted:
             if key in self._acknowledged and key not in self._done:
                 self.fail("I1", entry.at_ms, f"{key} was acknowledged but deleted without a result")
-
-
-def _result(task: Task) -> Task:
-    """Return a final task without the places of its data, which a handover changes."""
-    runs = tuple(changed(run, holders=(), copied_to=(), asked_to_copy=()) for run in task.runs)
-    checkpoint = task.checkpoint and changed(task.checkpoint, previous=None)
-    return changed(task, runs=runs, checkpoint=checkpoint, copies=(), version=0)

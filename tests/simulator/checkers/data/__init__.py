@@ -1,0 +1,1 @@
+"""Checkers that compare what tasks list with what the stores of the regions hold."""

@@ -1,0 +1,116 @@
+"""L8: after healing, each item has its copies or a stated reason, and so has a waiting departure.
+
+A region can take a copy if it is healthy and active, and the task's residency allows it. A reason
+counts only while it is true: an outage that has ended excuses nothing. A copy that was dropped for
+space need not be made again yet. Each copy that the API shows in a healthy region must exist.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from intertie.model.states import RegionState
+from intertie.model.stored_items import StoredItem
+from intertie.model.task import TaskEvent
+from intertie.rules.residency.paths import check_path_bounds
+from tests.simulator.checkers.data.items import DataChecker, ListedItem
+from tests.simulator.engine.history import ClusterHealed, Committed, FaultEvent
+
+
+class CopyChecker(DataChecker):
+    """Counts the healthy regions that have each item of the last listing."""
+
+    invariants = ("L8",)
+
+    def __init__(self, federation: str) -> None:
+        super().__init__(federation)
+        self._healthy = frozenset[str]()
+        self._full: set[str] = set()
+        self._has_clock_step = False
+
+    @property
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {**super().handlers, ClusterHealed: self._on_healed, FaultEvent: self._on_fault}
+
+    def _on_healed(self, entry: ClusterHealed) -> None:
+        self._healthy = entry.regions
+
+    def _on_fault(self, entry: FaultEvent) -> None:
+        if entry.kind == "full_store":
+            (self._full.discard if entry.is_over else self._full.add)(entry.target)
+        elif entry.kind == "utc_step" and entry.target.startswith(self._federation):
+            self._has_clock_step = True
+
+    def _on_commit(self, entry: Committed) -> None:
+        super()._on_commit(entry)
+        for event in entry.events:
+            match event:
+                case TaskEvent(reason="COPY_FAILED"):
+                    self.occurrences["copy failed"] += 1
+                case TaskEvent(reason="DATA_REPAIRED"):
+                    self.occurrences["damage repaired"] += 1
+                case TaskEvent(reason="CHECKPOINT_COPY_USED"):
+                    self.occurrences["copy replaced a checkpoint"] += 1
+
+    def finish(self, at_ms: int) -> None:
+        """Report what is still missing."""
+        for problem in self.problems():
+            self.fail("L8", at_ms, problem)
+        for item in self._listed_items():
+            if item.copies > 1 and len(self._stored_in(item)) > 1:
+                self.occurrences[f"copy of {item.label}"] += 1
+        for task in self._listing.tasks:
+            if task.spec and task.spec.data and task.runs:
+                self.occurrences["outputs read by a task"] += 1
+            if task.checkpoint_origin and task.checkpoint_origin.in_s3:
+                self.occurrences["checkpoint in a bucket"] += 1
+        for loss in self._losses:
+            self.occurrences["damage" if loss.is_damaged else "copy dropped for space"] += 1
+        if self._listing.handovers:
+            self.occurrences["departure blocked"] += 1
+
+    def problems(self) -> Iterator[str]:
+        """Yield what the federation has yet to repair, as of the last listing."""
+        items = self._listed_items()
+        for item in items:
+            if problem := self._problem_of(item):
+                yield problem
+        for region, reason in self._listing.handovers.items():
+            own = (item for item in items if region in self._stored_in(item))
+            can_finish = all(self._destinations(item) - self._full for item in own)
+            can_finish &= not any(region in self._damaged_in(item) for item in items)
+            if region in self._healthy and (can_finish or not reason):
+                yield f"{region} has not left, and the reason is {reason!r}"
+
+    def _problem_of(self, item: ListedItem) -> str:
+        members = self._healthy - self._in_state(RegionState.LEFT)
+        stored_in, shown = self._stored_in(item), item.shown
+        if shown is None:
+            return f"{item} is in {sorted(stored_in)}, but is not listed" if stored_in else ""
+        counted = set(shown.intact_regions)
+        if false := (counted & members) - stored_in:
+            return f"{item} is listed in {sorted(false)}, but is in {sorted(stored_in)}"
+        if not item.task.is_final:  # The copies of the others count through a day's outage.
+            counted &= self._listing.connected
+        if len(counted) >= item.copies:
+            return ""
+        sources = (counted if self._losses_of(item) else stored_in) & members
+        destinations = self._destinations(item) - counted - self._full
+        if item.copies > 1 and sources and destinations and not self._may_postpone(item, shown):
+            return f"{item} is only in {sorted(counted)}, but {sorted(destinations)} can take it"
+        if len(shown.intact_regions) < item.copies and not shown.problem:
+            return f"{item} is only in {sorted(counted)}, and no reason is given"
+        return ""
+
+    def _may_postpone(self, item: ListedItem, shown: StoredItem) -> bool:
+        """The time of the next attempt is in UTC, so a clock that is set back delays it too."""
+        was_dropped = any(not loss.is_damaged for loss in self._losses_of(item))
+        return bool(shown.retry_ms) and (was_dropped or self._has_clock_step)
+
+    def _destinations(self, item: ListedItem) -> set[str]:
+        assert item.task.spec is not None, "a listed task has its spec"
+        bounds = item.task.spec.residency.within, item.task.spec.residency.not_within
+        return {
+            region
+            for region in self._in_state(RegionState.ACTIVE) & self._healthy
+            if check_path_bounds(self._regions[region].jurisdiction, *bounds).allowed
+        }

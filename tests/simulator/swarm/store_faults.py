@@ -1,0 +1,97 @@
+"""Faults of the regions' file stores, and the reports of what they have lost."""
+
+import random
+from collections.abc import Callable
+
+from federation.domain.events import DataLost
+from intertie.base.values import changed
+from intertie.model.names import TaskName
+from intertie.model.snapshot_choice import written_by
+from intertie.model.stored_items import ItemKind
+from intertie.model.task import Task
+from tests.simulator.engine.history import ItemLost
+from tests.simulator.services.federation import FEDERATION, read_task
+from tests.simulator.services.files import snapshot_item
+from tests.simulator.swarm.cluster import Cluster
+from tests.simulator.swarm.plan import Fault
+
+REPORT_MS = 4_000
+REPEAT_MS = 60_000
+
+
+def failing_copies(cluster: Cluster, fault: Fault) -> Callable[[], None]:
+    """Let a share of a region's transfers fail or hang."""
+    holder = cluster.regions[fault.target].copies
+    holder.failure_rate = fault.magnitude
+    return lambda: setattr(holder, "failure_rate", 0.0)
+
+
+def full_store(cluster: Cluster, fault: Fault) -> Callable[[], None]:
+    """Make a region drop its spare copies, and refuse new ones. Its own runs still have space."""
+    region = cluster.regions[fault.target]
+    for loss in region.files.drop_spare():
+        _LossReport(cluster, loss).send()
+    region.copies.is_full = True
+    return lambda: setattr(region.copies, "is_full", False)
+
+
+def damaged_files(cluster: Cluster, fault: Fault) -> Callable[[], None]:
+    """Damage a share of a region's items. Its scrub finds them a moment later."""
+    rng = random.Random(f"{cluster.plan.seed}/damage in {fault.target}")
+    for loss in cluster.regions[fault.target].files.damage(rng, fault.magnitude):
+        cluster.loop.after(REPORT_MS * rng.random(), _LossReport(cluster, loss).send)
+    return lambda: None
+
+
+class _LossReport:
+    """Repeats the report of a drop until it has a reply, and that of damage until its repair."""
+
+    def __init__(self, cluster: Cluster, loss: ItemLost) -> None:
+        self._cluster = cluster
+        self._loss = loss
+        self._attempts = 0
+        self._due_ms = 0
+        self._is_done = False
+
+    def send(self) -> None:
+        cluster, loss = self._cluster, self._loss
+        region = cluster.regions[loss.region]
+        if self._is_done or loss.item in region.files.items_of(loss.task):
+            return
+        cluster.loop.after(REPORT_MS, self.send)
+        task = read_task(cluster.hosts[FEDERATION].disk, TaskName.parse(loss.task).id)
+        if task is None or not region.is_connected or cluster.loop.now_ms < self._due_ms:
+            return
+        event = _report(task, loss)
+        self._attempts += 1
+        cluster.request(
+            FEDERATION,
+            self._attempts,
+            lambda id_: changed(event, correlation_id=id_),
+            self._on_response,
+            None,
+        )
+
+    def _on_response(self, response: object) -> None:
+        if response is True:
+            self._is_done = not self._loss.is_damaged
+            self._due_ms = self._cluster.loop.now_ms + REPEAT_MS
+
+
+def _report(task: Task, loss: ItemLost) -> DataLost:
+    """A real region has the run and the kind of a snapshot in the name of its reference."""
+    item = loss.item
+    report = DataLost(
+        task=task,
+        region=loss.region,
+        kind=item.kind,
+        run=item.run,
+        manifest=next(iter(item.digests), ""),
+        is_damaged=loss.is_damaged,
+    )
+    for run in task.runs:
+        if run.last_disk and snapshot_item(run.last_disk.snapshots[0]) == item:
+            return changed(report, kind=ItemKind.LAST_DISK, run=run.n)
+        if (written := written_by(run)) and snapshot_item(written.snapshots[0]) == item:
+            return changed(report, run=run.n)
+    return report
