@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
+from federation.domain.copies.regions import GONE
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.registry import RegionRecord, RegionRegistry
 from federation.domain.routing.router import Router
@@ -15,7 +16,7 @@ from federation.domain.tasks.workspaces import WorkspaceTracker
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import items_of, volume_requirements
 from intertie.model.position import parse_position
-from intertie.model.spec import HERE, TaskSpec
+from intertie.model.spec import HERE, PayloadRef, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
@@ -74,6 +75,22 @@ class Admission:
         if rejection is not None:
             return rejection
         return self._unmatched_error(project, spec) if must_match else None
+
+    def check_new_payload(self, payload: PayloadRef | None) -> None:
+        """Raise WRONG_STATE if all regions of a payload have gone since its upload.
+
+        No task had the payload at that time, so they have not handed it over.
+        """
+        if payload is None or not payload.regions:
+            return
+        records = map(self._registry.records.get, payload.regions)
+        if all(record is not None and record.state in GONE for record in records):
+            raise error(
+                Reason.WRONG_STATE,
+                f"payload.regions: the task's command and files were uploaded to "
+                f"{' and '.join(payload.regions)}, which left the federation.",
+                remedy="Repeat the command with the original files. They then go to a member.",
+            )
 
     def check_reopen(self, task: Task, count: int = 1) -> None:
         """Raise an `IntertieError` unless `count` FAILED tasks like this may be live again."""

@@ -86,6 +86,7 @@ class TaskRequests:
                 event.project, event.spec, 1, must_match=must_match
             ):
                 raise refusal
+            self._admission.check_new_payload(spec.payload)
             task = with_submit_limit(self._new_task(event), self._router.prices)
             task = self._dependencies.link(task, event.upstream)
             if problem := untrusted_input_error(task, self._router, is_new=True):
@@ -231,6 +232,8 @@ class TaskRequests:
                 after = with_disk_for_home(after)
             after = with_submit_limit(after, self._router.prices)
             self._admission.check_start(after)
+            if (payload := lifecycle.spec_of(after).payload) != lifecycle.spec_of(task).payload:
+                self._admission.check_new_payload(payload)
             after = self._dependencies.relink(after, event.upstream)
         if problem := missing_consent_error(after, self._router):
             raise problem

@@ -6,11 +6,13 @@ import pytest
 
 from federation.domain.deletions import SECRET
 from federation.domain.events import ChangeSecrets, DeleteTasks
+from intertie.base.values import changed
 from intertie.model.federation_session import DeleteData
 from intertie.model.secrets import Secret, StoredSecret
 from intertie.model.spec import CheckpointSpec, PayloadRef, Placement, Residency
 from intertie.model.states import FailureClass, Outcome
-from tests.support.federation import make_spec, messages, present
+from serverlib.runtime.effects import Fail
+from tests.support.federation import make_spec, messages, one, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 
 BOUNDS: dict[str, Any] = {
@@ -158,3 +160,13 @@ def test_report_of_a_run_that_never_started_is_handed_over() -> None:
     scene.leave()
     scene.hand_over()
     assert scene.shown.runs[0].stored_at == "second"
+
+
+def test_submission_is_refused_if_its_payload_has_left_since_the_upload() -> None:
+    scene = Scene("second", "third")
+    scene.leave(region="second")
+    assert scene.has_left("second")
+    lost = PayloadRef(sha256="b" * 64, regions=("second",))
+    refusal = one(scene.harness.create(make_spec(payload=lost)), Fail).error
+    assert "uploaded to second, which left" in refusal.message
+    scene.harness.submit(make_spec(payload=changed(lost, regions=("second", "third"))))
