@@ -21,6 +21,7 @@ WRITE = 'echo a log; echo weights > "$INTERTIE_OUTPUT_DIR/model"'
 SAVE = """cd "$INTERTIE_CHECKPOINT_DIR"
 if [ -e state ]; then echo $(cat state) ${#STORED}; else echo saved > state; exit 1; fi"""
 LEAVE_FILE = "if [ -e notes ]; then cat notes; else echo undeclared > notes; exit 1; fi"
+REGION = ("--context", "dev-admin", "region")
 RESTRICTED = {"within": ["DE"]}
 DIE_AFTER_ONE_PAGE = """
 import os, runpy, signal
@@ -49,15 +50,15 @@ async def hand_over_in_0_5(work: Workload) -> None:
     """East begins to leave, and then stays."""
     await run_old(work, "moved", WRITE, "east", residency=RESTRICTED)
     await work.user.wait_running(await work.submit(work.file("blocker", WAIT), old=True))
-    work.cli("region", "drain", "east", "--leave", "--no-wait", "--reason=test", old=True)
+    work.cli(*REGION, "drain", "east", "--leave", "--no-wait", "--reason=test", old=True)
 
     async def has_moved() -> bool:
         task = await work.user.client.get_task(str(work.tasks["moved"].name))
         return task.runs[0].stored_at == "west" and task.moved_payload is not None
 
     await eventually(has_moved, TIMEOUT_S)
-    work.cli("region", "drain", "east", "--cancel", "--reason=test", old=True)
-    work.cli("region", "uncordon", "east", "--reason=test", old=True)
+    work.cli(*REGION, "drain", "east", "--cancel", "--reason=test", old=True)
+    work.cli(*REGION, "uncordon", "east", "--reason=test", old=True)
     (work.files / "finish").touch()
     await work.succeeds("blocker")
 
@@ -107,7 +108,7 @@ async def test_region_of_0_5_leaves_after_an_interrupted_migration(
         ended = stored_rows(federation, "done")
         upgrade_with_a_crash(federation)
         federation.upgrade("east")
-        work.cli("region", "drain", "west", "--leave", "--reason=test")
+        work.cli(*REGION, "drain", "west", "--leave", "--reason=test")
         destroy(federation.cluster, "west")
         assert stored_rows(federation, "done") == ended
 
