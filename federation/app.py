@@ -273,7 +273,7 @@ class Application(BaseApplication):
         await references.load()
         egress = self._egress(tasks)
         blob_access = FederationBlobAccess(
-            references, tasks, config.blob.retention, egress.may_send
+            references, tasks, config.blob.retention, egress.may_send, config.blob.home_projects
         )
         new_server = partial(
             open_server, config, self.bans, self._clock, self._ids, self.metrics, auditing.trail

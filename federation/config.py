@@ -18,7 +18,7 @@ from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.reports.settlement import SettlementTerms
 from intertie.formats.tariff_file import METER_NAMES
 from intertie.model.jurisdiction import path_error
-from intertie.model.names import REGION
+from intertie.model.names import PROJECT, REGION
 from intertie.model.project import DEFAULT_QUOTAS, Quotas
 from intertie.model.spec import Priority
 from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderMode
@@ -257,6 +257,11 @@ class BlobSection(Section):
         gt=0,
         description="Interval at which expired blobs and uploads are deleted.",
     )
+    home_projects: tuple[str, ...] = Field(
+        default=(),
+        description="The projects of the disk's owner. If set, any other project may fill only a "
+        "fifth of the space that nothing else uses, or 1% of the disk if that is more.",
+    )
 
     @model_validator(mode="after")
     def _check_consistency(self) -> "BlobSection":
@@ -265,6 +270,9 @@ class BlobSection(Section):
                 "retention must be at least 10 minutes, so that a blob lasts until its task is "
                 "submitted"
             )
+        for project in self.home_projects:
+            if not PROJECT.fullmatch(project):
+                raise ValueError(f"home_projects: {project!r} is not a project ID")
         return self
 
     def as_limits(self) -> BlobLimits:

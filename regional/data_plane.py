@@ -44,6 +44,7 @@ from regional.server.secrets import Ranks
 from regional.server.site_cache import SiteCacheServicer
 from regional.server.task_inputs import InputServicer
 from regional.storage.blob_source import BlobSource
+from regional.storage.older_snapshots import OlderSnapshots
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller
 from regional.storage.task_data import TaskData
@@ -94,7 +95,9 @@ class DataPlane:
             config.retention.max_copy_bytes,
             self._review.droppable,
             self._review.announce_drop,
+            self._is_home,
         )
+        self._older = OlderSnapshots(commit_loop, self.tasks, self._review.review)
         self.direct = direct
         self.references.on_dropped.append(lambda lease: direct.discard_uploads(lease.key))
         self._puller = Puller(self.space, direct)
@@ -112,10 +115,15 @@ class DataPlane:
             direct,
             nodes.is_attached,
             self.checkpoints.has_received,
+            self._older,
         )
         self.reader = RunReader(store, self.tasks, nodes.read, self._egress)
-        proofs = CopyProofs(blobs, self.reader.report)
         self.ciphertexts = CiphertextFiles(config.state_dir / "secrets")
+        self.copies = self._make_copies()
+        self._make_sweepers(clock)
+
+    def _make_copies(self) -> CopyHolder:
+        proofs = CopyProofs(self.references.blobs, self.reader.report)
         handover = PayloadHandover(
             self.payloads,
             self.ciphertexts,
@@ -124,12 +132,11 @@ class DataPlane:
             self._puller,
             self.peers,
             proofs,
-            keep_ms,
+            self._config.blob.retention,
         )
-        self.copies = CopyHolder(
-            self.tasks, self._puller, self.peers, self._egress, proofs, handover
+        return CopyHolder(
+            self.tasks, self._puller, self.peers, self._egress, proofs, handover, self._older
         )
-        self._make_sweepers(clock)
 
     def _make_sweepers(self, clock: Clock) -> None:
         config, commit_loop = self._config, self._commit_loop
@@ -182,6 +189,11 @@ class DataPlane:
         blob, _ = await self.reader.find_blob(request)
         store = self.references.blobs.of(project_of(request.task))
         return await self.direct.serve(store, str(caller()), blob.sha256, blob.size)
+
+    def _is_home(self, project: str) -> bool:
+        core = self._commit_loop.runtime.core
+        homes = core.lender.policy.home_projects if isinstance(core, RegionCore) else ()
+        return project == self._config.region or project in homes
 
     def _knows_its_runs(self) -> bool:
         """A region that was restored from a backup first learns of its newer runs."""

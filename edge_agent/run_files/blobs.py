@@ -9,7 +9,7 @@ import hashlib
 import os
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import aclosing, contextmanager, suppress
+from contextlib import AbstractContextManager, aclosing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -55,10 +55,13 @@ def enter_run(key: RunKey) -> None:
     current_scope.set(pb.BlobScope(task=key.task, run=key.token.epoch.n))
 
 
-@contextmanager
-def fail_if_full(headroom_bytes: int = 0) -> Iterator[None]:
+def fail_if_full(headroom_bytes: int = 0) -> AbstractContextManager[None]:
     """Make uploads raise QUOTA_EXCEEDED instead of waiting, or leaving less than the headroom."""
-    scope = pb.BlobScope(fail_if_full=True, headroom_bytes=headroom_bytes)
+    return _extended_scope(pb.BlobScope(fail_if_full=True, headroom_bytes=headroom_bytes))
+
+
+@contextmanager
+def _extended_scope(scope: pb.BlobScope) -> Iterator[None]:
     scope.MergeFrom(current_scope.get() or pb.BlobScope())
     token = current_scope.set(scope)
     try:
@@ -83,6 +86,9 @@ class UploadSource(Protocol):
     def read(self, offset: int, limit: int) -> bytes:
         """Return `limit` bytes from `offset`, or fewer at the end."""
         ...
+
+
+SendChunk = Callable[[UploadSource], Awaitable[None]]
 
 
 class RegionBlobs:
@@ -287,10 +293,13 @@ class RegionBlobs:
         finally:
             call.cancel()
 
-    async def reserve(self, size: int, *, replace: bool = False) -> None:
+    async def reserve(self, size: int, *, replace: bool = False) -> SendChunk:
         """Wait until the region has reserved `size` bytes for the run's next tree.
 
         With `replace`, it first releases what the run has uploaded and has not reported.
+
+        Returns:
+            A `send_chunk` for that tree. It restores a reservation that an outage has ended.
 
         Raises:
             IntertieError: TOO_LARGE; QUOTA_EXCEEDED if the region is full and the run is cancelled.
@@ -299,6 +308,20 @@ class RegionBlobs:
             scope=current_scope.get(), size_bytes=size, replace=replace
         )
         await self._retry(lambda: self._stub().ReserveSpace(request))
+        remaining = size
+
+        async def send(chunk: UploadSource) -> None:
+            nonlocal remaining
+            with _extended_scope(pb.BlobScope(remaining_bytes=max(remaining, 0))):
+                await self.send_chunk(chunk)
+            remaining -= chunk.size
+
+        return send
+
+    async def missing(self, digests: Sequence[str]) -> set[str]:
+        """Return the digests that the region lacks. Asking adds the others to the run's lease."""
+        offsets = await self._resume_offsets(digests)
+        return {digest for digest in digests if offsets.get(digest, 0) is not None}
 
     async def upload(self, sources: Sequence[UploadSource]) -> None:
         """Upload blobs, skipping those that the region already has.
@@ -321,8 +344,7 @@ class RegionBlobs:
 
     async def has_all(self, digests: Sequence[str]) -> bool:
         """Return whether the region has these blobs. Asking adds them to the run's lease."""
-        offsets = await self._resume_offsets(digests)
-        return all(offsets.get(digest, 0) is None for digest in digests)
+        return not await self.missing(digests)
 
     async def _resume_offsets(self, digests: Sequence[str]) -> dict[str, int | None]:
         """Return the offset at which to resume each upload, or None if the blob is complete."""

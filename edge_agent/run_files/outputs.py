@@ -108,9 +108,9 @@ async def upload_outputs(
     """
     for entries in filter(None, (outputs.saved, outputs.unsaved)):
         plan = await asyncio.to_thread(plan_tree, map(Listed, entries))
-        await blobs.reserve(plan.new_bytes, replace=False)
+        send = await blobs.reserve(plan.new_bytes, replace=False)
         # Users compare the checksums with those of their copies.
-        packed = await Packer(reader, blobs.send_chunk, with_checksums=True).pack(plan)
+        packed = await Packer(reader, send, with_checksums=True).pack(plan)
         await blobs.upload([packed.manifest])
         tree = OutputTree(
             sha256=packed.manifest.sha256,

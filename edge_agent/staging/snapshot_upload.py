@@ -1,6 +1,7 @@
 """Pack the files of a snapshot, and upload what its store does not have."""
 
 import asyncio
+import dataclasses
 from collections.abc import Container
 from dataclasses import dataclass
 from functools import partial
@@ -9,18 +10,18 @@ import msgspec
 
 from edge_agent.data.checkpoints import prune_job, snapshot_location, upload_snapshot
 from edge_agent.data.transfers import Transfers
-from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.blobs import RegionBlobs, SendChunk, fail_if_full
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.disk_scan import DiskScan
 from edge_agent.run_files.progress import TransferMeter, report_uploading
 from edge_agent.run_files.snapshot_tree import SnapshotReader
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import MAX_BYTES
 from intertie.model.task import KeepSnapshots
-from intertie.tree.packer import PackedTree, Packer, PackMemo, plan_tree
+from intertie.tree.packer import PackedTree, Packer, PackMemo, TreePlan, plan_tree
 from intertie.tree.reader import RefusedError
 from intertie.tree.sources import Bytes
 
@@ -92,11 +93,10 @@ class SnapshotUploader:
         size = min(plan.new_bytes, scan.disk_bytes + MAX_BYTES)  # The plan counts holes.
         count = _UploadCount(size, TransferMeter(""))
         count.add(0, is_new=False)
-        if not in_s3:
-            await self._blobs.reserve(size, replace=replace)
+        send = None if in_s3 else await self._reserve(plan, files, size, replace=replace)
         now_s = asyncio.get_running_loop().time
         started_s = now_s()
-        packer = Packer(files, partial(self._send, count))
+        packer = Packer(files, partial(self._send, send, count))
         try:
             tree = await packer.pack(plan, snapshot_location(self._command) if in_s3 else "")
         finally:
@@ -114,14 +114,38 @@ class SnapshotUploader:
         self.bytes_per_s = measured_rate(count.new_bytes, plan.new_bytes, now_s() - started_s)
         return tree
 
-    async def _send(self, count: _UploadCount, blob: Bytes) -> None:
+    async def _reserve(
+        self, plan: TreePlan, files: SnapshotReader, size: int, *, replace: bool
+    ) -> SendChunk:
+        """Reserve `size` bytes, or only what the region lacks if it has too little space.
+
+        After a resume or a restart, all files count as new. Hashing them first shows which are not.
+        """
+        if not self._stored_memo:
+            try:
+                with fail_if_full():
+                    return await self._blobs.reserve(size, replace=replace)
+            except IntertieError as exc:
+                if exc.reason is not Reason.QUOTA_EXCEEDED:
+                    raise
+            packer = Packer(files)
+            try:
+                tree = await packer.pack(dataclasses.replace(plan, memo=dict(plan.memo)))
+            finally:
+                self.cpu_s += packer.cpu_s
+            missing = await self._blobs.missing(list(tree.blobs))
+            size = tree.manifest.size + sum(tree.blobs[sha256] for sha256 in missing)
+            replace = False  # The lease now has the blobs that need not be sent.
+        return await self._blobs.reserve(size, replace=replace)
+
+    async def _send(self, send: SendChunk | None, count: _UploadCount, blob: Bytes) -> None:
         is_new = not self._cache.has(self._owner, blob.sha256)
         if self.fills_cache:
             if is_new and self.waits_for_cache:
                 await self._cache.wait_for_disk()
             self._cache.put(self._owner, blob.sha256, blob.data)
-        if not self._command.checkpoint_uri:
-            await self._blobs.send_chunk(blob)
+        if send is not None:
+            await send(blob)
             count.add(blob.size, is_new=is_new)
 
     async def delete_superseded(self, kept: KeepSnapshots) -> None:

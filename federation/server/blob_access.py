@@ -32,14 +32,20 @@ class FederationBlobAccess:
         tasks: Provides the blobs that live tasks need.
         retention_ms: How long files are kept after a task last needed them.
         may_send: Returns whether the residency policy allows a task's blob to go to a region.
+        home_projects: The projects of the disk's owner, if it has named any.
     """
 
     def __init__(
-        self, references: References, tasks: TaskReader, retention_ms: int, may_send: MaySend
+        self,
+        references: References,
+        tasks: TaskReader,
+        retention_ms: int,
+        may_send: MaySend,
+        home_projects: Collection[str],
     ) -> None:
         assert retention_ms > 0, "retention must be positive"
         self.references = references
-        self.uploads = ClientUploads(StoreSpace(references), self._check_quota)
+        self.uploads = ClientUploads(StoreSpace(references), self._check_quota, home_projects)
         self._tasks = tasks
         self._retention_ms = retention_ms
         self._may_send = may_send

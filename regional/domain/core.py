@@ -69,6 +69,7 @@ from regional.domain.events import (
     AssignRefused,
     CreateNative,
     CreateReclaim,
+    DropPreviousSnapshot,
     EvictRun,
     FederationConnected,
     FederationDisconnected,
@@ -487,6 +488,8 @@ class RegionCore:
                 self.set_scheduler(event.settings)
             case StorageChanged():
                 self.runs.storage_refusals = event.refusals
+            case DropPreviousSnapshot():
+                self._progress.drop_previous_snapshot(event)
             case SiteCacheChanged():
                 self.pool.locality.update_site(event.cached)
             case GridChanged():

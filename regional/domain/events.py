@@ -19,7 +19,7 @@ from intertie.model.federation_session import Assignment, FromFederation
 from intertie.model.grid import GridData
 from intertie.model.lending import Lending, Quantity
 from intertie.model.spec import TaskSpec
-from intertie.model.task import Snapshot
+from intertie.model.task import CheckpointRef, Snapshot
 from intertie.rules.residency import Policy
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.provisioning.observation import ProviderObservation
@@ -218,6 +218,14 @@ class PurgeRuns(Value, frozen=True, kw_only=True):
     runs: tuple[RegionRun, ...]
 
 
+class DropPreviousSnapshot(Value, frozen=True):
+    """The store needs the space of the older snapshot of a run. The reply says if it may go."""
+
+    correlation_id: int
+    key: str
+    checkpoint: CheckpointRef
+
+
 class StorageChanged(Value, frozen=True):
     """Why some projects get no new runs: their finished tasks keep too much. By project."""
 
@@ -389,6 +397,7 @@ RegionEvent = (
     | GridChanged
     | SiteCacheChanged
     | StorageChanged
+    | DropPreviousSnapshot
     | OperatorRequest
     | Tick
 )

@@ -1,7 +1,7 @@
 """Decide which node fetches a remote input for the region, and which inputs make space for it."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from intertie.base.values import Value, changed
 
@@ -79,12 +79,14 @@ class SiteCacheState:
         """Return the claim on an entry, if there is one."""
         return next((each for each in self.claims.values() if each.wanted.id == entry_id), None)
 
-    def evictions_for(self, wanted: CachedInput, free_bytes: int) -> list[CachedInput] | None:
+    def evictions_for(
+        self, wanted: CachedInput, free_bytes: int, is_home: Callable[[str], bool]
+    ) -> list[CachedInput] | None:
         """Return the entries to evict so that an input fits, or None if it cannot fit.
 
-        The project that would use the most space loses its least recently used entry, so that no
-        project can flush the cache. Uploads may take half of the disk's `free_bytes`, because
-        checkpoints and results must still fit.
+        The guest that would use the most space loses its least recently used entry, so that no
+        guest can flush the cache. Home projects give last. Uploads may take half of the disk's
+        `free_bytes`, because checkpoints and results must still fit.
         """
         others = [claim.wanted for claim in self.claims.values() if claim.wanted.id != wanted.id]
         reserved = [*others, wanted]
@@ -93,22 +95,21 @@ class SiteCacheState:
         for each in (self.entries | {each.id: each for each in reserved}).values():
             used[each.project] += self._cost(each)
         disk_excess = 2 * sum(each.size for each in reserved) - free_bytes
-        excess = max(used.total() - self._max_bytes, disk_excess)
         claimed = {each.id for each in reserved}
         candidates: dict[str, list[CachedInput]] = {wanted.project: []}
         for entry in sorted(self.entries.values(), key=lambda entry: -entry.used_ms):
             if entry.id not in claimed:
                 candidates.setdefault(entry.project, []).append(entry)
         evicted = []
-        while excess > 0:
+        while used.total() > self._max_bytes or disk_excess > 0:
             projects = [name for name, left in candidates.items() if left]
-            project = max([*projects, wanted.project], key=used.__getitem__)
+            project = max([*projects, wanted.project], key=lambda p: (not is_home(p), used[p]))
             if not candidates[project]:
                 return None
             entry = candidates[project].pop()
             evicted.append(entry)
             used[project] -= self._cost(entry)
-            excess -= self._cost(entry)
+            disk_excess -= entry.size
         return evicted
 
     def summary(self) -> Mapping[str, int]:

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
@@ -23,6 +24,7 @@ from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import staged_ranks
 from regional.storage.blob_source import FETCHED, BlobSource
+from regional.storage.older_snapshots import OlderSnapshots
 from regional.storage.task_data import OF_RUN, TaskData
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads, UploadingClient
 from serverlib.blobs.direct import DirectTransfers
@@ -55,6 +57,7 @@ class NodeBlobs:
     direct: DirectTransfers
     is_attached: Callable[[str], bool]
     has_imported: Callable[[RegionRun, str], bool]
+    older_snapshots: OlderSnapshots
 
     def __post_init__(self) -> None:
         self.space = self.uploads.space
@@ -122,7 +125,8 @@ class _NodeCaller(BlobCaller):
     async def admit(self, sha256: str, size: int, offset: int) -> None:
         if not offset:
             await self._check_size(size)
-        await self._nodes.space.admit(self._lease, size - offset)
+        remaining = min(self.remaining_bytes, self._max_bytes)
+        await self._nodes.space.admit(self._lease, size - offset, remaining)
 
     async def record(self, sha256: str, size: int) -> None:
         await self._nodes.space.record(self._lease, sha256, size)
@@ -163,8 +167,9 @@ class _RunCaller(_NodeCaller):
             await self._nodes.data.sync(self._rank.task, self._lease.run)
             await self._nodes.references.drop(self._lease)
         await self._check_size(size)
+        older = partial(self._nodes.older_snapshots.of_run, self._rank)
         with self._waiting_for_space():
-            await self._nodes.space.reserve(self._lease, size)
+            await self._nodes.space.reserve(self._lease, size, older=older)
 
     async def admit(self, sha256: str, size: int, offset: int) -> None:
         with self._waiting_for_space():

@@ -162,8 +162,9 @@ class SiteCacheServicer(SiteCacheServiceServicer):
         return pb.ClaimInputResponse(outcome=outcome, entry_id=wanted.id, index=index)
 
     async def _make_space(self, wanted: CachedInput) -> bool:
-        evicted = self._state.evictions_for(wanted, (await self._access.space.measure())[1])
-        if evicted is None:
+        space = self._access.space
+        evicted = self._state.evictions_for(wanted, (await space.measure())[1], space.is_home)
+        if evicted is None or not await space.is_within_share(wanted.project, wanted.size):
             _log.info("no space in the site cache", project=wanted.project, bytes=wanted.size)
             return False
         for entry in evicted:

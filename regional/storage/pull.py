@@ -13,6 +13,7 @@ from collections.abc import (
     AsyncGenerator,
     Awaitable,
     Callable,
+    Collection,
     Iterable,
     Iterator,
     Mapping,
@@ -31,7 +32,7 @@ from intertie.model.manifest import MAX_BYTES
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.http_client import BlobRequestError, BlobRoute, RouteBreaker
 from serverlib.blobs.references import Reference, StorageClass
-from serverlib.blobs.space import StoreSpace
+from serverlib.blobs.space import FindOlderSnapshot, StoreSpace
 from serverlib.blobs.store import blobs_of_tree
 
 MAX_TRANSFERS = 8
@@ -100,8 +101,12 @@ class Puller:
         """Return an object that the pulls of a reference update for as long as it is held."""
         return self._progress.setdefault(reference.key, TransferProgress())
 
-    async def pull(self, reference: Reference, source: PullSource) -> None:
+    async def pull(
+        self, reference: Reference, source: PullSource, older: FindOlderSnapshot | None = None
+    ) -> None:
         """Fetch `reference.trees` and `source.blobs`, and then create or replace the reference.
+
+        `older` finds a snapshot that may give up its space for this.
 
         Raises:
             IntertieError: QUOTA_EXCEEDED without space; TOO_LARGE; DIGEST_MISMATCH, OFFSET_MISMATCH
@@ -111,11 +116,11 @@ class Puller:
         lease = self.references.pull_lease(reference)
         async with self._locks.setdefault(reference.key, asyncio.Lock()):
             try:
-                sizes = await self._fetch(reference, source)
-                expires_ms = max(
-                    reference.expires_ms, self.references.pull_lease(reference).expires_ms
-                )
-                await self.references.put(changed(reference, expires_ms=expires_ms), sizes)
+                with self.references.in_use(lease):
+                    sizes = await self._fetch(reference, source, older)
+                    renewed = self.references.pull_lease(reference)
+                    expires_ms = max(reference.expires_ms, renewed.expires_ms)
+                    await self.references.put(changed(reference, expires_ms=expires_ms), sizes)
             except IntertieError as exc:
                 if exc.reason in _PERMANENT:
                     await self.references.drop(lease)
@@ -124,7 +129,9 @@ class Puller:
                 self._space.release(lease)
             await self.references.drop(lease)
 
-    async def _fetch(self, reference: Reference, source: PullSource) -> dict[str, int]:
+    async def _fetch(
+        self, reference: Reference, source: PullSource, older: FindOlderSnapshot | None
+    ) -> dict[str, int]:
         progress, lease = self.progress(reference), self.references.pull_lease(reference)
         received = self._received.setdefault((lease.project, *source.tasks[:1]), _Received())
         sizes = await self._list(reference, source)
@@ -136,22 +143,26 @@ class Puller:
         progress.total_bytes = sum(sizes.values())
         progress.skipped_bytes = sum(held.values())
         progress.done_bytes = progress.skipped_bytes
-        is_copy = reference.storage_class is StorageClass.COPY
         await self._space.reserve(
-            lease, progress.total_bytes - progress.done_bytes, is_copy=is_copy
+            lease,
+            progress.total_bytes - progress.done_bytes,
+            is_copy=_is_copy(reference),
+            older=older,
         )
 
         async def work(digests: Iterator[str]) -> None:
             for sha256 in digests:
                 async with self._locks.setdefault((id(received), sha256), asyncio.Lock()):
-                    if sha256 in received and await self.references.hold(lease, [sha256]):
+                    if sha256 in received and await self._share(reference, sha256):
                         progress.done_bytes += sizes[sha256]
                     elif not await self._receive_directly(reference, source, sha256, sizes[sha256]):
                         await self._receive(reference, source.read, sha256, sizes[sha256])
                     received.add(sha256)
                     progress.received.add(sha256)
 
-        missing = (sha256 for sha256 in sizes if sha256 not in held)
+        trees = _manifests(reference)
+        await work(tree for tree in trees if tree not in held)
+        missing = (sha256 for sha256 in sizes if sha256 not in held and sha256 not in trees)
         workers = [asyncio.create_task(work(missing)) for _ in range(MAX_TRANSFERS)]
         try:
             await asyncio.gather(*workers)
@@ -167,8 +178,7 @@ class Puller:
             self.references.pull_lease(reference),
             self.references.blobs.of(reference.project),
         )
-        # The source keeps the snapshot that was read last, which must be the newest.
-        trees = dict.fromkeys(chain(*reversed(reference.trees)))
+        trees = _manifests(reference)
         known = await self._known(lease, source, trees)
         sizes = dict(source.blobs)
         for tree in trees:
@@ -176,8 +186,9 @@ class Puller:
             if not listed:
                 manifest = await _read_manifest(source.read(tree, 0))
                 listed = await asyncio.to_thread(blobs_of_tree, tree, manifest)
-                await self._space.admit(lease, len(manifest))
-                await blobs.put(manifest, lease.key, partial(self._space.record, lease))
+                # Otherwise it is fetched again once the whole tree has its space.
+                if await self._space.has_space(lease, len(manifest)):
+                    await blobs.put(manifest, lease.key, partial(self._space.record, lease))
             sizes |= listed
             if sum(listed.values()) > source.max_tree_bytes or len(sizes) > MAX_BLOBS:
                 raise error(Reason.TOO_LARGE, "The tree is larger than its task can have written.")
@@ -198,6 +209,18 @@ class Puller:
             known.update(await references.held_as(lease.project, digests, classes))
         return known
 
+    async def _share(self, reference: Reference, sha256: str) -> bool:
+        """Take a blob that another pull has received. Return False if it is gone."""
+        lease = self.references.pull_lease(reference)
+        sizes = await self.references.hold(lease, [sha256])
+        self._space.consume(lease, sum(sizes.values()))
+        return bool(sizes)
+
+    async def _admit(self, reference: Reference, size: int) -> None:
+        lease, progress = self.references.pull_lease(reference), self.progress(reference)
+        remaining = progress.total_bytes - progress.done_bytes
+        await self._space.admit(lease, size, remaining, is_copy=_is_copy(reference))
+
     async def _receive_directly(
         self, reference: Reference, source: PullSource, sha256: str, size: int
     ) -> bool:
@@ -215,7 +238,7 @@ class Puller:
             received += count
             progress.done_bytes += count
 
-        await self._space.admit(lease, size)
+        await self._admit(reference, size)
         try:
             await direct.fetch(lease.key, sha256, size, location, on_received)
         except BlobRequestError as failure:
@@ -235,10 +258,19 @@ class Puller:
         if upload.offset < size:
             async with aclosing(read(sha256, upload.offset)) as stream:
                 async for data in stream:
-                    await self._space.admit(lease, len(data))
+                    await self._admit(reference, len(data))
                     await upload.append(upload.offset, data)
                     progress.done_bytes += len(data)
         await upload.finish(partial(self._space.record, self.references.pull_lease(reference)))
+
+
+def _is_copy(reference: Reference) -> bool:
+    return reference.storage_class is StorageClass.COPY
+
+
+def _manifests(reference: Reference) -> Collection[str]:
+    """The source keeps the snapshot that was read last, so the newest comes last."""
+    return dict.fromkeys(chain(*reversed(reference.trees)))
 
 
 async def _read_manifest(stream: AsyncGenerator[bytes, None]) -> bytes:

@@ -9,9 +9,11 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
 
 from intertie.base.values import changed
+from intertie.errors import Reason, error
 from intertie.model.inputs import uploaded_digests, uploaded_trees
 from intertie.model.spec import TaskSpec
-from serverlib.blobs.references import Reference, StorageClass
+from intertie.model.units import format_size
+from serverlib.blobs.references import MIN_BLOB_BYTES, Reference, StorageClass
 from serverlib.blobs.service import BlobCaller
 from serverlib.blobs.space import StoreSpace
 from serverlib.config import UPLOAD_TIMEOUT_MS
@@ -21,6 +23,10 @@ UPLOADS = "uploads"
 """The owner of the references. Each has the digest of its file or tree as its name."""
 MAX_RUN_UPLOADS = 200_000
 RENEWALS_PER_PERIOD = 8
+GUEST_SHARE = 0.2
+"""The part that a guest may fill of the disk space that nothing else uses."""
+MIN_GUEST_SHARE = 0.01
+"""The part of the whole disk that it may fill anyway, so that it can still submit its code."""
 _NEW = "new/"
 _HOUR_MS = 3_600_000
 
@@ -29,9 +35,18 @@ CheckQuota = Callable[[str, int, int, int], None]
 
 
 class ClientUploads:
-    """The uploads of all projects. `check_quota` raises an error to refuse a blob."""
+    """The uploads of all projects.
 
-    def __init__(self, space: StoreSpace, check_quota: CheckQuota) -> None:
+    Args:
+        space: The store.
+        check_quota: Raises an error to refuse a blob.
+        home_projects: If there are any, all other projects are limited to `GUEST_SHARE`.
+    """
+
+    def __init__(
+        self, space: StoreSpace, check_quota: CheckQuota, home_projects: Collection[str] = ()
+    ) -> None:
+        self._home_projects = home_projects
         self.space = space
         self._references = space.references
         self._check_quota = check_quota
@@ -42,14 +57,38 @@ class ClientUploads:
         """Return the size of a project's uploads."""
         return self._references.usage[project][StorageClass.UPLOAD]
 
-    async def admit(self, project: str, size: int, offset: int = 0, pending: int = 0) -> None:
-        """Raise QUOTA_EXCEEDED unless a project may store a blob that resumes at `offset`."""
-        self._check_quota(project, size, self.stored_bytes(project), pending)
-        await self.space.admit(self._lease(project), size - offset)
+    async def admit(
+        self, project: str, size: int, offset: int = 0, pending: int = 0, remaining: int = 0
+    ) -> None:
+        """Raise QUOTA_EXCEEDED unless a project may store a blob that resumes at `offset`.
+
+        `pending` are the bytes of its unfinished blobs. For `remaining`, see `StoreSpace.admit`.
+        """
+        stored, lease = self.stored_bytes(project), self._lease(project)
+        self._check_quota(project, size, stored, pending)
+        if self._home_projects and project not in self._home_projects:
+            await self._check_guest(project, stored + pending + offset, size - offset)
+        if not await self.space.has_space(lease, size - offset):
+            self._check_quota(project, remaining, stored, 0)
+            await self.space.admit(lease, size - offset, remaining)
+
+    async def _check_guest(self, project: str, used: int, size: int) -> None:
+        """The owner's region may share the disk, and would drop its data when that is full."""
+        capacity, free = await self.space.measure(0)
+        limit = int(max((used + free) * GUEST_SHARE, capacity * MIN_GUEST_SHARE))
+        if used + max(size, MIN_BLOB_BYTES) > limit:
+            raise error(
+                Reason.QUOTA_EXCEEDED,
+                f"Project {project} is a guest on the federation's disk, and may store "
+                f"{format_size(limit)} there now. It has {format_size(used)}, and needs "
+                f"{format_size(size)} more.",
+                remedy="Delete old tasks (intertie task delete), or ask the operator to add the "
+                "project to `blob.home_projects`.",
+            )
 
     async def record(self, project: str, sha256: str, size: int) -> None:
         """Note that the caller has sent a whole blob."""
-        await self._references.add(self._lease(project), {sha256: size})
+        await self.space.record(self._lease(project), sha256, size)
         if run := calling_run():
             self._of_runs[run.task, sha256] = None
             if len(self._of_runs) > MAX_RUN_UPLOADS:
@@ -142,7 +181,7 @@ class UploadingClient(BlobCaller):
 
     async def admit(self, sha256: str, size: int, offset: int) -> None:
         pending = self.store.pending_bytes(sha256, owner=self.owner)
-        await self._uploads.admit(self.store.project, size, offset, pending)
+        await self._uploads.admit(self.store.project, size, offset, pending, self.remaining_bytes)
 
     async def record(self, sha256: str, size: int) -> None:
         await self._uploads.record(self.store.project, sha256, size)

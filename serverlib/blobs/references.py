@@ -17,9 +17,11 @@ from collections.abc import (
     Callable,
     Collection,
     Iterable,
+    Iterator,
     Mapping,
     Sequence,
 )
+from contextlib import contextmanager
 from enum import StrEnum
 from itertools import islice
 from typing import TypeVar
@@ -157,6 +159,7 @@ class References:
         self._has_garbage: set[str] = set()
         self._adopting = asyncio.Lock()
         self._has_adopted = False
+        self._in_use: set[str] = set()
 
     async def load(self) -> None:
         """Read the totals. The rest of the table stays in the database."""
@@ -185,6 +188,16 @@ class References:
     def pull_lease(self, reference: Reference) -> Reference:
         """Return the lease that holds what an unfinished pull of a reference has received."""
         return self.new(reference.project, reference.owner, f"pull/{reference.name}")
+
+    @contextmanager
+    def in_use(self, lease: Reference) -> Iterator[None]:
+        """Keep a lease from expiring while this process works on its transfer."""
+        assert lease.key not in self._in_use, "a lease has one transfer at a time"
+        self._in_use.add(lease.key)
+        try:
+            yield
+        finally:
+            self._in_use.remove(lease.key)
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -225,12 +238,13 @@ class References:
     ) -> dict[str, int]:
         """Return the sizes of the blobs that a reference of one of some classes has, by digest."""
         wanted = set(classes)
-        blobs = await self._blob_rows(project, digests)
+        blobs = await self.counted_blobs(project, digests)
         return {sha256: blob.size for sha256, blob in blobs.items() if wanted & blob.counts.keys()}
 
-    async def counted_blobs_of(self, reference: Reference) -> dict[str, StoredBlob]:
-        """Return the size and the number of references of each blob of a reference, by digest."""
-        return await self._blob_rows(reference.project, await self.blobs_of(reference))
+    async def counted_blobs(self, project: str, digests: Iterable[str]) -> dict[str, StoredBlob]:
+        """Return the size and the number of references of some blobs, by digest."""
+        bodies = await self._get_many(BLOB, f"{project}/", digests)
+        return {sha256: _decode_blob(body) for sha256, body in bodies.items()}
 
     # --- writing ---------------------------------------------------------------------------------
 
@@ -327,7 +341,7 @@ class References:
         key = row.key
         total = row.size
         members = await self._get_many(MEMBER, f"{key}/", sizes)
-        blobs = await self._blob_rows(project, sizes)
+        blobs = await self.counted_blobs(project, sizes)
         # The totals in memory are stale after a commit whose outcome was unknown.
         body = await self._store.get(SHARD, USAGE, project)
         usage = Counter(_decode_usage(body).by_class if body else {})
@@ -338,7 +352,7 @@ class References:
             if old is new:
                 continue
             before = blobs.get(sha256) or StoredBlob(size or 0, {})
-            after = _recounted(before, old, new, usage)
+            after = recounted(before, old, new, usage)
             total += after.size * ((new is not None) - (old is not None))
             if new is None:
                 changes.append(Delete(MEMBER, f"{key}/{sha256}"))
@@ -366,6 +380,10 @@ class References:
         References stay if their review raises IntertieError, for example during an outage.
         """
         now_ms, count = self.clock.now().utc_ms, 0
+
+        def is_expired(row: Reference) -> bool:
+            return row.expires_ms <= now_ms and row.key not in self._in_use
+
         for storage_class in StorageClass if self.may_collect() else ():
             async for page in self.of_class(storage_class, now_ms):
                 try:
@@ -376,7 +394,7 @@ class References:
                 for reference in page:
                     if reference.review_ms:  # A review that wants another has set its time.
                         await self.update(reference, only_if=reference.__eq__, review_ms=0)
-                    count += await self.drop(reference, lambda row: row.expires_ms <= now_ms)
+                    count += await self.drop(reference, is_expired)
         return count
 
     async def collect(self, project: str = "") -> int:
@@ -434,10 +452,6 @@ class References:
 
         return await uninterrupted(run())
 
-    async def _blob_rows(self, project: str, digests: Iterable[str]) -> dict[str, StoredBlob]:
-        bodies = await self._get_many(BLOB, f"{project}/", digests)
-        return {sha256: _decode_blob(body) for sha256, body in bodies.items()}
-
     async def _get_many(self, kind: str, prefix: str, names: Iterable[str]) -> dict[str, bytes]:
         bodies = {}
         for batch in _batches(names):
@@ -470,7 +484,7 @@ def _unfinished(reference: Reference, **fields: object) -> Reference:
     return changed(reference, storage_class=lease, expires_ms=0, trees=(), detail=b"", **fields)
 
 
-def _recounted(
+def recounted(
     blob: StoredBlob,
     old: StorageClass | None,
     new: StorageClass | None,

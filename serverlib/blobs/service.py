@@ -34,12 +34,14 @@ class BlobCaller:
         store: The project's blobs.
         owner: Calls with the same owner resume each other's uploads.
         direct: Lets the caller bypass this service for the bytes of a blob.
+        remaining_bytes: What the caller has yet to send for its tree, or 0 if it did not say.
     """
 
     def __init__(self, store: BlobStore, direct: DirectTransfers | None = None) -> None:
         self.store = store
         self.owner = str(caller())
         self.direct = direct
+        self.remaining_bytes = 0
 
     async def visible(self, digests: Sequence[str]) -> Container[str]:
         """Return the digests that the caller may read, and need not upload if they exist."""
@@ -109,6 +111,7 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         async for chunk in requests:
             if upload is None:
                 access = await self._authorize(chunk.scope)
+                access.remaining_bytes = chunk.scope.remaining_bytes
                 if chunk.HasField("direct"):
                     return await self._upload_directly(access, chunk)
                 upload = await self._begin(access, chunk)
@@ -118,6 +121,7 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
                 if chunk.offset:  # Other uploads grow meanwhile.
                     await access.admit(upload.sha256, upload.size, upload.offset)
                 await upload.append(chunk.offset, data)
+                access.remaining_bytes -= len(data)
         if upload is None:
             raise invalid("sha256", "the stream is empty; its first chunk must identify the blob")
         sha256, size = upload.sha256, upload.size

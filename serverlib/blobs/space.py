@@ -1,28 +1,35 @@
 """Reserve space in a blob store before anything is written to it.
 
-A tree gets all of its space or none. If too little is free, caches go first, then spare data, then
-copies that another region also has, then the last disks of runs. If all that would not be enough,
-nothing is dropped, and the writer gets an error that says why it must wait.
+A tree gets all of its space or none, and data is dropped only for a tree that then fits. Caches go
+first, then spare data, copies that another region also has, the last disks of runs, and finally the
+writer's own older snapshot. Within a class, guests give first, and then whoever has most.
 """
 
 import asyncio
-from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from collections import defaultdict, deque
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterable,
+    Sequence,
+)
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.units import format_size
+from serverlib.blobs.drop_plan import DropPlan
 from serverlib.blobs.references import (
     BATCH,
-    MIN_BLOB_BYTES,
     Reference,
     References,
     StorageClass,
-    StoredBlob,
 )
-from serverlib.blobs.store import in_thread
+from serverlib.blobs.store import in_thread, uninterrupted
 
 IDLE_MS = 60_000
 """A reservation ends when it has not been used for this long."""
@@ -47,28 +54,31 @@ class _Reservation:
     used_ms: int
 
 
-class _DropPlan:
-    """Adds up what dropping some references would free. A blob goes only with its last one."""
+@dataclass(frozen=True, slots=True)
+class _Write:
+    project: str
+    size: int
+    is_copy: bool
 
-    def __init__(self) -> None:
-        self.freed_bytes = 0
-        self._candidates: list[Reference] = []
-        self._holders = defaultdict[tuple[str, str], set[str]](set)
-        self._useful: set[str] = set()
 
-    def add(self, reference: Reference, blobs: Mapping[str, StoredBlob]) -> None:
-        self._candidates.append(reference)
-        key = reference.key
-        for sha256, blob in blobs.items():
-            holders = self._holders[reference.project, sha256]
-            if key not in holders and len(holders) + 1 == sum(blob.counts.values()):
-                self.freed_bytes += max(blob.size, MIN_BLOB_BYTES)
-                self._useful.update(holders, [key])
-            holders.add(key)
+@dataclass(frozen=True, slots=True)
+class OlderSnapshot:
+    """A snapshot that a writer gives up if nothing else makes enough space.
 
-    def victims(self) -> list[Reference]:
-        """Return the references that hold a blob which would go."""
-        return [each for each in self._candidates if each.key in self._useful]
+    Attributes:
+        references: Those that have it beside a newer one.
+        digests: The blobs that they would lose.
+        is_newer_whole: Checks the files of the newer snapshot.
+        drop: Removes it from the references. Returns False if it is needed after all.
+    """
+
+    references: Sequence[Reference]
+    digests: Collection[str]
+    is_newer_whole: Callable[[], Awaitable[bool]]
+    drop: Callable[[], Coroutine[None, None, bool]]
+
+
+FindOlderSnapshot = Callable[[], Awaitable[OlderSnapshot | None]]
 
 
 class StoreSpace:
@@ -80,6 +90,7 @@ class StoreSpace:
         max_copy_bytes: The most that it holds for other regions, or None for any idle space.
         droppable: Returns those of some copies, or of some last disks, that no task depends on.
         announce: Notifies the users before last disks are dropped. If it returns False, all stay.
+        is_home: Returns whether a project belongs to the owner of the store.
     """
 
     def __init__(
@@ -89,12 +100,14 @@ class StoreSpace:
         max_copy_bytes: int | None = None,
         droppable: Callable[[Sequence[Reference]], Awaitable[list[Reference]]] | None = None,
         announce: Callable[[Sequence[Reference]], Awaitable[bool]] | None = None,
+        is_home: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self.references = references
         self._max_bytes = max_bytes or 1 << 62
         self._max_copy_bytes = max_copy_bytes
         self._droppable = droppable
         self._announce = announce
+        self.is_home = is_home
         self._reservations: dict[str, _Reservation] = {}
         self._dropping = asyncio.Lock()
         self._claimed_bytes = 0
@@ -104,7 +117,14 @@ class StoreSpace:
         """When each lease that still waits for space was last refused."""
         references.on_dropped.append(self.release)
 
-    async def reserve(self, lease: Reference, size: int, *, is_copy: bool = False) -> None:
+    async def reserve(
+        self,
+        lease: Reference,
+        size: int,
+        *,
+        is_copy: bool = False,
+        older: FindOlderSnapshot | None = None,
+    ) -> None:
         """Reserve `size` bytes for a lease, in place of its last reservation.
 
         Raises:
@@ -112,34 +132,46 @@ class StoreSpace:
         """
         self.release(lease)
         await self.references.collect(lease.project)
-        if not size:
-            return
-        # Those that share a limit take turns, or the ranks of a gang would all pass its check.
-        async with self._reserving["" if is_copy else lease.project]:
-            try:
-                await self._make_space(lease.project, size, is_copy=is_copy)
-            except IntertieError:
-                if not is_copy:  # Another region can take a copy.
-                    self._waiting()[lease.key] = self.references.clock.now().utc_ms
-                raise
-            self._refused_ms.pop(lease.key, None)
-            now_ms = self.references.clock.now().utc_ms
-            self._reservations[lease.key] = _Reservation(lease.project, is_copy, size, now_ms)
+        if size:
+            await self._reserve(lease, _Write(lease.project, size, is_copy), older)
 
-    async def admit(self, lease: Reference, size: int) -> None:
-        """Return if `size` bytes are reserved for a lease, or are free. Raises as `reserve`."""
+    async def admit(
+        self, lease: Reference, size: int, remaining: int = 0, *, is_copy: bool = False
+    ) -> None:
+        """Return if a lease may write `size` bytes. Raises as `reserve`.
+
+        If they are neither reserved nor free, this reserves all `remaining` bytes of the transfer.
+        Otherwise each of its chunks could drop data, and the last one still be refused.
+        """
+        if not await self.has_space(lease, size, is_copy=is_copy):
+            await self._reserve(lease, _Write(lease.project, max(size, remaining), is_copy))
+
+    async def has_space(self, lease: Reference, size: int, *, is_copy: bool = False) -> bool:
+        """Return whether `size` bytes are reserved for a lease, or are free. Drops nothing."""
         reservation = self._reservations.get(lease.key)
         if reservation is not None and size <= reservation.left_bytes:
             reservation.used_ms = self.references.clock.now().utc_ms
             # Another program may have filled the disk since the space was reserved.
             if size <= (await in_thread(self.references.blobs.disk_space))[1]:
-                return
-        if size:
-            await self._make_space(lease.project, size, is_copy=False)
+                return True
+        with suppress(IntertieError):
+            return not size or await self._is_free(_Write(lease.project, size, is_copy))
+        return False
+
+    async def is_within_share(self, project: str, size: int) -> bool:
+        """Return whether a project may store `size` more bytes, if they were free."""
+        with suppress(IntertieError):
+            await self._check_limits(_Write(project, size, is_copy=False), self._new_plan())
+            return True
+        return False
 
     async def record(self, lease: Reference, sha256: str, size: int) -> None:
         """Add a verified blob to a lease, and take its size from the reservation."""
         await self.references.add(lease, {sha256: size})
+        self.consume(lease, size)
+
+    def consume(self, lease: Reference, size: int) -> None:
+        """Take bytes that a lease has received from its reservation."""
         if reservation := self._reservations.get(lease.key):
             reservation.left_bytes = max(0, reservation.left_bytes - size)
 
@@ -163,93 +195,168 @@ class StoreSpace:
             free -= min(capacity // 50, 1 << 30)
         return capacity, free - sum(each.left_bytes for each in self._active())
 
-    async def _make_space(self, project: str, size: int, *, is_copy: bool) -> None:
+    async def _reserve(
+        self, lease: Reference, write: _Write, older: FindOlderSnapshot | None = None
+    ) -> None:
+        # Those that share a limit take turns, or the ranks of a gang would all pass its check.
+        async with self._reserving["" if write.is_copy else write.project]:
+            replaced = self._reservations.pop(lease.key, None)
+            try:
+                await self._make_space(write, older)
+            except IntertieError:
+                if replaced is not None:  # The lease's other writes go on.
+                    self._reservations[lease.key] = replaced
+                if not write.is_copy:  # Another region can take a copy.
+                    self._waiting()[lease.key] = self.references.clock.now().utc_ms
+                raise
+            self._refused_ms.pop(lease.key, None)
+            now_ms = self.references.clock.now().utc_ms
+            self._reservations[lease.key] = _Reservation(
+                write.project, write.is_copy, write.size, now_ms
+            )
+
+    async def _make_space(self, write: _Write, find_older: FindOlderSnapshot | None) -> None:
         """Nothing is awaited after the last check, so two writers cannot get the same space."""
-        classes = _DROP_ORDER[:2] if is_copy else _DROP_ORDER
-        await self._check_limits(project, size, is_copy=is_copy)
-        if is_copy and self._exceeds_copy_limit(size, StorageClass.SPARE):
-            await self._plan(size, classes)
-            await self._drop_spare_for_copy(size)
-        if (await self.measure(size))[1] >= size + self._claimed_bytes:
-            return
+        try:
+            if not await self._is_free(write):
+                await self._free(write, None)
+        except IntertieError:
+            older = await find_older() if find_older and self.references.may_collect() else None
+            if older is None or not await self._would_help(write, older):
+                raise
+            await self._free(write, older)
+
+    async def _is_free(self, write: _Write) -> bool:
+        plan = self._new_plan()
+        await self._check_limits(write, plan)
+        if self._exceeds_copy_limit(write, plan, StorageClass.SPARE):
+            return False
+        return await self._missing(write, plan) + self._claimed_bytes <= 0
+
+    async def _would_help(self, write: _Write, older: OlderSnapshot) -> bool:
+        with suppress(IntertieError):
+            await self._plan(write, older)
+            return await older.is_newer_whole()
+        return False
+
+    async def _free(self, write: _Write, older: OlderSnapshot | None) -> None:
         async with self._dropping:
             await self.references.collect()
             try:
-                while victims := await self._plan(size, classes):
-                    self._claimed_bytes = size
-                    if not await self._drop(victims):
-                        raise await self._refusal(size)
+                while (victims := await self._plan(write, older)) or older:
+                    self._claimed_bytes = write.size
+                    if not await self._drop(victims, older):
+                        raise await self._refusal(write.size)
+                    older = None
             finally:
                 self._claimed_bytes = 0
 
-    async def _check_limits(self, project: str, size: int, *, is_copy: bool) -> None:
+    async def _check_limits(self, write: _Write, plan: DropPlan) -> None:
+        project, size = write.project, write.size
         capacity, _ = await self.measure()
-        usage = self.references.usage[project]
-        kept = usage.total() - sum(usage[each] for each in _DROP_ORDER)
+        kept = plan.used(set(StorageClass).difference(_DROP_ORDER), project)
         kept += sum(each.left_bytes for each in self._active() if each.project == project)
-        if is_copy:
-            kept += usage[StorageClass.COPY]
+        if write.is_copy:
+            kept += plan.used([StorageClass.COPY], project)
         limit = int(capacity * PROJECT_SHARE)
         if size > max(limit, SMALL_BYTES):
             raise _full(size, f"one project may use only {format_size(limit)}", _STORE_LESS)
         if kept + (size if size > SMALL_BYTES else 0) > limit:
             has = f"project {project} has {format_size(kept)}"
             raise _full(size, f"{has} of the {format_size(limit)} that one project may use")
-        if is_copy and self._exceeds_copy_limit(size):
+        if self._exceeds_copy_limit(write, plan):
             limit = self._max_copy_bytes or 0
             raise _full(size, f"`retention.max_copy_bytes` is {format_size(limit)}")
 
-    def _exceeds_copy_limit(self, size: int, *also_counted: StorageClass) -> bool:
-        needed = size + sum(each.left_bytes for each in self._active() if each.is_copy)
-        used = self.used([StorageClass.COPY, *also_counted])
-        return self._max_copy_bytes is not None and used + needed > self._max_copy_bytes
-
-    async def _drop_spare_for_copy(self, size: int) -> None:
-        async with aclosing(self._candidates([StorageClass.SPARE])) as candidates:
-            async for reference in candidates:
-                if not self._exceeds_copy_limit(size, StorageClass.SPARE):
-                    return
-                await self._drop([reference])
-
-    async def _plan(self, size: int, classes: Sequence[StorageClass]) -> list[Reference]:
-        """Return what must go before `size` bytes fit. Raises as `reserve` if they cannot."""
-        missing = size - (await self.measure(size))[1]
-        if missing <= 0:
-            return []
-        if await self._might_free(missing, classes):
-            plan = _DropPlan()
-            async with aclosing(self._candidates(classes)) as candidates:
-                async for reference in candidates:
-                    plan.add(reference, await self.references.counted_blobs_of(reference))
-                    if (await self.measure(size))[1] + plan.freed_bytes >= size:
-                        return plan.victims()
-        raise await self._refusal(size)
-
-    async def _might_free(self, missing: int, classes: Sequence[StorageClass]) -> bool:
-        """Estimate without reading the rows of blobs, because a waiting writer asks often."""
-        if self.used(classes) < missing:
+    def _exceeds_copy_limit(
+        self, write: _Write, plan: DropPlan, *also_counted: StorageClass
+    ) -> bool:
+        if not write.is_copy or self._max_copy_bytes is None:
             return False
-        missing -= self.used(set(classes) - {StorageClass.COPY})
+        needed = write.size + sum(each.left_bytes for each in self._active() if each.is_copy)
+        return plan.used([StorageClass.COPY, *also_counted]) + needed > self._max_copy_bytes
+
+    async def _missing(self, write: _Write, plan: DropPlan) -> int:
+        return write.size - (await self.measure(write.size))[1] - plan.freed_bytes
+
+    def _new_plan(self) -> DropPlan:
+        return DropPlan(self.references.usage)
+
+    async def _plan(self, write: _Write, older: OlderSnapshot | None) -> list[Reference]:
+        """Return what must go besides `older` before a write fits, or raise as `reserve`."""
+        plan = self._new_plan()
+        if older is not None:
+            blobs = await self.references.counted_blobs(write.project, older.digests)
+            for reference in older.references:
+                plan.trim(reference, blobs)
+        await self._check_limits(write, plan)
+        async with aclosing(self._extend(plan, StorageClass.SPARE)) as steps:
+            while self._exceeds_copy_limit(write, plan, StorageClass.SPARE):
+                if await anext(steps, None) is None:
+                    break
+        if (missing := await self._missing(write, plan)) <= 0:
+            return plan.victims()
+        classes = _DROP_ORDER[:2] if write.is_copy else _DROP_ORDER
+        for storage_class in classes if await self._might_free(missing, plan, classes) else ():
+            async with aclosing(self._extend(plan, storage_class)) as steps:
+                async for _ in steps:
+                    if await self._missing(write, plan) <= 0:
+                        return plan.victims()
+        raise await self._refusal(write.size)
+
+    async def _might_free(
+        self, missing: int, plan: DropPlan, classes: Sequence[StorageClass]
+    ) -> bool:
+        """Estimate without reading the rows of blobs, because a waiting writer asks often."""
+        if plan.used(classes) < missing:
+            return False
+        missing -= plan.used(set(classes) - {StorageClass.COPY})
         if missing > 0:
-            missing -= sum([each.size async for each in self._candidates([StorageClass.COPY])])
+            missing -= sum([each.size async for each in self._candidates(StorageClass.COPY)])
         return missing <= 0
 
-    async def _candidates(self, classes: Sequence[StorageClass]) -> AsyncGenerator[Reference, None]:
-        for storage_class in classes if self.references.may_collect() else ():
-            needs_review = storage_class in (StorageClass.COPY, StorageClass.LAST_DISK)
-            async for page in self.references.of_class(storage_class):
-                if needs_review:
-                    page = await self._droppable(page) if self._droppable and page else []
-                for reference in page:
-                    yield reference
+    async def _extend(
+        self, plan: DropPlan, storage_class: StorageClass
+    ) -> AsyncGenerator[Reference, None]:
+        """Add one reference after another to a plan. A project gives what expires first."""
+        references = self.references
+        projects = set(references.usage)
+        found = defaultdict[str, deque[Reference]](deque)
+        async with aclosing(self._candidates(storage_class)) as candidates:
+            while projects:
+                project = plan.next_to_give(projects, storage_class, self.is_home)
+                while not found[project] and (candidate := await anext(candidates, None)):
+                    found[candidate.project].append(candidate)
+                if not found[project]:
+                    projects = {name for name, left in found.items() if left}
+                    continue
+                reference = found[project].popleft()
+                digests = await references.blobs_of(reference)
+                plan.drop(reference, await references.counted_blobs(project, digests))
+                yield reference
 
-    async def _drop(self, victims: Sequence[Reference]) -> bool:
-        """Drop the references that have not changed meanwhile. Return whether any went."""
+    async def _candidates(self, storage_class: StorageClass) -> AsyncGenerator[Reference, None]:
+        if not self.references.may_collect():
+            return
+        async for page in self.references.of_class(storage_class):
+            if storage_class in (StorageClass.COPY, StorageClass.LAST_DISK):
+                page = await self._droppable(page) if self._droppable and page else []
+            for reference in page:
+                yield reference
+
+    async def _drop(self, victims: Sequence[Reference], older: OlderSnapshot | None) -> bool:
+        """Drop what has not changed meanwhile. Return whether anything went."""
         disks = [each for each in victims if each.storage_class is StorageClass.LAST_DISK]
         for start in range(0, len(disks), BATCH):
             if self._announce and not await self._announce(disks[start : start + BATCH]):
                 return False
-        has_dropped = False
+        if older is not None:
+            if not await uninterrupted(older.drop()):
+                return False
+            first = older.references[0]
+            _log.info("older snapshot dropped for space", project=first.project, what=first.path)
+            await self.references.collect(first.project)
+        has_dropped = older is not None
         for each in victims:
             if self.references.may_collect() and await self.references.drop(each, each.__eq__):
                 _log.info("dropped for space", project=each.project, what=each.path)

@@ -39,6 +39,7 @@ from regional.adapters.copies.rows import (
     copy_of,
 )
 from regional.adapters.egress import RegionEgress
+from regional.storage.older_snapshots import OlderSnapshots
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller, PullSource, TransferProgress
 from regional.storage.task_data import (
@@ -48,6 +49,7 @@ from regional.storage.task_data import (
     task_of,
 )
 from serverlib.blobs.references import Reference, StorageClass
+from serverlib.blobs.space import FindOlderSnapshot
 
 REPORT_S = 2.0
 _STAT_BATCH = 200
@@ -76,6 +78,7 @@ class CopyHolder:
         egress: Checks residency.
         proofs: Computes the proofs of handovers.
         payloads: Hands over payloads and secrets.
+        older: Finds the snapshot of a copy that can make space for the next.
     """
 
     def __init__(
@@ -86,6 +89,7 @@ class CopyHolder:
         egress: RegionEgress,
         proofs: CopyProofs,
         payloads: PayloadHandover,
+        older: OlderSnapshots,
     ) -> None:
         self._data = data
         self._references = data.references
@@ -94,6 +98,7 @@ class CopyHolder:
         self._egress = egress
         self._proofs = proofs
         self._payloads = payloads
+        self._older = older
         self._running: dict[str, asyncio.Task[CopyStatus]] = {}
 
     async def load(self) -> None:
@@ -239,19 +244,20 @@ class CopyHolder:
         """Pull the newest snapshot, and the one before it if intact. Return their number."""
         kept = (request.keep.manifests,) if request.keep else ()
 
-        async def pull(snapshots: Sequence[Snapshot]) -> int:
+        async def pull(snapshots: Sequence[Snapshot], older: FindOlderSnapshot | None) -> int:
             trees = tuple(dict.fromkeys((*(each.manifests for each in snapshots), *kept)))
-            await self._puller.pull(changed(reference, trees=trees), self._source(request))
+            await self._puller.pull(changed(reference, trees=trees), self._source(request), older)
             return len(snapshots)
 
-        try:
-            return await pull(request.snapshots)
-        except IntertieError as exc:
-            if exc.reason is Reason.QUOTA_EXCEEDED and kept:
-                await pull(())  # The older of the two snapshots here gives up its space.
-            elif len(request.snapshots) == 1 or exc.reason not in _PROBLEMS:
-                raise
-        return await pull(request.snapshots[:1])
+        if len(request.snapshots) > 1:
+            try:
+                return await pull(request.snapshots, None)
+            except IntertieError as exc:
+                is_full = exc.reason is Reason.QUOTA_EXCEEDED
+                if not (is_full and kept) and exc.reason not in _PROBLEMS:
+                    raise
+        older = partial(self._older.of_copy, reference, kept[0]) if kept else None
+        return await pull(request.snapshots[:1], older)
 
     async def _copy_results(
         self, request: CopyRequest, reference: Reference, copy: StoredCopy

@@ -112,6 +112,22 @@ def _fallback(
     return older if logs_only else old.snapshots[0]
 
 
+def may_drop_previous(ranks: Sequence[RegionRun]) -> bool:
+    """Return whether a run has two snapshots, and no known reason to go back to the older one.
+
+    The run must have written the newer one, or have restored it.
+    """
+    ref = newest_checkpoint(ranks)
+    if ref is None or ref.previous is None:
+        return False
+    if ref.is_torn or ref.is_partial or ref.has_failed_early:
+        return False
+    return all(
+        rank.token == ref.token or rank.placement.resumed_step == ref.step != ref.previous.step
+        for rank in ranks
+    )
+
+
 def with_choice(rank: RegionRun, choice: SnapshotChoice) -> RegionRun:
     """Return the next revision of a rank. A new checkpoint replaces a torn snapshot."""
     kept = None if choice.checkpoint else rank.last_disk
@@ -168,4 +184,4 @@ def _restored_snapshot(ref: CheckpointRef, resumed_step: int) -> Snapshot | None
 def newest_checkpoint(ranks: Sequence[RegionRun]) -> CheckpointRef | None:
     """Return the run's checkpoint. The row of a rank that ended early holds an older one."""
     refs = (rank.checkpoint for rank in ranks if rank.checkpoint is not None)
-    return max(refs, key=lambda ref: (ref.token, ref.step), default=None)
+    return max(refs, key=lambda ref: (ref.token, ref.step, not ref.previous), default=None)

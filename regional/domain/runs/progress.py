@@ -20,7 +20,7 @@ from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.grid import GridData
 from intertie.model.task import KeepSnapshots, manifests_of
 from regional.domain.effects import EffectBuffer
-from regional.domain.events import LinkTrafficCounted, ReportFailed
+from regional.domain.events import DropPreviousSnapshot, LinkTrafficCounted, ReportFailed
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.rows import SHARD
@@ -30,6 +30,7 @@ from regional.domain.runs.checkpoints import (
     are_in_step,
     choose_snapshot,
     complete_round,
+    may_drop_previous,
     with_choice,
 )
 from regional.domain.runs.lifecycle import placement_age_ms
@@ -37,7 +38,7 @@ from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
-from serverlib.runtime.effects import Record
+from serverlib.runtime.effects import Record, Reply
 
 
 @dataclass(eq=False)
@@ -201,6 +202,19 @@ class RunProgress:
             elif after.node:
                 self._send_verdict(after.node, offer, rejection=OUT_OF_STEP)
         return True
+
+    def drop_previous_snapshot(self, event: DropPreviousSnapshot) -> None:
+        """Give up the older snapshot, so that no later checkpoint names it as its fallback."""
+        run = self.runs.get(event.key)
+        ranks = [rank for rank in self.runs.ranks(run) if rank.is_live] if run else []
+        is_current = all(rank.checkpoint == event.checkpoint for rank in ranks)
+        is_dropped = is_current and may_drop_previous(ranks)
+        if is_dropped:
+            for rank in ranks:
+                after = rank.revised(checkpoint=changed(event.checkpoint, previous=None))
+                self.runs.save(rank, after)
+            self.session.report(after)
+        self.effects.emit(Reply(event.correlation_id, is_dropped))
 
     def on_keep_snapshots(self, message: KeepSnapshots) -> None:
         """Pass it on to the nodes, unless the federation has yet to learn of a newer snapshot."""

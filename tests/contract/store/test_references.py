@@ -247,7 +247,7 @@ async def test_a_reservation_excludes_others_until_it_is_idle(tmp_path: Path) ->
     space = StoreSpace(table, 100 * MIB)
     ada, bob = (table.new(project, "task", "lease") for project in PROJECTS)
     await space.reserve(ada, 60 * MIB)
-    for ask in (partial(space.reserve, bob, 60 * MIB), partial(space.admit, ada, 61 * MIB)):
+    for ask in (partial(space.reserve, bob, 60 * MIB), partial(space.admit, bob, 39 * MIB)):
         with pytest.raises(IntertieError, match="The store is full"):
             await ask()
     clock.advance(IDLE_MS / 1000 + 1)

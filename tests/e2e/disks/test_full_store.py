@@ -74,6 +74,22 @@ async def check_reports(cluster: RealCluster, job: Training) -> None:
     assert count_metric(port, "snapshot") // SAVE_BYTES == 3
 
 
+async def test_a_training_goes_on_in_a_store_for_three_of_its_saves(
+    new_cluster: Callable[[], RealCluster],
+) -> None:
+    cluster = new_cluster()
+    cluster.change("region", "retention", max_bytes=f"{SAVE_BYTES * 480 // 105 >> 20}MiB")
+    await asyncio.to_thread(cluster.up, 1)
+    pool = PoolClient.from_context("dev", config=cluster.layout.context_file)
+    async with connect(cluster) as user, pool:
+        job = await Training.start(user, SAVE_BYTES)
+        for n in (2, 3):
+            for _ in range(4):
+                await job.save()
+            await pool.evict_run(job.name, "a test")
+            await job.wait_for_run(n)
+
+
 async def test_a_training_outlasts_the_disk_and_a_full_store_blocks_only_writers(
     site: tuple[RealCluster, SmallDisk],
 ) -> None:

@@ -11,6 +11,7 @@ import pytest
 from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.agent_session import CheckpointOffer
 from intertie.model.copies import CopyRequest
 from intertie.model.federation_session import CancelRun, ReadBytes
 from intertie.model.spec import TaskSpec
@@ -255,3 +256,50 @@ async def test_a_pilot_without_a_sandbox_reads_only_the_blobs_of_the_named_run(
     private = await job.harness.blobs(other).put(b"a key")
     assert await job.harness.blobs(other).read(private) == b"a key"
     assert (await refusal_of(job.harness.blobs(job.task).read(private))).reason is Reason.NOT_FOUND
+
+
+def two_saves(step: int) -> tuple[bytes, ...]:
+    """Three of these saves fit into a project's part of the store, and four do not."""
+    return tuple(bytes([number]) * (10 * MIB * 105 // 480) for number in (step - 1, step))
+
+
+async def save_large(job: Job, step: int) -> None:
+    blobs = job.harness.blobs(job.task)
+    files = two_saves(step)
+    await blobs.reserve(len(files[0]) * (2 if step == 1 else 1) + 1_000, replace=True)
+    digests = [await blobs.put(data) for data in (*files, manifest_of(*files))]
+    await job.offer(step, digests[-1])
+
+
+async def test_the_older_snapshot_makes_space_for_the_next(job: Job) -> None:
+    for step in range(1, 5):
+        await save_large(job, step)
+    checkpoint = job.harness.federation.updates[job.task].checkpoint
+    assert checkpoint is not None
+    assert [snapshot.step for snapshot in checkpoint.snapshots] == [4, 3]
+
+    await job.harness.blobs(job.task).reserve(2 * MIB, replace=True)
+    await job.stores(set(map(digest, (*two_saves(4), manifest_of(*two_saves(4))))))
+    (rank,) = await stored_ranks(commit_loop_of(job.region).store, job.task)
+    assert rank.checkpoint == changed(checkpoint, previous=None)
+
+
+@pytest.mark.parametrize("obstacle", ["too large", "damaged", "has_cut_save", "has_failed_early"])
+async def test_the_older_snapshot_stays_unless_the_newer_is_whole_and_the_next_fits(
+    job: Job, obstacle: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await save_large(job, 1)
+    if obstacle.startswith("has_"):
+        monkeypatch.setattr(
+            "tests.support.fakes.agent.CheckpointOffer",
+            lambda **fields: changed(CheckpointOffer(**fields), **{obstacle: True}),
+        )
+    await save_large(job, 2)
+    if obstacle == "damaged":
+        await job.data.references.blobs.of("vision").delete([digest(two_saves(2)[1])])
+    before = stored_digests(job.region.config.blobs_url)
+    size = 4 * MIB if obstacle == "too large" else 2 * MIB
+    refusal = await refusal_of(job.harness.blobs(job.task).reserve(size, replace=True))
+    assert "The store is full" in refusal.message
+    await job.data.references.collect()
+    assert stored_digests(job.region.config.blobs_url) == before

@@ -15,6 +15,7 @@ from regional.domain import site_cache as rules
 from regional.server import node_blobs, site_cache
 from regional.server.node_blobs import NodeBlobs
 from serverlib.blobs.input_index import InputIndex, StoredPart, encode_input_index
+from serverlib.blobs.references import StorageClass
 from serverlib.runtime.commit_loop import CommitLoop
 from tests.support.blob_table import stored_digests
 from tests.support.regional_harness import RegionHarness, commit_loop_of
@@ -98,6 +99,22 @@ async def test_projects_share_neither_inputs_nor_evictions(site: Site) -> None:
     assert await site.exist(quiet, *busy) == [True, False, False, True, True]
     assert (await site.claim("busy", "huge", size=4 * SIZE)).outcome == pb.CLAIM_OUTCOME_REFUSED
     assert (await site.claim("busy", "c")).outcome == pb.CLAIM_OUTCOME_CACHED
+
+
+async def test_guests_give_up_their_inputs_before_the_owner(site: Site) -> None:
+    own = [await site.add("eu", source) for source in "ab"]
+    guest = await site.add("guest", "a")
+    await site.add("eu", "c")
+    assert await site.exist(guest, *own) == [False, True, True]
+
+
+async def test_nothing_is_evicted_for_a_project_that_has_used_its_share(site: Site) -> None:
+    cached = [await site.add("other", source) for source in "abc"]
+    site.access.space._max_bytes = 100 * SIZE
+    table = site.access.references
+    await table.put(table.new("lab", "t", "a", StorageClass.RESULT), {digest(""): 81 * SIZE})
+    assert (await site.claim("lab", "a")).outcome == pb.CLAIM_OUTCOME_REFUSED
+    assert all(await site.exist(*cached))
 
 
 async def test_a_nearly_full_disk_is_left_to_runs(site: Site) -> None:

@@ -102,7 +102,8 @@ class Uploader:
                 sent += n_bytes
                 self._report_progress(n_bytes)
 
-            await self._send(ref, _chunks(ref, path, stat.size_bytes, count))
+            scope = pb.BlobScope(remaining_bytes=self._total - self._done)
+            await self._send(ref, _chunks(ref, path, stat.size_bytes, count, scope))
 
         backoff = Backoff(0.1, 2.0)
         while True:
@@ -160,9 +161,9 @@ def read_if_small(blobs: Mapping[FileRef, Source]) -> list[bytes] | None:
 
 
 async def _chunks(
-    ref: FileRef, path: Source, offset: int, count: Callable[[int], None]
+    ref: FileRef, path: Source, offset: int, count: Callable[[int], None], scope: pb.BlobScope
 ) -> AsyncIterator[pb.UploadBlobRequest]:
-    yield pb.UploadBlobRequest(sha256=ref.sha256, size_bytes=ref.size, offset=offset)
+    yield pb.UploadBlobRequest(sha256=ref.sha256, size_bytes=ref.size, offset=offset, scope=scope)
     while offset < ref.size:
         data = await asyncio.to_thread(_read, ref, path, offset)
         yield pb.UploadBlobRequest(offset=offset, data=data)

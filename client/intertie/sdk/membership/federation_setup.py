@@ -40,6 +40,7 @@ class FederationSettings:
     console: Mapping[str, str]
     network: Mapping[str, object]
     join_host: str
+    home_projects: Sequence[str] = ()
 
     @property
     def join_endpoint(self) -> str:
@@ -97,6 +98,7 @@ def _config(settings: FederationSettings, base: Path) -> dict[str, object]:
         "state_dir": str(base / "state"),
         "identity_dir": str(base / "identity"),
         "keys_dir": str(base / "keys"),
+        "blob": {"home_projects": list(settings.home_projects)},
         "enrollment": {
             "ca_dir": str(base / "ca"),
             "listen": settings.join_listen,

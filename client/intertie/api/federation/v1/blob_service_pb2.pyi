@@ -7,20 +7,22 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class BlobScope(_message.Message):
-    __slots__ = ("task", "run", "claim", "tree", "fail_if_full", "headroom_bytes")
+    __slots__ = ("task", "run", "claim", "tree", "fail_if_full", "headroom_bytes", "remaining_bytes")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     TREE_FIELD_NUMBER: _ClassVar[int]
     FAIL_IF_FULL_FIELD_NUMBER: _ClassVar[int]
     HEADROOM_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_BYTES_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     claim: str
     tree: str
     fail_if_full: bool
     headroom_bytes: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., claim: _Optional[str] = ..., tree: _Optional[str] = ..., fail_if_full: bool = ..., headroom_bytes: _Optional[int] = ...) -> None: ...
+    remaining_bytes: int
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., claim: _Optional[str] = ..., tree: _Optional[str] = ..., fail_if_full: bool = ..., headroom_bytes: _Optional[int] = ..., remaining_bytes: _Optional[int] = ...) -> None: ...
 
 class ReserveSpaceRequest(_message.Message):
     __slots__ = ("scope", "size_bytes", "replace")
