@@ -86,6 +86,7 @@ from intertie.transport.versions import software
 from serverlib.audit.wiring import Auditing
 from serverlib.blobs.archive import Archive
 from serverlib.blobs.references import References
+from serverlib.blobs.scrub import Scrubber
 from serverlib.blobs.store import BlobStore
 from serverlib.console.sessions import ConsoleSessions
 from serverlib.enrollment.ca_directory import CaDirectory
@@ -230,6 +231,17 @@ class Application(BaseApplication):
         await blobs.claim(f"federation of {config.trust_domain}", config.state_dir)
         return blobs
 
+    async def _load_uploads(
+        self, references: References, tasks: TaskReader, egress: FederationEgress
+    ) -> FederationBlobAccess:
+        settings = self.config.blob
+        scrubber = Scrubber(references, settings.scrub_interval, settings.scrub_rate)
+        await references.load()
+        await scrubber.load()
+        return FederationBlobAccess(
+            references, scrubber, tasks, settings.retention, egress.may_send, settings.home_projects
+        )
+
     async def _start(self) -> None:
         config = self.config
         keys = await self._open_state()
@@ -270,11 +282,8 @@ class Application(BaseApplication):
         claim_directory("state_dir", config.state_dir, "federation", ("uploads",))
         blobs = await self._open_blobs()
         references = References(self._store, lambda: commit_loop.heads[0].epoch, blobs, self._clock)
-        await references.load()
         egress = self._egress(tasks)
-        blob_access = FederationBlobAccess(
-            references, tasks, config.blob.retention, egress.may_send, config.blob.home_projects
-        )
+        blob_access = await self._load_uploads(references, tasks, egress)
         new_server = partial(
             open_server, config, self.bans, self._clock, self._ids, self.metrics, auditing.trail
         )
@@ -349,6 +358,7 @@ class Application(BaseApplication):
         self._sweepers = (
             *make_sweepers(self.config, commit_loop, self._clock),
             Sweeper("blobs", deps.blob_access.sweep, self.config.blob.gc_interval / 1000),
+            *deps.blob_access.scrubber.sweepers,
             Sweeper("secrets of tasks", deps.secrets.sweep),
             Sweeper("deletions at regions", resend, RESEND_DELETIONS_S),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),

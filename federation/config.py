@@ -33,6 +33,7 @@ from serverlib.config import (
     EtcdSection,
     ListenAddress,
     Millis,
+    ScrubSettings,
     Section,
     ServiceSettings,
     TrustDomain,
@@ -240,7 +241,7 @@ class RouterSection(Section):
         return RouterWeights(risk_penalty=self.risk_penalty)
 
 
-class BlobSection(Section):
+class BlobSection(ScrubSettings):
     """Limits and retention of blobs that clients upload."""
 
     max_size: Bytes = Field(

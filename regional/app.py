@@ -484,6 +484,7 @@ class Application(BaseApplication):
             self._services.conditions,
             self.nodes.refusals,
             data.space,
+            data.scrubber,
             data.direct.server,
         )
 

@@ -48,6 +48,7 @@ from serverlib.config import (
     Millis,
     RegionId,
     RegionNetworkSection,
+    ScrubSettings,
     Section,
     ServiceSettings,
     TrustDomain,
@@ -390,7 +391,7 @@ class LogSection(Section):
     )
 
 
-class BlobSection(Section):
+class BlobSection(ScrubSettings):
     """Retention of blobs that nodes and operators upload."""
 
     retention: Millis = Field(

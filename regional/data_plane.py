@@ -25,6 +25,7 @@ from regional.adapters.copies.payloads import PayloadHandover
 from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
+from regional.adapters.loss_reports import LossReports
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.retention import RunRetention
 from regional.adapters.run_reader import RunReader
@@ -51,6 +52,7 @@ from regional.storage.task_data import TaskData
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.references import MIN_BLOB_BYTES, Reference, References, StorageClass
+from serverlib.blobs.scrub import POLL_S, Scrubber
 from serverlib.blobs.service import BlobServicer
 from serverlib.blobs.space import StoreSpace
 from serverlib.blobs.store import BlobStore
@@ -89,6 +91,12 @@ class DataPlane:
         self.tasks = TaskData(commit_loop, self.references, config.retention.runs, keep_ms)
         self._review = DataReview(config.region, self.tasks, self.peers.check_runs, keep_ms)
         self._max_project_bytes = config.max_project_bytes()
+        self.scrubber = Scrubber(
+            self.references, config.blob.scrub_interval, config.blob.scrub_rate
+        )
+        self._losses = LossReports(
+            config.region, self.references, self.scrubber, self.peers.check_runs
+        )
         self.space = StoreSpace(
             self.references,
             config.retention.max_bytes,
@@ -96,6 +104,7 @@ class DataPlane:
             self._review.droppable,
             self._review.announce_drop,
             self._is_home,
+            self._losses.drop,
         )
         self._older = OlderSnapshots(commit_loop, self.tasks, self._review.review)
         self.direct = direct
@@ -153,12 +162,14 @@ class DataPlane:
             Sweeper("leases", self._sync, SYNC_S),
             Sweeper("blobs", self._collect, SYNC_S),
             Sweeper("superseded snapshots", self._review.drop_superseded, SYNC_S),
+            Sweeper("reports of lost data", self._losses.send, POLL_S),
+            *self.scrubber.sweepers,
         )
         """Unlike `sweepers`, these do not depend on the clock."""
 
     async def load(self) -> None:
         """Read what is stored."""
-        for part in (self.references, self.tasks, self.payloads, self.copies):
+        for part in (self.references, self.scrubber, self.tasks, self.payloads, self.copies):
             await part.load()
 
     async def add_inputs_to(self, server: Server, ranks: Ranks) -> None:

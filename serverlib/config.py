@@ -657,3 +657,18 @@ def check_covers_outage(
                 f"{format_millis(max_outage_ms)} and the time to reconnect. Remove {key} to get "
                 "that value"
             )
+
+
+class ScrubSettings(Section):
+    """The settings of a `blob` section for the search for damaged blobs."""
+
+    scrub_interval: Millis = Field(
+        default=7 * 86_400_000,
+        gt=0,
+        description="Pause between two passes of the scrub, which reads all blobs to find damage.",
+    )
+    scrub_rate: Bytes = Field(
+        default=8 << 20,
+        ge=0,
+        description="How much the scrub reads in a second. 0 turns it off.",
+    )

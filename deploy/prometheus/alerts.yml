@@ -30,6 +30,14 @@ groups:
           summary: "{{ $labels.instance }} cannot write to its store."
           runbook_url: docs/operate/runbooks.md#store-unavailable
 
+      - alert: IntertieDataDamaged
+        expr: intertie_blobs_damaged > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data that was not repaired."
+          runbook_url: docs/operate/runbooks.md#stored-data-is-damaged
+
       # A series appears with its first event, which increase() alone does not see.
       - alert: IntertieAlarm
         expr: |

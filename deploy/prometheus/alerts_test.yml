@@ -27,6 +27,28 @@ tests:
         eval_time: 60m
         exp_alerts: []
 
+  - name: IntertieDataDamaged fires
+    interval: 1m
+    input_series:
+      - {series: 'intertie_blobs_damaged{instance="bad"}', values: 1x60}
+    alert_rule_test:
+      - alertname: IntertieDataDamaged
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: bad}
+            exp_annotations:
+              summary: bad has damaged data that was not repaired.
+              runbook_url: docs/operate/runbooks.md#stored-data-is-damaged
+
+  - name: IntertieDataDamaged is quiet
+    interval: 1m
+    input_series:
+      - {series: 'intertie_blobs_damaged{instance="brief"}', values: 0x59 1}
+    alert_rule_test:
+      - alertname: IntertieDataDamaged
+        eval_time: 60m
+        exp_alerts: []
+
   - name: IntertieNoLeader fires if only standbys are left
     interval: 1m
     input_series:

@@ -177,7 +177,7 @@ class RegionBlobs:
                     if (offset := offset + len(data)) > size:
                         return
 
-        # A damaged chunk must be deleted, or else later snapshots would refer to it too.
+        # A damaged chunk must be quarantined, or else later snapshots would refer to it too.
         for verify in (False, True):
             pieces: list[bytes] = []
             await self._retry(partial(receive, pieces, verify))
@@ -204,18 +204,20 @@ class RegionBlobs:
             IntertieError: NOT_FOUND, TOO_LARGE or DIGEST_MISMATCH.
         """
 
-        async def read() -> bytes:
+        async def read(verify: bool) -> bytes:
             data = bytearray()
             async with self._slots:
-                async for chunk in self._chunks(sha256, 0, restoring_task):
+                async for chunk in self._chunks(sha256, 0, restoring_task, verify=verify):
                     data += chunk
                     if len(data) > max_bytes:
                         raise error(Reason.TOO_LARGE, f"Blob {sha256} has over {max_bytes} bytes.")
-            if hashlib.sha256(data).hexdigest() != sha256:
-                raise error(Reason.DIGEST_MISMATCH, f"Blob {sha256} does not match its digest.")
             return bytes(data)
 
-        return await self._retry(read)
+        for verify in (False, True):
+            content = await self._retry(partial(read, verify))
+            if hashlib.sha256(content).hexdigest() == sha256:
+                return content
+        raise error(Reason.DIGEST_MISMATCH, f"Blob {sha256} does not match its digest.")
 
     async def confirm_restore(self, manifest: str, task: str) -> None:
         """Wait until the region has verified that a snapshot is the task's. Raises NOT_FOUND."""

@@ -16,6 +16,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from serverlib.blobs.client_uploads import ClientUploads, UploadingClient, UploadReader
 from serverlib.blobs.references import References
+from serverlib.blobs.scrub import Scrubber
 from serverlib.blobs.service import BlobCaller
 from serverlib.blobs.space import StoreSpace
 from serverlib.rpc.call import caller
@@ -29,6 +30,7 @@ class FederationBlobAccess:
 
     Args:
         references: The federation's table.
+        scrubber: Finds damaged uploads, so that clients send them again.
         tasks: Provides the blobs that live tasks need.
         retention_ms: How long files are kept after a task last needed them.
         may_send: Returns whether the residency policy allows a task's blob to go to a region.
@@ -38,6 +40,7 @@ class FederationBlobAccess:
     def __init__(
         self,
         references: References,
+        scrubber: Scrubber,
         tasks: TaskReader,
         retention_ms: int,
         may_send: MaySend,
@@ -45,6 +48,7 @@ class FederationBlobAccess:
     ) -> None:
         assert retention_ms > 0, "retention must be positive"
         self.references = references
+        self.scrubber = scrubber
         self.uploads = ClientUploads(StoreSpace(references), self._check_quota, home_projects)
         self._tasks = tasks
         self._retention_ms = retention_ms

@@ -51,6 +51,7 @@ def add_status(
         sources.store(id_, deps.commit_loop),
         sources.disk(id_, backups.config.state_dir),
         partial(space_conditions, id_, deps.blob_access.uploads.space),
+        partial(deps.blob_access.scrubber.conditions, id_),
         _shards(id_, deps.commit_loop),
         *extra_sources,
         members(id_, etcd),
@@ -65,6 +66,7 @@ def add_status(
         _billing(deps.billing),
     )
     metrics.on_scrape(partial(storage_samples, deps.blob_access.references))
+    metrics.on_scrape(deps.blob_access.scrubber.samples)
     storage = partial(federation_storage, deps)
     servicer = StatusServicer("federation", id_, deps.clock, all_sources, storage)
     add_StatusServiceServicer_to_server(servicer, server)

@@ -298,6 +298,8 @@ class RunReader:
         (stat,) = await self._blobs(request).stat([digest])
         if not stat.exists:
             raise blob_not_found(digest)
+        if request.verify and not request.offset:
+            await self._blobs(request).check_for_reader(stat)
         return StoredFile(path="", sha256=digest, size=stat.size), check
 
     async def _read_live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:

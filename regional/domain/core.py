@@ -486,12 +486,8 @@ class RegionCore:
                 self.pilot_controller.reconcile(event)
             case SchedulerChanged():
                 self.set_scheduler(event.settings)
-            case StorageChanged():
-                self.runs.storage_refusals = event.refusals
-            case DropPreviousSnapshot():
-                self._progress.drop_previous_snapshot(event)
-            case SiteCacheChanged():
-                self.pool.locality.update_site(event.cached)
+            case StorageChanged() | DropPreviousSnapshot() | SiteCacheChanged():
+                self._on_storage_event(event)
             case GridChanged():
                 self.grid = event.data
                 self.session.send_summary_soon()
@@ -506,6 +502,17 @@ class RegionCore:
                 self.runs.purge(event)
             case _:
                 self._on_operator_request(event)
+
+    def _on_storage_event(
+        self, event: StorageChanged | DropPreviousSnapshot | SiteCacheChanged
+    ) -> None:
+        match event:
+            case StorageChanged():
+                self.runs.storage_refusals = event.refusals
+            case DropPreviousSnapshot():
+                self._progress.drop_previous_snapshot(event)
+            case SiteCacheChanged():
+                self.pool.locality.update_site(event.cached)
 
     def _on_operator_request(self, request: OperatorRequest) -> None:
         match request:

@@ -17,6 +17,7 @@ from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
 from regional.domain.restore.status import RestoreMarker
 from serverlib.blobs.data_server.process import DataServer
+from serverlib.blobs.scrub import Scrubber
 from serverlib.blobs.space import StoreSpace
 from serverlib.blobs.usage import space_conditions, storage_report, storage_samples
 from serverlib.rpc.conditions import sources
@@ -77,17 +78,12 @@ def add_status(
     service_ports: Callable[[Iterable[str]], Iterable[Condition]],
     refusals: Callable[[], Mapping[str, str]],
     space: StoreSpace,
+    scrubber: Scrubber,
     data_server: DataServer,
 ) -> None:
     """Add StatusService to a server before it starts."""
     id_ = config.region
-
-    def core() -> RegionCore:
-        loaded = commit_loop.runtime.core
-        if loaded is None:
-            raise commit_unconfirmed_error()
-        assert isinstance(loaded, RegionCore), "expected a RegionCore"
-        return loaded
+    core = partial(_loaded_core, commit_loop)
 
     async def federation(_: Now) -> Iterable[Condition]:
         state = federation_state()
@@ -120,6 +116,7 @@ def add_status(
         sources.store(id_, commit_loop),
         sources.disk(id_, config.state_dir),
         partial(space_conditions, id_, space),
+        partial(scrubber.conditions, id_),
         partial(_data_server, id_, data_server),
         sources.certificate(id_, server.identity),
         sources.clock(id_, server.clock_trust),
@@ -133,9 +130,18 @@ def add_status(
         nodes,
     )
     metrics.on_scrape(partial(storage_samples, space.references))
+    metrics.on_scrape(scrubber.samples)
     storage = partial(storage_report, space.references)
     servicer = StatusServicer("regional", id_, clock, all_sources, storage)
     add_StatusServiceServicer_to_server(servicer, server)
+
+
+def _loaded_core(commit_loop: CommitLoop) -> RegionCore:
+    loaded = commit_loop.runtime.core
+    if loaded is None:
+        raise commit_unconfirmed_error()
+    assert isinstance(loaded, RegionCore), "expected a RegionCore"
+    return loaded
 
 
 async def _data_server(id_: str, server: DataServer, _: Now) -> Iterable[Condition]:

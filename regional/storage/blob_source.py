@@ -137,17 +137,24 @@ class BlobSource:
                 if not (stats and stats[0].exists):
                     raise _missing(name)
                 sizes[name] = stats[0].size_bytes
-            source = PullSource(read=partial(_read, stub, metadata, scope), blobs=sizes)
+            read = partial(_read, stub, metadata, scope)
+            source = PullSource(read=read, read_checked=partial(read, verify=True), blobs=sizes)
             await self._puller.pull(reference, source)
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure
 
 
 async def _read(
-    stub: BlobServiceStub, metadata: Metadata, scope: pb.BlobScope, sha256: str, offset: int
+    stub: BlobServiceStub,
+    metadata: Metadata,
+    scope: pb.BlobScope,
+    sha256: str,
+    offset: int,
+    verify: bool = False,
 ) -> AsyncGenerator[bytes, None]:
     call = stub.ReadBlob(
-        pb.ReadBlobRequest(sha256=sha256, offset=offset, scope=scope), metadata=metadata
+        pb.ReadBlobRequest(sha256=sha256, offset=offset, scope=scope, verify=verify),
+        metadata=metadata,
     )
     responses = aiter(call)
     try:

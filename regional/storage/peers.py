@@ -6,6 +6,7 @@ region that runs that task, and the other region checks residency before it send
 
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import Any, cast
 
 import grpc.aio
@@ -112,9 +113,16 @@ class Peers:
         method = "ReadTaskOutput" if results else "ReadTaskCheckpoint"
         new_request = pb.ReadTaskOutputRequest if results else pb.ReadTaskCheckpointRequest
 
-        async def read(sha256: str, offset: int) -> AsyncGenerator[bytes, None]:
+        async def read(
+            sha256: str, offset: int, verify: bool = False
+        ) -> AsyncGenerator[bytes, None]:
             request = new_request(
-                name=origin.task, run=origin.run, sha256=sha256, offset=offset, consumer=consumer
+                name=origin.task,
+                run=origin.run,
+                sha256=sha256,
+                offset=offset,
+                consumer=consumer,
+                verify=verify,
             )
             stream = self.gateways.read(
                 target, method, request, is_confidential=constraints.is_restricted
@@ -131,7 +139,9 @@ class Peers:
 
         breaker = RouteBreaker(f"the data server of {origin.region}")
         breaker = self._breakers.setdefault(origin.region, breaker)
-        return PullSource(read=read, direct=DirectSource(locate, breaker))
+        return PullSource(
+            read=read, read_checked=partial(read, verify=True), direct=DirectSource(locate, breaker)
+        )
 
     async def _locate(
         self, target: Target, method: str, request: Read

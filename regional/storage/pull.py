@@ -11,6 +11,7 @@ the source must send each blob, unless this region already keeps it for the same
 import asyncio
 from collections.abc import (
     AsyncGenerator,
+    AsyncIterator,
     Awaitable,
     Callable,
     Collection,
@@ -19,7 +20,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
@@ -33,13 +34,14 @@ from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.http_client import BlobRequestError, BlobRoute, RouteBreaker
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.space import FindOlderSnapshot, StoreSpace
-from serverlib.blobs.store import blobs_of_tree
+from serverlib.blobs.store import BlobHealth, blobs_of_tree
 
 MAX_TRANSFERS = 8
 """How many blobs of one pull are copied at once."""
 MAX_BLOBS = 1 << 21
 """The chunks of 16 TiB. It bounds the memory that another region's manifests can take."""
 _PERMANENT = frozenset({Reason.NOT_FOUND, Reason.INVALID_FIELD, Reason.TOO_LARGE})
+_WRONG_CONTENT = frozenset({Reason.DIGEST_MISMATCH, Reason.OFFSET_MISMATCH, Reason.TOO_LARGE})
 
 ReadBlob = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Streams the blob with a digest from an offset in bytes. Raises IntertieError."""
@@ -58,6 +60,7 @@ class PullSource:
     """Where the data of a reference comes from.
 
     Attributes:
+        read_checked: Like `read`, but the source first checks its stored blob.
         blobs: The sizes of further blobs that are in none of its trees, by digest.
         tasks: The IDs of the tasks whose blobs need not be sent again, the writer first. If there
             are none, the data is an upload, and the project's other uploads need not be sent.
@@ -65,6 +68,7 @@ class PullSource:
     """
 
     read: ReadBlob
+    read_checked: ReadBlob | None = None
     direct: DirectSource | None = None
     blobs: Mapping[str, int] = field(default_factory=dict)
     tasks: Sequence[str] = ()
@@ -136,8 +140,10 @@ class Puller:
         received = self._received.setdefault((lease.project, *source.tasks[:1]), _Received())
         sizes = await self._list(reference, source)
         held = await self.references.hold(lease, await self._known(lease, source, sizes))
-        if any(sizes[sha256] != size for sha256, size in held.items()):
-            raise invalid("manifest", "has a false size")
+        for sha256 in [sha256 for sha256, size in held.items() if sizes[sha256] != size]:
+            if await self.references.blobs.of(lease.project).check(sha256) is BlobHealth.INTACT:
+                raise invalid("manifest", "has a false size")
+            del held[sha256]
         await self.references.put(lease, held)  # An interrupted pull may have had other trees.
         progress.received = set(held)
         progress.total_bytes = sum(sizes.values())
@@ -156,7 +162,8 @@ class Puller:
                     if sha256 in received and await self._share(reference, sha256):
                         progress.done_bytes += sizes[sha256]
                     elif not await self._receive_directly(reference, source, sha256, sizes[sha256]):
-                        await self._receive(reference, source.read, sha256, sizes[sha256])
+                        async with _reporting_damage(source, sha256):
+                            await self._receive(reference, source.read, sha256, sizes[sha256])
                     received.add(sha256)
                     progress.received.add(sha256)
 
@@ -185,7 +192,8 @@ class Puller:
             listed = await blobs.tree(tree) if tree in known else {}
             if not listed:
                 manifest = await _read_manifest(source.read(tree, 0))
-                listed = await asyncio.to_thread(blobs_of_tree, tree, manifest)
+                async with _reporting_damage(source, tree):
+                    listed = await asyncio.to_thread(blobs_of_tree, tree, manifest)
                 # Otherwise it is fetched again once the whole tree has its space.
                 if await self._space.has_space(lease, len(manifest)):
                     await blobs.put(manifest, lease.key, partial(self._space.record, lease))
@@ -262,6 +270,19 @@ class Puller:
                     await upload.append(upload.offset, data)
                     progress.done_bytes += len(data)
         await upload.finish(partial(self._space.record, self.references.pull_lease(reference)))
+
+
+@asynccontextmanager
+async def _reporting_damage(source: PullSource, sha256: str) -> AsyncIterator[None]:
+    """After wrong content, have the source check its blob. Only it can tell what is damaged."""
+    try:
+        yield
+    except IntertieError as exc:
+        if exc.reason in _WRONG_CONTENT and source.read_checked is not None:
+            with suppress(IntertieError):
+                async with aclosing(source.read_checked(sha256, 0)) as stream:
+                    await anext(stream, None)
+        raise
 
 
 def _is_copy(reference: Reference) -> bool:

@@ -254,6 +254,8 @@ class TaskData:
                 )
             return False
         listed = {tree: await references.blobs.of(project).tree(tree) for tree in chain(*groups)}
+        if stored is not None and stored.trees == groups and not all(listed.values()):
+            return False  # A manifest is damaged, and its blobs must stay for the repair.
         wanted = set(blobs).union(*listed.values())
         held = await references.held_by(await self.usable_by(rank), wanted)
         if held != wanted:

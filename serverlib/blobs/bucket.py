@@ -9,7 +9,7 @@ import hashlib
 import os
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from copy import copy
 from datetime import timedelta
 from itertools import groupby
@@ -21,7 +21,14 @@ from obstore.exceptions import BaseError
 from typing_extensions import override
 
 from intertie.tree.s3 import open_bucket, sign_again
-from serverlib.blobs.root import PROJECTS, BlobFile, BlobRoot, blob_not_found, is_digest
+from serverlib.blobs.root import (
+    PROJECTS,
+    BlobFile,
+    BlobRoot,
+    blob_not_found,
+    is_digest,
+    quarantine_path,
+)
 from serverlib.blobs.upload_urls import PROBE, only_uploads, signed_headers
 from serverlib.store.ownership import OWNER_FILE, check_claim
 
@@ -30,6 +37,8 @@ if TYPE_CHECKING:
 
 _MIN_PART_BYTES, _MAX_PARTS = 8 << 20, 10_000
 _READ_AHEAD_BYTES = 8 << 20
+_MAX_COPY_BYTES = 5 << 30
+"""S3 cannot rename an object, and copies at most this much with one request."""
 
 
 class BucketRoot(BlobRoot):
@@ -165,6 +174,26 @@ class BucketRoot(BlobRoot):
             self._store.delete(self._key(sha256))
 
     @override
+    def quarantine(self, sha256: str) -> None:
+        self._finish_claim()
+        size = self.size(sha256) or 0
+        if size <= _MAX_COPY_BYTES:
+            with _as_os_error():
+                self._store.copy(self._key(sha256), self._quarantine_key(sha256))
+        else:
+            with _as_os_error(), closing(self.open(sha256)) as file:
+                key = self._quarantine_key(sha256)
+                with obstore.open_writer(self._store, key, buffer_size=_part(size)) as kept:
+                    while data := file.read(_READ_AHEAD_BYTES):
+                        kept.write(data)
+        self.delete(sha256)
+
+    @override
+    def delete_quarantined(self, sha256: str) -> None:
+        with _as_os_error():
+            self._store.delete(self._quarantine_key(sha256))
+
+    @override
     def list_all(self) -> Iterator[tuple[str, list[str]]]:
         self._finish_claim()
         prefix = f"{self._prefix}/{PROJECTS}/".lstrip("/")
@@ -176,6 +205,9 @@ class BucketRoot(BlobRoot):
 
     def _scratch_key(self, name: str) -> str:
         return f"{self._prefix}/scratch/{name}".lstrip("/")
+
+    def _quarantine_key(self, sha256: str) -> str:
+        return f"{self._blob_prefix}/{quarantine_path(sha256)}".lstrip("/")
 
     def _key(self, sha256: str) -> str:
         return f"{self._blob_prefix}/{sha256[:2]}/{sha256}".lstrip("/")

@@ -148,7 +148,7 @@ class References:
     def __init__(
         self, store: Store, epoch: Callable[[], int], blobs: BlobStore, clock: Clock
     ) -> None:
-        self._store = store
+        self.store = store
         self._epoch = epoch
         self.blobs = blobs
         self.clock = clock
@@ -163,7 +163,7 @@ class References:
 
     async def load(self) -> None:
         """Read the totals. The rest of the table stays in the database."""
-        async for row in self._store.scan(SHARD, USAGE):
+        async for row in self.store.scan(SHARD, USAGE):
             self.usage[row.key] = Counter(_decode_usage(row.body).by_class)
             self._has_garbage.add(row.key)
 
@@ -203,7 +203,7 @@ class References:
 
     async def get(self, project: str, path: str) -> Reference | None:
         """Return the reference with the path OWNER/NAME."""
-        body = await self._store.get(SHARD, REFERENCE, _key_of(project, path))
+        body = await self.store.get(SHARD, REFERENCE, _key_of(project, path))
         return None if body is None else _decode_reference(body)
 
     async def below(self, project: str, prefix: str) -> list[Reference]:
@@ -310,7 +310,7 @@ class References:
                 notify(reference)
             if stored is not None:
                 await self._write(_unfinished(stored), {}, await self.blobs_of(stored))
-                await self._commit([Delete(REFERENCE, stored.key), Delete(REVIEW, stored.key)])
+                await self.commit([Delete(REFERENCE, stored.key), Delete(REVIEW, stored.key)])
             return stored is not None
 
         return await self._locked(reference.project, delete)
@@ -343,7 +343,7 @@ class References:
         members = await self._get_many(MEMBER, f"{key}/", sizes)
         blobs = await self.counted_blobs(project, sizes)
         # The totals in memory are stale after a commit whose outcome was unknown.
-        body = await self._store.get(SHARD, USAGE, project)
+        body = await self.store.get(SHARD, USAGE, project)
         usage = Counter(_decode_usage(body).by_class if body else {})
         changes: list[Change] = []
         for sha256, size in sizes.items():
@@ -368,7 +368,7 @@ class References:
         changes.append(Put(REFERENCE, key, encode_body(row), project, row.path))
         changes.append(Put(REVIEW, key, b"1", row.storage_class.value, f"{due_ms:016d}{key}"))
         changes.append(Put(USAGE, project, encode_body(ProjectBytes(dict(+usage)))))
-        await self._commit(changes)
+        await self.commit(changes)
         self.usage[project] = +usage
         return row
 
@@ -407,7 +407,7 @@ class References:
 
     async def _collect_batch(self, project: str) -> int:
         async def delete() -> int:
-            rows = await self._store.list_rows(BLOB, f"{_GARBAGE}/{project}", limit=BATCH)
+            rows = await self.store.list_rows(BLOB, f"{_GARBAGE}/{project}", limit=BATCH)
             if not rows:
                 self._has_garbage.discard(project)
             blobs = self.blobs.of(project)
@@ -415,7 +415,7 @@ class References:
             rows = [row for row in rows if not blobs.lock(row.ord).locked()]
             if rows:
                 await blobs.delete([row.ord for row in rows])
-                await self._commit([Delete(BLOB, row.key) for row in rows])
+                await self.commit([Delete(BLOB, row.key) for row in rows])
             return len(rows)
 
         return await self._locked(project, delete)
@@ -455,22 +455,23 @@ class References:
     async def _get_many(self, kind: str, prefix: str, names: Iterable[str]) -> dict[str, bytes]:
         bodies = {}
         for batch in _batches(names):
-            found = await self._store.get_many(SHARD, kind, [prefix + name for name in batch])
+            found = await self.store.get_many(SHARD, kind, [prefix + name for name in batch])
             bodies.update({key.removeprefix(prefix): body for key, body in found.items()})
         return bodies
 
     async def _pages(
         self, kind: str, scope: str, after: str = "", before: str = ""
     ) -> AsyncIterator[Sequence[Row]]:
-        list_rows = self._store.list_rows
+        list_rows = self.store.list_rows
         while rows := await list_rows(kind, str(scope), after=after, before=before, limit=BATCH):
             yield rows
             if len(rows) < BATCH:
                 return
             after = rows[-1].ord
 
-    async def _commit(self, changes: list[Change]) -> None:
-        await self._store.commit([ShardCommit(SHARD, self._epoch(), 0, changes)])
+    async def commit(self, changes: list[Change]) -> None:
+        """Write rows of `SHARD`."""
+        await self.store.commit([ShardCommit(SHARD, self._epoch(), 0, changes)])
 
 
 def _key_of(project: str, path: str) -> str:

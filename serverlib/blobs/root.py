@@ -72,6 +72,12 @@ class BlobRoot(Protocol):
     def delete(self, sha256: str) -> None:
         """Delete a blob, if it exists."""
 
+    def quarantine(self, sha256: str) -> None:
+        """Move a blob to `quarantine_path`, so that it counts as missing."""
+
+    def delete_quarantined(self, sha256: str) -> None:
+        """Delete what `quarantine` has kept, if it exists."""
+
     def list_all(self) -> Iterator[tuple[str, list[str]]]:
         """Yield a project and some of its digests, until all blobs are listed."""
 
@@ -138,6 +144,17 @@ class DirectoryRoot(BlobRoot):
         self._path(sha256).unlink(missing_ok=True)
 
     @override
+    def quarantine(self, sha256: str) -> None:
+        target = self._directory / quarantine_path(sha256)
+        target.parent.mkdir(mode=0o700, exist_ok=True)
+        self._path(sha256).replace(target)
+        sync_directory(self._path(sha256).parent)
+
+    @override
+    def delete_quarantined(self, sha256: str) -> None:
+        (self._directory / quarantine_path(sha256)).unlink(missing_ok=True)
+
+    @override
     def list_all(self) -> Iterator[tuple[str, list[str]]]:
         for directory in self._directory.glob(f"{PROJECTS}/*/??/"):
             names = (path.name for path in directory.iterdir())
@@ -152,6 +169,11 @@ def _size(path: Path) -> int | None:
         return path.stat().st_size
     except FileNotFoundError:
         return None
+
+
+def quarantine_path(sha256: str) -> str:
+    """Return where a damaged blob stays, within the directory of its project."""
+    return f"quarantine/{sha256}.damaged"
 
 
 def is_digest(text: str) -> bool:

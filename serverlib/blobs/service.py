@@ -13,7 +13,6 @@ from contextlib import aclosing
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1 import blob_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import StoreUnavailableError
-from intertie.base.logs import logger
 from intertie.errors import Reason, error, invalid
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.root import blob_not_found
@@ -22,9 +21,6 @@ from serverlib.blobs.uploads import offset_mismatch
 from serverlib.rpc.call import Context, caller
 
 MAX_STATS = 1_000
-MAX_VERIFIED_BYTES = 256 << 20
-
-_log = logger(__name__)
 
 
 class BlobCaller:
@@ -233,7 +229,6 @@ async def _checked_size(store: BlobStore, sha256: str, *, verify: bool) -> int |
     (stat,) = await store.stat([sha256])
     if not stat.exists:
         return None
-    if verify and stat.size <= MAX_VERIFIED_BYTES and await store.delete_if_damaged(sha256):
-        _log.error("deleted a damaged blob", sha256=sha256, reported_by=str(caller()))
-        raise error(Reason.DIGEST_MISMATCH, f"The stored copy of blob {sha256} was damaged.")
+    if verify:
+        await store.check_for_reader(stat)
     return stat.size

@@ -91,6 +91,7 @@ class StoreSpace:
         droppable: Returns those of some copies, or of some last disks, that no task depends on.
         announce: Notifies the users before last disks are dropped. If it returns False, all stay.
         is_home: Returns whether a project belongs to the owner of the store.
+        drop: Drops a reference unless it has changed, and returns whether it went.
     """
 
     def __init__(
@@ -101,6 +102,7 @@ class StoreSpace:
         droppable: Callable[[Sequence[Reference]], Awaitable[list[Reference]]] | None = None,
         announce: Callable[[Sequence[Reference]], Awaitable[bool]] | None = None,
         is_home: Callable[[str], bool] = lambda _: False,
+        drop: Callable[[Reference], Awaitable[bool]] | None = None,
     ) -> None:
         self.references = references
         self._max_bytes = max_bytes or 1 << 62
@@ -108,6 +110,7 @@ class StoreSpace:
         self._droppable = droppable
         self._announce = announce
         self.is_home = is_home
+        self._drop_one = drop or (lambda each: references.drop(each, each.__eq__))
         self._reservations: dict[str, _Reservation] = {}
         self._dropping = asyncio.Lock()
         self._claimed_bytes = 0
@@ -358,7 +361,7 @@ class StoreSpace:
             await self.references.collect(first.project)
         has_dropped = older is not None
         for each in victims:
-            if self.references.may_collect() and await self.references.drop(each, each.__eq__):
+            if self.references.may_collect() and await self._drop_one(each):
                 _log.info("dropped for space", project=each.project, what=each.path)
                 await self.references.collect(each.project)
                 has_dropped = True

@@ -5,7 +5,9 @@ control is the caller's responsibility. Projects share no blobs. `references` de
 """
 
 import asyncio
+import errno
 import hashlib
+import io
 import os
 from collections.abc import (
     AsyncGenerator,
@@ -18,10 +20,10 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
-from contextlib import aclosing, closing, contextmanager, suppress
+from contextlib import aclosing, contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
-from functools import partial
+from enum import Enum, auto
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
@@ -40,11 +42,15 @@ if TYPE_CHECKING:
 
 MAX_LOOKUPS = 8
 """Concurrent requests to an S3 root for one list of digests."""
+MAX_VERIFIED_BYTES = 256 << 20
+"""A reader can have a blob checked up to this size. Only the scrub checks larger ones."""
 CLAIM_WAIT_S = 5.0
 """How long a start waits for S3. An unfinished claim is repeated before the first write."""
 
 Record = Callable[[str, int], Awaitable[None]]
 """Takes the digest and the size of a blob."""
+Pace = Callable[[int], Awaitable[None]]
+"""Waits after a number of bytes were read."""
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -77,6 +83,14 @@ class BlobStat:
     size: int
 
 
+class BlobHealth(Enum):
+    """The result of `BlobStore.check`."""
+
+    INTACT = auto()
+    DAMAGED = auto()
+    MISSING = auto()
+
+
 class BlobStore:
     """Asynchronous access to a blob root and its unfinished uploads.
 
@@ -98,6 +112,8 @@ class BlobStore:
         self.limits = limits or BlobLimits()
         self.project = ""
         self.url = root
+        self.on_damaged: list[Callable[[str, str], Awaitable[None]]] = []
+        """Each gets the project and the digest of a blob before it is quarantined."""
         self._parts: dict[str, BlobStore] = {}
         self._on_bytes = on_bytes
         with _translate_os_errors():
@@ -252,12 +268,26 @@ class BlobStore:
             # A cancellation must not remove the call from the executor's queue.
             await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, file.close))
 
-    async def delete_if_damaged(self, sha256: str) -> bool:
-        """Hash a blob. If it is damaged, delete it and return True. Raises NOT_FOUND."""
+    async def check(self, sha256: str, pace: Pace | None = None) -> BlobHealth:
+        """Hash a blob, and quarantine it if a second read finds it damaged too."""
         check_digests([sha256])
-        return await self.while_locked(
-            sha256, partial(in_thread, _delete_if_damaged, self.root, sha256)
-        )
+
+        async def confirm() -> BlobHealth:
+            if (health := await _read_health(self.root, sha256)) is BlobHealth.DAMAGED:
+                for notify in self.on_damaged:
+                    await notify(self.project, sha256)
+                await in_thread(self.root.quarantine, sha256)
+            return health
+
+        health = await _read_health(self.root, sha256, pace)
+        return await self.while_locked(sha256, confirm) if health is BlobHealth.DAMAGED else health
+
+    async def check_for_reader(self, stat: BlobStat) -> None:
+        """Check a blob whose reader has received wrong content. Raises DIGEST_MISMATCH."""
+        if stat.size <= MAX_VERIFIED_BYTES and await self.check(stat.sha256) is BlobHealth.DAMAGED:
+            raise error(
+                Reason.DIGEST_MISMATCH, f"The stored copy of blob {stat.sha256} was damaged."
+            )
 
     async def put(self, data: bytes, owner: str = "put", record: Record | None = None) -> str:
         """Store a small blob and return its digest. For `record`, see `Upload.finish`."""
@@ -273,7 +303,9 @@ class BlobStore:
         """Return the sizes of a manifest and its blobs, by digest. Empty if it is unusable."""
         try:
             return await asyncio.to_thread(blobs_of_tree, sha256, await self.get(sha256, MAX_BYTES))
-        except IntertieError:
+        except IntertieError as exc:
+            if exc.reason is Reason.DIGEST_MISMATCH:
+                await self.check(sha256)
             return {}
 
     async def get(self, sha256: str, max_bytes: int) -> bytes:
@@ -487,14 +519,34 @@ def _open_bucket(url: str, staging: Path | None) -> tuple["BucketRoot | None", P
     return BucketRoot(url), staging
 
 
-def _delete_if_damaged(root: BlobRoot, sha256: str) -> bool:
+async def _read_health(root: BlobRoot, sha256: str, pace: Pace | None = None) -> BlobHealth:
     digest = hashlib.sha256()
-    with closing(root.open(sha256)) as file:
-        while data := file.read(1 << 20):
-            digest.update(data)
-    if is_damaged := digest.hexdigest() != sha256:
-        root.delete(sha256)
-    return is_damaged
+
+    def hash_next() -> int:
+        data = file.read(1 << 20)
+        digest.update(data)
+        return len(data)
+
+    try:
+        file = await _open_in_thread(root, sha256)
+        try:
+            if isinstance(file, io.BufferedReader):  # Read the disk, and not the page cache.
+                await in_thread(os.posix_fadvise, file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            while size := await in_thread(hash_next):
+                if pace is not None:
+                    await pace(size)
+        finally:
+            await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, file.close))
+    except StoreUnavailableError as exc:
+        # A bad sector gives EIO, and so does a wrong checksum in Btrfs or ZFS.
+        if getattr(exc.__cause__, "errno", None) != errno.EIO:
+            raise
+        return BlobHealth.DAMAGED
+    except IntertieError as exc:
+        if exc.reason is not Reason.NOT_FOUND:
+            raise
+        return BlobHealth.MISSING
+    return BlobHealth.INTACT if digest.hexdigest() == sha256 else BlobHealth.DAMAGED
 
 
 async def in_thread(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:

@@ -68,9 +68,9 @@ class ChainedStore:
         """See `Store.get_many`."""
         return await self.inner.get_many(shard, kind, keys)
 
-    def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
+    def scan(self, shard: int, kind: str, *, after: str = "") -> AsyncIterator[Row]:
         """See `Store.scan`."""
-        return self.inner.scan(shard, kind)
+        return self.inner.scan(shard, kind, after=after)
 
     async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
         """See `Store.stored_kinds`."""

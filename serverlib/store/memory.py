@@ -104,10 +104,11 @@ class MemoryStore:
         bodies = {key: await self.get(shard, kind, key) for key in keys}
         return {key: body for key, body in bodies.items() if body is not None}
 
-    async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
+    async def scan(self, shard: int, kind: str, *, after: str = "") -> AsyncIterator[Row]:
         """See `Store.scan`."""
         for _, row in sorted(self._open().rows.get((shard, kind), {}).items()):
-            yield row
+            if not after or row.key > after:
+                yield row
 
     async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:
         """See `Store.stored_kinds`."""

@@ -224,6 +224,16 @@ DIRECT_BYTES = CounterMetric(
 STORED_BYTES = GaugeMetric(
     "intertie_stored_bytes", "Bytes in the blob store. A chunk counts once.", ("project", "class")
 )
+BLOBS_DAMAGED = GaugeMetric(
+    "intertie_blobs_damaged", "Blobs that are damaged or missing, and wait for their repair."
+)
+BLOBS_FOUND_DAMAGED = GaugeMetric(
+    "intertie_blobs_found_damaged",
+    "Damaged or missing blobs that were found since the process started, repaired or not.",
+)
+SCRUB_ENDED = GaugeMetric(
+    "intertie_scrub_ended_timestamp_seconds", "When the scrub last finished a pass, or 0."
+)
 REGION_NODES = GaugeMetric("intertie_region_nodes", "Nodes with an open agent session.")
 REGION_RUNS = GaugeMetric(
     "intertie_region_runs", "Runs in the region that are queued or on a node.", ("state",)

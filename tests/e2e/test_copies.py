@@ -62,7 +62,7 @@ echo first run; echo "$1" > state; sleep 600"""
 
 @contextlib.asynccontextmanager
 async def federation(
-    *regions: str, east_space: str = ""
+    *regions: str, east_space: str = "", scrub_interval: str = ""
 ) -> AsyncIterator[tuple[RealCluster, User]]:
     cluster = make_cluster()
     cluster.leases = DEV_LEASES
@@ -70,6 +70,8 @@ async def federation(
     plan.write_text('federation = "east"\n' + "".join(regions))
     for name in ("west", "east", "abroad"):
         cluster.changes[name] = dict(cluster.changes["region"])
+        if scrub_interval:
+            cluster.change(name, "blob", scrub_interval=scrub_interval)
     if east_space:
         cluster.change("east", "retention", max_copy_bytes=east_space)
     separate_regions(cluster)
@@ -526,3 +528,55 @@ async def test_user_repeats_a_sweep_whose_region_is_lost_before_the_copy(tmp_pat
         assert blob_files(cluster, "east", b"member 0\n")
         await cli(cluster, "task", "delete", reader.id, first.group, repeated.id, sweep.id)
         await eventually(lambda: not blob_files(cluster, "east", b"member 0\n"))
+
+
+async def damage_until_repaired(cluster: RealCluster, region: str, *contents: bytes) -> None:
+    files = {blob_files(cluster, region, content)[0]: content for content in contents}
+    for file, content in files.items():
+        file.write_bytes(content.swapcase())
+
+    def is_repaired() -> bool:
+        with contextlib.suppress(FileNotFoundError):
+            return all(file.read_bytes() == content for file, content in files.items())
+        return False
+
+    await eventually(is_repaired, 60, what=f"the repair in {region}")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_damage_is_repaired_from_the_other_copy(tmp_path: Path) -> None:
+    async with federation(WEST, EAST, scrub_interval="1s") as (cluster, user):
+        done = await user.submit("echo weights > $INTERTIE_OUTPUT_DIR/model", placement=IN_WEST)
+        task = await user.submit(SAVE_ONCE, "seven", move=True, placement=IN_WEST, checkpoint=OFTEN)
+        await user.wait_until(done, has_output_copy, "a copy of the outputs")
+        await user.wait_until(task, lambda t: held(t).get("east") == 1, "a copy")
+
+        for region in ("west", "east"):
+            await damage_until_repaired(cluster, region, b"weights\n", b"seven\n")
+        await user.wait_until(done, has_output_copy, "the repaired outputs")
+        await user.wait_until(task, lambda t: held(t).get("east") == 1, "the repaired copy")
+
+        await asyncio.to_thread(destroy, cluster, "west")
+        assert (await user.wait(task, 120)).state is TaskState.SUCCEEDED
+        assert await user.logs(task) == b"resumed seven\n"
+        (model,) = await user.client.download_outputs(str(done.name), tmp_path)
+        assert model.read_text() == "weights\n"
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("gateway", ["", NO_GATEWAY], ids=["direct", "relayed"])
+async def test_the_damaged_chunk_of_an_unchanged_file_is_sent_again(gateway: str) -> None:
+    script = """cd $INTERTIE_CHECKPOINT_DIR; yes | head -c 2000000 > base
+    while sleep 2; do date > state; done"""
+    base = b"y\n" * 1_000_000
+    async with federation(WEST + gateway, EAST + gateway) as (cluster, user):
+        await asyncio.to_thread(cluster.stop_region, "east")
+        task = await user.submit(script, placement=IN_WEST, checkpoint=OFTEN)
+        await user.wait_until(task, lambda t: bool(t.checkpoint and t.checkpoint.step > 2), "saves")
+        # The scrub rests by now, so only the region that copies the snapshot meets the damage.
+        await asyncio.gather(
+            damage_until_repaired(cluster, "west", base),
+            asyncio.to_thread(cluster.start_region, "east"),
+        )

@@ -108,9 +108,9 @@ class FaultyStore:
         """See `Store.get_many`."""
         return await self._reachable_store().get_many(shard, kind, keys)
 
-    async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
+    async def scan(self, shard: int, kind: str, *, after: str = "") -> AsyncIterator[Row]:
         """See `Store.scan`."""
-        async for row in self._reachable_store().scan(shard, kind):
+        async for row in self._reachable_store().scan(shard, kind, after=after):
             yield row
 
     async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:

@@ -90,10 +90,10 @@ class RealTimeStore:
         bodies = {key: await self.get(shard, kind, key) for key in keys}
         return {key: body for key, body in bodies.items() if body is not None}
 
-    async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
+    async def scan(self, shard: int, kind: str, *, after: str = "") -> AsyncIterator[Row]:
         """See `Store.scan`."""
         for row in self._rows(kind):
-            if row.shard == shard:
+            if row.shard == shard and (not after or row.key > after):
                 yield row
 
     async def stored_kinds(self, shard: int, kinds: Sequence[str]) -> Sequence[str]:

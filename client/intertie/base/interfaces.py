@@ -184,8 +184,8 @@ class Store(Protocol):
         """Return the committed bodies of those of up to 512 rows that exist, by key."""
         ...
 
-    def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
-        """Yield all rows of one kind in a shard, in key order.
+    def scan(self, shard: int, kind: str, *, after: str = "") -> AsyncIterator[Row]:
+        """Yield the rows of one kind in a shard in key order: all, or those beyond a key.
 
         This is not a snapshot: a row that changes during the scan may have either value.
         """

@@ -502,6 +502,7 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     for_copy: bool = False
     result_blob: str = ""
     reader_region: str = ""
+    verify: bool = False
 
 
 class DeleteData(Value, frozen=True, kw_only=True):

@@ -67,6 +67,7 @@ class CheckpointReader:
         read = changed(
             read,
             checkpoint_blob=request.sha256,
+            verify=request.verify,
             offset=request.offset,
             limit=CHUNK,
             relay=self._egress.relays()[-1].path,

@@ -6,7 +6,7 @@ The relay reads only a bounded amount ahead of what the client has consumed.
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from federation.domain.ownership import AccessKind
@@ -129,6 +129,7 @@ class FileReader:
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
         """Stream one output file."""
         source = await self._source(TaskName.parse(request.name), request.consumer)
+        source = replace(source, verify=request.verify)
         async with aclosing(self._outputs.read(source, request)) as responses:
             async for response in responses:
                 yield response
@@ -180,6 +181,7 @@ class _RelayedOutputs:
     tasks: TaskReader
     relay: RegionReader
     egress: FederationEgress
+    verify: bool = False
 
     async def runs(self, n: int, *, all_runs: bool) -> Sequence[pb.RunLocation]:
         return _locations(self.tasks, self.task, n, all_runs)
@@ -201,7 +203,9 @@ class _RelayedOutputs:
         self, run: int, sha256: str, offset: int, size: int = 0
     ) -> AsyncGenerator[bytes, None]:
         found = self.tasks.readable(self.task, run_of(self.task, run))
-        request = changed(self._request(found), result_blob=sha256, offset=offset)
+        request = changed(
+            self._request(found), result_blob=sha256, offset=offset, verify=self.verify
+        )
         if 0 < size <= CHUNK:  # A stream would read ahead into the bundle's other files.
             chunk = await self.relay.read(found.stored_at, changed(request, limit=size))
             yield chunk.data

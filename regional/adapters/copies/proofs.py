@@ -54,7 +54,7 @@ class CopyProofs:
 
         Raises:
             IntertieError: NOT_FOUND for an unknown run. DIGEST_MISMATCH if a blob is missing or
-                damaged. A damaged one is deleted, so that a holder fetches it again.
+                damaged. A damaged one is quarantined, so that a holder fetches it again.
         """
         prefix = request.proof_for
         if request.run:
@@ -115,7 +115,7 @@ class CopyProofs:
                     proof.read_bytes += len(data)
                     progress.done_bytes += len(data)
             if proof.of_blob.hexdigest() != digest:
-                await blobs.delete_if_damaged(digest)
+                await blobs.check(digest)
                 raise error(Reason.DIGEST_MISMATCH, f"The blob {digest} is damaged.")
             proof.digests.popleft()
             proof.offset = 0

@@ -90,7 +90,7 @@ class ResultServicer(TaskServiceServicer):
             read = changed(_read(request.run, 0, 0), result_blob=request.sha256)
             yield pb.ReadTaskOutputResponse(url=await self._url_of(read))
             return
-        source = _LocalOutputs(self._stream, self._locate)
+        source = _LocalOutputs(self._stream, self._locate, verify=request.verify)
         async with aclosing(self._outputs.read(source, request)) as responses:
             async for response in responses:
                 yield response
@@ -105,7 +105,11 @@ class ResultServicer(TaskServiceServicer):
                 remedy="Its owner can let a member in with: intertie task share ID NAME",
             )
         check_digests([request.sha256])
-        read = changed(_read(request.run, 0, request.offset), checkpoint_blob=request.sha256)
+        read = changed(
+            _read(request.run, 0, request.offset),
+            checkpoint_blob=request.sha256,
+            verify=request.verify,
+        )
         if request.wants_url:
             yield pb.ReadTaskCheckpointResponse(url=await self._url_of(read))
             return
@@ -116,7 +120,8 @@ class ResultServicer(TaskServiceServicer):
 class _LocalOutputs:
     """The `OutputSource` of one call. `other_runs` are the runs that `runs` has left out."""
 
-    def __init__(self, stream: Stream, locate: LocateRuns) -> None:
+    def __init__(self, stream: Stream, locate: LocateRuns, *, verify: bool = False) -> None:
+        self._verify = verify
         self._stream = stream
         self._locate = locate
         self.other_runs: list[pb.RunLocation] = []
@@ -139,7 +144,7 @@ class _LocalOutputs:
         self, run: int, sha256: str, offset: int, size: int = 0
     ) -> AsyncGenerator[bytes, None]:
         async with aclosing(
-            self._stream(changed(_read(run, 0, offset), result_blob=sha256))
+            self._stream(changed(_read(run, 0, offset), result_blob=sha256, verify=self._verify))
         ) as chunks:
             async for _, data in chunks:
                 yield data

@@ -37,9 +37,9 @@ class SqlStore(ABC, Generic[S]):
         rows = await self._fetch(self._statements.get_many(count), shard, kind, *keys, *padding)
         return {row[0]: row[1] for row in rows}
 
-    async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
+    async def scan(self, shard: int, kind: str, *, after: str = "") -> AsyncIterator[Row]:
         """See `Store.scan`. Reads in pages, so no snapshot stays open."""
-        sql, after = self._statements.scan(from_start=True), ""
+        sql = self._statements.scan(from_start=not after)
         while True:
             page = await self._fetch(sql, shard, kind, after, SCAN_PAGE_ROWS)
             for rows in page:

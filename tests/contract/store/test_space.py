@@ -1,6 +1,7 @@
 """Space is freed fairly, and only for a write that then fits."""
 
 import asyncio
+import itertools
 from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
@@ -18,6 +19,7 @@ from tests.support.blob_table import digest, manifest_of, open_table
 from tests.support.clock import FakeClock
 
 MIB = 1 << 20
+_numbers = itertools.count()
 
 
 async def all_of(references: Sequence[Reference]) -> list[Reference]:
@@ -31,7 +33,7 @@ async def renew_nothing(_: Sequence[Reference]) -> None:
 async def keep(table: References, project: str, kind: StorageClass, *mibs: int) -> None:
     """Add references that expire after all earlier ones."""
     for mib in mibs:
-        age = sum(usage.total() for usage in table.usage.values())
+        age = next(_numbers)
         reference = table.new(project, "task", str(age), kind, age)
         await table.put(reference, {digest(b"%d" % age): mib * MIB})
 

@@ -1,7 +1,7 @@
 """What a real region keeps of a task that saves, and when the rest goes."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
@@ -12,16 +12,17 @@ from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStat
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import CheckpointOffer
-from intertie.model.copies import CopyRequest
+from intertie.model.copies import CopyRequest, CopyStatus
 from intertie.model.federation_session import CancelRun, ReadBytes
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointOrigin, Snapshot
 from intertie.model.token import Epoch
+from regional.adapters.loss_reports import LossReports
 from regional.adapters.retention import RunRetention
 from regional.app import Application
 from regional.data_plane import DataPlane
 from regional.domain.rows import DONE
-from regional.storage.pull import TransferProgress
+from regional.storage.pull import PullSource, TransferProgress
 from regional.storage.task_data import stored_ranks
 from serverlib.blobs.references import StorageClass
 from tests.support.blob_table import digest, manifest_of, stored_digests
@@ -303,3 +304,63 @@ async def test_the_older_snapshot_stays_unless_the_newer_is_whole_and_the_next_f
     assert "The store is full" in refusal.message
     await job.data.references.collect()
     assert stored_digests(job.region.config.blobs_url) == before
+
+
+async def test_a_copy_gives_up_its_older_snapshot_only_for_one_that_fits(
+    job: Job, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def copy(step: int, kept: int) -> str:
+        served = {digest(data): data for data in (*two_saves(step), manifest_of(*two_saves(step)))}
+
+        async def read(sha256: str, offset: int) -> AsyncGenerator[bytes, None]:
+            for start in range(offset, len(served[sha256]), MIB):
+                yield served[sha256][start : start + MIB]
+
+        monkeypatch.setattr(job.data.peers, "source", Mock(return_value=PullSource(read=read)))
+        request = CopyRequest(
+            task=job.task,
+            source=CheckpointOrigin(task=job.task, run=1, region="west"),
+            source_jurisdiction="DE",
+            snapshots=(snapshot(step),),
+            keep=snapshot(kept) if kept else None,
+        )
+        statuses: list[CopyStatus] = []
+        await job.data.copies.serve(request, statuses.append)
+        return statuses[-1].error
+
+    def snapshot(step: int) -> Snapshot:
+        return Snapshot(step=step, manifests=(digest(manifest_of(*two_saves(step))),), size=1)
+
+    assert [await copy(step, step - 1) for step in (1, 2, 3)] == ["", "", ""]
+    assert await copy(9, 3) == "QUOTA_EXCEEDED"
+    (stored,) = await job.data.tasks.snapshots(job.task)
+    assert stored.trees == (snapshot(3).manifests, snapshot(2).manifests)
+
+
+async def test_losses_are_reported_after_an_outage_and_a_restart(job: Job) -> None:
+    await job.save(1)
+    await job.save(2)
+    await job.data.tasks.sync(job.task, 1)
+    table, space = job.data.references, job.data.space
+    outage = error(Reason.UNREACHABLE, "The federation is down.")
+    job.data._losses._check_runs = AsyncMock(side_effect=outage)
+    copy = table.new("vision", "other", "results/3/copy", StorageClass.SPARE)
+    await table.put(copy, {digest(b"results"): 7 * MIB})
+    await space.reserve(table.new("vision", "writer", "upload"), 7 * MIB)
+    (file,) = Path(job.region.config.blobs_url).rglob(digest(b"2"))
+    file.write_bytes(b"3")
+    await table.blobs.of("vision").check(digest(b"2"))
+    with pytest.raises(IntertieError):
+        await job.data._losses.send()
+
+    federation = AsyncMock()
+    restarted = LossReports("eu", table, job.data.scrubber, federation)
+    assert [await restarted.send(), await restarted.send()] == [2, 0]
+    assert [call.args[0] for call in federation.await_args_list] == [
+        [StoredRun(task="projects/vision/tasks/other", run=3, lost_item="RESULTS")],
+        [
+            StoredRun(
+                task=job.task, run=1, manifest=tree(2), lost_item="CHECKPOINT", is_damaged=True
+            )
+        ],
+    ]

@@ -84,7 +84,10 @@ def create_federation(settings: FederationSettings) -> Path:
     make_private_directory(base / "keys")
     for name in FEDERATION_KEYS:
         load_or_create_secret(base / "keys" / f"{name}.key", SystemIds())
-    write_config(base / "config.toml", _config(settings, base))
+    config = _config(settings, base)
+    if settings.home_projects:
+        config["blob"] = {"home_projects": list(settings.home_projects)}
+    write_config(base / "config.toml", config)
     return settings.directory / "config.toml"
 
 
@@ -98,7 +101,6 @@ def _config(settings: FederationSettings, base: Path) -> dict[str, object]:
         "state_dir": str(base / "state"),
         "identity_dir": str(base / "identity"),
         "keys_dir": str(base / "keys"),
-        "blob": {"home_projects": list(settings.home_projects)},
         "enrollment": {
             "ca_dir": str(base / "ca"),
             "listen": settings.join_listen,

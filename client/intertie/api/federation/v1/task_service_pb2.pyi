@@ -346,20 +346,22 @@ class RetryLimits(_message.Message):
     def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ...) -> None: ...
 
 class ReadTaskCheckpointRequest(_message.Message):
-    __slots__ = ("name", "sha256", "offset", "run", "consumer", "wants_url")
+    __slots__ = ("name", "sha256", "offset", "run", "consumer", "wants_url", "verify")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     WANTS_URL_FIELD_NUMBER: _ClassVar[int]
+    VERIFY_FIELD_NUMBER: _ClassVar[int]
     name: str
     sha256: str
     offset: int
     run: int
     consumer: str
     wants_url: bool
-    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., wants_url: bool = ...) -> None: ...
+    verify: bool
+    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., verify: bool = ...) -> None: ...
 
 class ReadTaskCheckpointResponse(_message.Message):
     __slots__ = ("data", "offset", "url")
@@ -579,7 +581,7 @@ class ListTaskOutputsResponse(_message.Message):
     def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., other_runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ...) -> None: ...
 
 class ReadTaskOutputRequest(_message.Message):
-    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256", "wants_url")
+    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256", "wants_url", "verify")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -588,6 +590,7 @@ class ReadTaskOutputRequest(_message.Message):
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     WANTS_URL_FIELD_NUMBER: _ClassVar[int]
+    VERIFY_FIELD_NUMBER: _ClassVar[int]
     name: str
     path: str
     offset: int
@@ -596,7 +599,8 @@ class ReadTaskOutputRequest(_message.Message):
     consumer: str
     sha256: str
     wants_url: bool
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ..., wants_url: bool = ...) -> None: ...
+    verify: bool
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ..., wants_url: bool = ..., verify: bool = ...) -> None: ...
 
 class ReadTaskOutputResponse(_message.Message):
     __slots__ = ("data", "offset", "url")

@@ -1,0 +1,138 @@
+"""Report to the federation which results and snapshots were dropped for space, or are damaged.
+
+It then no longer counts on this region for them, and has them copied again. Both kinds of loss are
+stored first, so a report survives an outage and a restart.
+"""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+
+from intertie.api.federation.v1.task_service_pb2 import StoredRun
+from intertie.base.codec import decoder, encode_body
+from intertie.base.interfaces import Delete, Put
+from intertie.base.logs import logger
+from regional.adapters.data_review import CheckRuns
+from regional.storage.task_data import LAST_DISK, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
+from serverlib.blobs.references import BATCH, Reference, References, StorageClass
+from serverlib.blobs.scrub import Scrubber
+
+DROPPED = "dropped_reference"
+"""The kind and the scope of the rows that wait for their report."""
+REPEAT_MS = 600_000
+"""Damage is reported again, because a newer snapshot may have come to include the blob."""
+RETRY_MS = 30_000
+"""After a failure. Each attempt reads all references of the damaged projects."""
+_RESULTS = re.compile(rf"{RESULTS}(\d+)(/own|/copy|{SAVED})")
+
+_decode = decoder(Reference)
+_log = logger(__name__)
+
+
+class LossReports:
+    """The outbox. `region` is also the project of native tasks, which the federation never sees."""
+
+    def __init__(
+        self, region: str, references: References, scrubber: Scrubber, check_runs: CheckRuns
+    ) -> None:
+        self._region = region
+        self._references = references
+        self._scrubber = scrubber
+        self._check_runs = check_runs
+        self._dropping = asyncio.Lock()
+        self._may_have_drops = True
+        self._reported_found = 0
+        self._repeat_ms = 0
+
+    async def drop(self, reference: Reference) -> bool:
+        """Drop a reference for its space, unless it has changed. Return whether it went."""
+        async with self._dropping:
+            if reference.project != self._region and _items(reference, reference.trees):
+                self._may_have_drops = True
+                key = f"{self._references.clock.now().utc_ms}/{reference.key}"
+                await self._references.commit(
+                    [Put(DROPPED, key, encode_body(reference), DROPPED, key)]
+                )
+            return await self._references.drop(reference, reference.__eq__)
+
+    async def send(self) -> int:
+        """Send what is due, and return its number. Raises IntertieError during an outage."""
+        count = 0
+        while self._may_have_drops:
+            count += await self._send_drops()
+        found, now_ms = self._scrubber.found, self._references.clock.now().utc_ms
+        if found != self._reported_found or now_ms >= self._repeat_ms:
+            self._reported_found = found
+            self._repeat_ms = now_ms + RETRY_MS
+            for project, digests in self._scrubber.damaged().items():
+                damaged = [item async for item in self._damaged_items(project, digests)]
+                if project != self._region:
+                    count += await self._report(damaged)
+            self._repeat_ms = now_ms + REPEAT_MS
+        return count
+
+    async def _send_drops(self) -> int:
+        async with self._dropping:
+            rows = await self._references.store.list_rows(DROPPED, DROPPED, limit=BATCH)
+            self._may_have_drops = bool(rows)
+        lost = []
+        for dropped in (_decode(row.body) for row in rows):
+            # It may have been copied again, or a later run may have the same snapshot.
+            owned = await self._references.below(dropped.project, f"{dropped.owner}/")
+            kept = {_identity(item) for each in owned for item in _items(each, each.trees)}
+            lost += [item for item in _items(dropped, dropped.trees) if _identity(item) not in kept]
+        await self._report(lost)
+        if rows:
+            await self._references.commit([Delete(DROPPED, row.key) for row in rows])
+        return len(lost)
+
+    async def _damaged_items(
+        self, project: str, digests: Collection[str]
+    ) -> AsyncIterator[StoredRun]:
+        references, blobs = self._references, self._references.blobs.of(project)
+        missing = set()
+        for sha256 in digests:
+            async with blobs.lock(sha256):  # A blob is listed just before it is quarantined.
+                missing.update(s.sha256 for s in await blobs.stat([sha256]) if not s.exists)
+        for reference in await references.below(project, "") if missing else ():
+            if len(missing) <= BATCH:
+                lacking = await references.held_by([reference], missing)
+            else:
+                lacking = missing.intersection(await references.blobs_of(reference))
+            if not lacking:
+                continue
+            _log.error("stored data is damaged", project=project, what=reference.path)
+            groups = []
+            for group in reference.trees:
+                listed = set(group).union(*[await blobs.tree(tree) for tree in group])
+                if listed & lacking:
+                    groups.append(group)
+            for item in _items(reference, groups):
+                item.is_damaged = True
+                yield item
+
+    async def _report(self, items: Sequence[StoredRun]) -> int:
+        for start in range(0, len(items), BATCH):
+            await self._check_runs(items[start : start + BATCH])
+        return len(items)
+
+
+def _items(reference: Reference, snapshots: Iterable[Sequence[str]]) -> list[StoredRun]:
+    """Return the reports for the results of a reference, or for some of its snapshots."""
+    name, task = reference.name, task_of(reference)
+    is_continued = name.endswith(SAVED) and reference.storage_class is StorageClass.SPARE
+    if is_continued or reference.storage_class is StorageClass.TRANSFER:
+        return []
+    if results := _RESULTS.fullmatch(name):
+        return [StoredRun(task=task, run=int(results[1]), lost_item="RESULTS")]
+    if not name.startswith((LAST_DISK, OF_RUN, f"{SNAPSHOT}copy")):
+        return []
+    kind = "LAST_DISK" if name.startswith(LAST_DISK) else "CHECKPOINT"
+    return [
+        StoredRun(task=task, run=reference.run, manifest=manifests[0], lost_item=kind)
+        for manifests in snapshots
+    ]
+
+
+def _identity(item: StoredRun) -> tuple[str, str | int]:
+    return item.lost_item, item.manifest or item.run
