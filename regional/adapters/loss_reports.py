@@ -90,7 +90,7 @@ class LossReports:
         self, project: str, digests: Collection[str]
     ) -> AsyncIterator[StoredRun]:
         references, blobs = self._references, self._references.blobs.of(project)
-        missing = set()
+        missing: set[str] = set()
         for sha256 in digests:
             async with blobs.lock(sha256):  # A blob is listed just before it is quarantined.
                 missing.update(s.sha256 for s in await blobs.stat([sha256]) if not s.exists)
