@@ -36,6 +36,7 @@ class CopyRequest(Value, frozen=True, kw_only=True):
     payload: str = ""
     secret: str = ""
     is_last_disk: bool = False
+    is_checkpoint: bool = False
 
     @property
     def consumer(self) -> str:

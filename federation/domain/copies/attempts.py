@@ -119,6 +119,7 @@ class CopyAttempts:
         having = item.intact_regions if item.kind is ItemKind.PAYLOAD else ()
         permitted = self._regions.permitted(task.project, spec, source, item.size, having)
         permitted = [region for region in permitted if region not in skip]
+        permitted = self._regions.without_detours(task, item, permitted)
         regions = [region for region in permitted if self._regions.supports(region, item.kind)]
         if not regions and is_required:
             state.problem = _NEEDS_UPGRADE if permitted else NO_DESTINATION

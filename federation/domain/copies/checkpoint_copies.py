@@ -11,6 +11,7 @@ from federation.domain.copies.attempts import CopyAttempts
 from federation.domain.copies.catalog import DataCatalog
 from federation.domain.copies.departures import Departures
 from federation.domain.copies.items import find_item, with_item
+from federation.domain.copies.losses import without_lost_snapshots
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import (
     SnapshotLocation,
@@ -200,7 +201,10 @@ class CheckpointCopies:
             after = with_primary(after, SnapshotLocation(copy.origin, stored))
         if after.items and (item := find_item(after, ItemKind.CHECKPOINT)):
             item = item.with_location(destination, LocationState.COPY)  # It replaces a loss there.
-            after = with_item(after, changed(item, problem="", failures=0, retry_ms=0))
+            if all(each.has_data for each in item.locations):
+                item = changed(item, problem="", failures=0, retry_ms=0)
+            # The source may have reported a loss during the transfer.
+            after = without_lost_snapshots(with_item(after, item), self.regions)
         is_first = request.keep is None
         message = f"{destination} has a copy of snapshot {stored.step}"
         self.catalog.save(task, after, "CHECKPOINT_COPIED" if is_first else "", message)

@@ -17,7 +17,7 @@ from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.item_copies import ItemCopies
 from federation.domain.copies.items import with_item
 from federation.domain.copies.losses import record_loss
-from federation.domain.copies.queues import DAY_MS, CopyQueues, queue_of
+from federation.domain.copies.queues import DAY_MS, CopyQueues
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfer, CopyTransfers
 from federation.domain.copies.view import CatalogView
@@ -183,7 +183,7 @@ class CopyController:
         if task is None and loss.task.is_final:
             task = self.catalog.load(loss.task)
         if task is not None:
-            record_loss(self.catalog, task, loss, self._effects.now.utc_ms)
+            record_loss(self.catalog, self.regions, task, loss, self._effects.now.utc_ms)
         self._effects.reply(loss.correlation_id, task is not None)
 
     def on_status(self, region: str, status: CopyStatus) -> None:
@@ -304,7 +304,7 @@ class CopyController:
         after, now_ms = task, self._effects.now.utc_ms
         for item in task.items:
             is_due = item.lacks_copy and item.retry_ms <= now_ms
-            if is_due and self.queues.has_destination(queue_of(task, item)):
+            if is_due and self.queues.has_destination(self.queues.find(task, item)):
                 wait_ms = min(DAY_MS, BACKOFF_NS // NS_PER_MS << item.failures)
                 failed = changed(item, failures=item.failures + 1, retry_ms=now_ms + wait_ms)
                 after = with_item(after, failed)

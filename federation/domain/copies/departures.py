@@ -14,9 +14,11 @@ from federation.domain.copies.regions import GONE, GRACE_NS, CopyRegions
 from federation.domain.copies.secrets import SecretHandover
 from federation.domain.copies.snapshots import (
     SnapshotLocation,
+    copy_at,
     locations_of,
     reliable_locations,
     successors,
+    with_copy,
 )
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfers
 from federation.domain.effects import EffectBuffer, ReadCatalog
@@ -26,7 +28,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.stored_items import ItemKind, LocationState
-from intertie.model.task import Task
+from intertie.model.task import CheckpointCopy, Task
 
 _PAUSE_PER_TASK_NS = 10 * NS_PER_MS
 """Lengthens the pause between walks, so that a blocked departure uses little of the CPU."""
@@ -80,7 +82,10 @@ class Departures:
         self._departures: dict[str, _Departure] = {}
         self._gone: dict[str, CatalogWalk | None] = {}
         """The regions that are gone, until the tasks that have lost data have their events."""
+        self._away: set[str] = set()
+        """The members that have been unreachable for a day."""
         self._outages: dict[str, CatalogWalk] = {}
+        """The walk that began when a region last entered or left `_away`."""
         self._next_check_ns = 0
 
     def set_leaving(self, regions: set[str]) -> None:
@@ -103,7 +108,7 @@ class Departures:
             departure.repeat_ns = 0
 
     def check_outages(self) -> None:
-        """Replace the locations in regions that no longer count.
+        """Replace the locations in regions that no longer count, and release copies on a return.
 
         This needs no timer: while any region could take a copy, its inventory causes ticks.
         """
@@ -111,11 +116,11 @@ class Departures:
         if now_ns < self._next_check_ns:
             return
         self._next_check_ns = now_ns + GRACE_NS
-        self._outages = {
-            region: self._outages.get(region) or CatalogWalk(self._catalog, _read_of(region))
-            for region in self._registry.records
-            if self._regions.stays(region) and not self._regions.is_durable(region)
-        }
+        members = set(filter(self._regions.stays, self._registry.records))
+        away = {region for region in members if not self._regions.is_durable(region)}
+        for region in sorted(members & (away ^ self._away)):
+            self._outages[region] = CatalogWalk(self._catalog, _read_of(region))
+        self._away = away
 
     def advance(self) -> None:
         """Start and continue the walks."""
@@ -254,6 +259,8 @@ class Departures:
         after, parts = task, []
         if (snapshot := self._only_snapshot(task, region)) is not None:
             parts.append(f"snapshot {snapshot.checkpoint.step}")
+        elif task.is_final and (copy := copy_at(task, region)) and not copy.is_primary:
+            after = with_copy(task, region, CheckpointCopy(origin=copy.origin))
         for item in stored_items(task):
             location = item.location(region)
             if item.kind is ItemKind.CHECKPOINT or location is None or not location.has_data:

@@ -72,7 +72,8 @@ class ItemCopies:
         return [i for i in stored_items(task) if i.kind is ItemKind.RESULTS and i.run in runs]
 
     def _reconcile(self, task: Task, item: StoredItem, *, is_read: bool) -> None:
-        for region in self.regions.connected_leaving():
+        leaving = self.regions.connected_leaving()
+        for region in sorted(leaving, key=lambda each: each not in item.intact_regions):
             if self.regions.depends_on(item, region):
                 self._hand_over(task, item, region)
                 return
@@ -150,7 +151,8 @@ class ItemCopies:
             return changed(request, payload=item.sha256)
         if item.kind in RUN_SNAPSHOTS:
             (ref,) = filter(None, (snapshot_of(r, item.kind) for r in task.runs if r.n == item.run))
-            return changed(request, snapshots=ref.snapshots, is_last_disk=True)
+            request = changed(request, snapshots=ref.snapshots, is_last_disk=True)
+            return changed(request, is_checkpoint=item.kind is ItemKind.EARLIER_CHECKPOINT)
         return changed(request, run=item.run, is_continued=item.run in continued_runs(task.runs))
 
     def _start(self, task: Task, item: StoredItem, region: str, request: CopyRequest) -> None:
@@ -206,7 +208,10 @@ class ItemCopies:
         is_check = _is_check(transfer)
         if (is_checked and status.error in gone) or (is_check and status.error == COPY_MISSING):
             lost = item.with_location(transfer.recipient, LocationState.LOST)
-            self._save(task, lost, "COPY_LOST", f"{transfer.recipient} no longer has {what}")
+            message = f"{transfer.recipient} no longer has {what}"
+            if item.kind in RUN_SNAPSHOTS:
+                message = f"{what} has expired or is damaged, and is not handed over"
+            self._save(task, lost, "COPY_LOST", message)
             return
         self.attempts.back_off(task, region)
         message = f"{region} could not copy {what}: {status.message}"

@@ -62,6 +62,17 @@ def with_item(task: Task, item: StoredItem) -> Task:
     return changed(task, items=items)
 
 
+def first_regions(task: Task, item: StoredItem) -> tuple[str, ...]:
+    """Return where an item was written or uploaded, if the task still lists that."""
+    if item.kind is ItemKind.PAYLOAD:
+        payload = spec_of(task).payload
+        return payload.regions if payload is not None else ()
+    if item.kind is ItemKind.CHECKPOINT:
+        origin = changed(task, copies=(), items=()).checkpoint_origin
+        return (origin.region,) if origin is not None else ()
+    return tuple(run.region for run in task.runs if run.n == item.run)
+
+
 def describe_item(item: StoredItem) -> str:
     """Name an item in an event."""
     return _DESCRIPTIONS[item.kind].format(run=item.run)

@@ -6,6 +6,7 @@ A region can only change its own location, so a false report costs at most one m
 from federation.domain.copies.catalog import DataCatalog
 from federation.domain.copies.items import describe_item, find_item, with_item
 from federation.domain.copies.queues import DAY_MS
+from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
 from federation.domain.events import DataLost
 from intertie.base.values import changed
@@ -13,7 +14,9 @@ from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState,
 from intertie.model.task import CheckpointCopy, Task
 
 
-def record_loss(catalog: DataCatalog, task: Task, loss: DataLost, now_ms: int) -> None:
+def record_loss(
+    catalog: DataCatalog, regions: CopyRegions, task: Task, loss: DataLost, now_ms: int
+) -> None:
     """Stop counting the location of a task that is in memory. A repeated report changes nothing."""
     region, item = loss.region, _reported_item(task, loss)
     location = item.location(region) if item is not None else None
@@ -26,7 +29,8 @@ def record_loss(catalog: DataCatalog, task: Task, loss: DataLost, now_ms: int) -
     if loss.is_damaged:
         item = item.with_location(region, location.state, is_damaged=True)
         reason, message = "DATA_DAMAGED", f"{region} has found damage in {what}"
-        message += "; another copy is intact" if item.intact_regions else "; no copy is intact"
+        is_last = all(map(regions.is_gone, item.intact_regions))
+        message += "; no copy is intact" if is_last else "; another copy is intact"
     else:
         # A new copy would push out the next one, so each wait is as long as the item's age.
         wait_ms = max(DAY_MS, now_ms - task.ended_ms) if task.is_final else DAY_MS
@@ -38,7 +42,7 @@ def record_loss(catalog: DataCatalog, task: Task, loss: DataLost, now_ms: int) -
         item = changed(item, retry_ms=now_ms + wait_ms, problem=message)
     after = with_item(task, item)
     if is_checkpoint:
-        after = _without_snapshots(after, item, loss)
+        after = without_lost_snapshots(after, regions)
     catalog.save(task, after, reason, message)
 
 
@@ -58,15 +62,20 @@ def _applies(task: Task, loss: DataLost) -> bool:
     return loss.run == own.origin.run
 
 
-def _without_snapshots(task: Task, item: StoredItem, loss: DataLost) -> Task:
-    """Stop using a region's snapshots. Damaged ones stay if no other region has the newest."""
-    origin = task.checkpoint_origin
-    other = next((each for each in locations_of(task) if each.region in item.intact_regions), None)
-    is_primary = origin is not None and origin.region == loss.region
-    if other is None and (is_primary or loss.is_damaged):
+def without_lost_snapshots(task: Task, regions: CopyRegions) -> Task:
+    """Stop using dropped and damaged snapshots. Damaged ones stay if no member has the newest."""
+    item, origin = find_item(task, ItemKind.CHECKPOINT), task.checkpoint_origin
+    if item is None:
         return task
-    if other is not None and is_primary:
-        task = with_primary(task, other)
-    if (copy := copy_at(task, loss.region)) is not None:
-        task = with_copy(task, loss.region, CheckpointCopy(origin=copy.origin))
+    members = [region for region in item.intact_regions if not regions.is_gone(region)]
+    intact = (each for each in locations_of(task) if each.region in members)
+    other = max(intact, key=lambda each: regions.is_connected(each.region), default=None)
+    for lost in (each for each in item.locations if each.is_damaged or not each.has_data):
+        is_primary = origin is not None and origin.region == lost.region
+        if other is None and (is_primary or lost.is_damaged):
+            continue
+        if other is not None and is_primary:
+            task = with_primary(task, other)
+        if (copy := copy_at(task, lost.region)) is not None:
+            task = with_copy(task, lost.region, CheckpointCopy(origin=copy.origin))
     return task

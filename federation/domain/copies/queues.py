@@ -24,6 +24,8 @@ from intertie.model.task import Task
 COPY_QUEUE = "copy_queue"
 """Row kind of queues, in the global shard."""
 DAY_MS = 86_400_000
+MAX_QUEUES = 100
+"""From this many queues on, a project's items with new rules share one for each set of regions."""
 _MAX_WALKS = 8
 """How many queues of one project are read at once."""
 
@@ -61,7 +63,7 @@ class CopyQueue(Value, frozen=True, kw_only=True):
 
 
 def queue_of(task: Task, item: StoredItem) -> CopyQueue:
-    """Return the queue of an item."""
+    """Return the queue with exactly the rules of an item."""
     spec = spec_of(task)
     queue = CopyQueue(
         project=task.project,
@@ -94,6 +96,30 @@ class CopyQueues:
         """Load a stored queue. No region is connected yet."""
         self._queues[queue.key] = queue
         self._blocked[queue.key] = None
+
+    def find(self, task: Task, item: StoredItem) -> CopyQueue:
+        """Return the queue of an item. The answer stays the same while the item is in it.
+
+        A user can give every task other rules, so the excess goes to a queue without any. The loop
+        still applies each task's own, and treats a lack of destinations there like a failure.
+        """
+        own = queue_of(task, item)
+        if own.key in self._queues:
+            return own
+        key = f"/mixed copy queue {own.project} {' '.join(own.regions)}"
+        if key in self._queues:
+            return self._queues[key]
+        if sum(queue.project == own.project for queue in self._queues.values()) < MAX_QUEUES:
+            return own
+        return CopyQueue(
+            key=key,
+            project=own.project,
+            regions=own.regions,
+            placement=Placement(),
+            residency=Residency(),
+            data_classes=(),
+            is_restricted=False,
+        )
 
     def add(self, key: str, task: Task, item: StoredItem) -> None:
         """Store the index row `key` of an item."""
@@ -158,7 +184,7 @@ class CopyQueues:
             walk.advance()
 
     def _use(self, task: Task, item: StoredItem) -> str:
-        queue, now_ms = queue_of(task, item), self._effects.now.utc_ms
+        queue, now_ms = self.find(task, item), self._effects.now.utc_ms
         stored = self._queues.get(queue.key)
         if stored is None or stored.used_ms + DAY_MS < now_ms:
             stored = self._queues[queue.key] = changed(queue, used_ms=now_ms)

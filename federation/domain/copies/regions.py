@@ -2,6 +2,7 @@
 
 from hashlib import sha256
 
+from federation.domain.copies.items import first_regions
 from federation.domain.copies.snapshots import wanted_copies
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
@@ -137,6 +138,17 @@ class CopyRegions:
             return check_egress(router.policy, constraints, origin, hops, day).allowed
 
         return [r for r in sorted(self._registry.records) if r != source and is_eligible(r)]
+
+    def without_detours(self, task: Task, item: StoredItem, regions: list[str]) -> list[str]:
+        """Return those regions that could also get an item from where it was written.
+
+        Transfer rules depend on the source, so a copy of a copy could otherwise evade them.
+        """
+        spec = spec_of(task)
+        if not data_classes_of(spec) or not (first := first_regions(task, item)):
+            return regions
+        allowed = set(first).union(*(self.eligible(task.project, spec, each) for each in first))
+        return [region for region in regions if region in allowed]
 
     def permitted(
         self, project: str, spec: TaskSpec, source: str, size: int = 0, having: tuple[str, ...] = ()

@@ -65,8 +65,8 @@ class CatalogView:
             return item.problem or "no region has an intact copy"
         if not item.lacks_copy:
             return ""
-        eligible = (r for s in have for r in self.regions.eligible(task.project, spec_of(task), s))
-        if all(region in have for region in eligible):
+        eligible = [r for s in have for r in self.regions.eligible(task.project, spec_of(task), s)]
+        if all(region in have for region in self.regions.without_detours(task, item, eligible)):
             return "no other region may store it"
         if not any(map(self.regions.is_connected, have)):
             return f"{have[0]} is unreachable"

@@ -195,7 +195,8 @@ class CopyHolder:
     ) -> CopyStatus:
         source, keep = request.source, request.keep
         expires_ms = request.since_ms + self._data.retention_ms
-        if request.is_last_disk:  # The source may have kept it for longer than this region would.
+        if request.is_last_disk and not request.is_checkpoint:
+            # The source may have kept it for longer than this region would.
             expires_ms = self._references.clock.now().utc_ms + self._data.last_disk_ms
         run = source.run if source.task == request.task else 0
         reference = changed(self._reference(request), expires_ms=expires_ms, run=run)

@@ -2,23 +2,31 @@
 
 import pytest
 
-from federation.domain.copies import attempts, catalog
+from federation.domain.copies import attempts, catalog, queues
 from federation.domain.copies.queues import COPY_QUEUE
 from federation.domain.effects import ReadCatalog
-from federation.domain.events import DataLost, DeleteTasks, PurgeTasks, SetProjectTrust
+from federation.domain.events import (
+    AdmitRegion,
+    DataLost,
+    DeleteTasks,
+    PolicyChanged,
+    PurgeTasks,
+    SetProjectTrust,
+)
 from federation.domain.rows import CATALOG, DONE
 from intertie.base.values import changed
-from intertie.model.copies import ReleaseCopy
+from intertie.model.copies import CopyStatus, ReleaseCopy
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.snapshot_choice import with_selected
-from intertie.model.spec import CheckpointSpec
+from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
+from intertie.rules.residency.policy import Policy, TransferRule
 from serverlib.runtime.effects import Tick, Write
 from tests.support.catalog import read_catalog
-from tests.support.federation import all_of, messages, present
+from tests.support.federation import all_of, make_spec, messages, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 
 HOUR_S = 3600
@@ -239,9 +247,9 @@ def test_queue_expires_with_its_tasks() -> None:
     skip(scene, 25 * HOUR_S)
     later = harness.submit()
     harness.cancel(later)
-    for task, queues in ((scene.task, 1), (later, 0)):
+    for task, count in ((scene.task, 1), (later, 0)):
         harness.handle(PurgeTasks(correlation_id=1, shard=1, tasks=(task.id,)))
-        assert sum(kind == COPY_QUEUE for kind, _ in harness.rows) == queues
+        assert sum(kind == COPY_QUEUE for kind, _ in harness.rows) == count
 
 
 def test_task_stops_naming_a_previous_snapshot_that_its_region_has_dropped() -> None:
@@ -251,3 +259,107 @@ def test_task_stops_naming_a_previous_snapshot_that_its_region_has_dropped() -> 
     newest = changed(present(scene.current.checkpoint), previous=None)
     scene.harness.update(scene.task, RunState.RUNNING, checkpoint=newest)
     assert scene.current.checkpoint == newest
+
+
+def lose(scene: Scene, kind: ItemKind, *, is_damaged: bool = True) -> None:
+    loss = DataLost(task=scene.current, region="eu", kind=kind, run=1, is_damaged=is_damaged)
+    scene.harness.handle(loss)
+
+
+def test_damaged_checkpoint_is_not_given_up_for_a_copy_in_a_region_that_is_gone() -> None:
+    scene = finished("us")
+    scene.remove("us")
+    lose(scene, ItemKind.CHECKPOINT)
+    assert present(scene.shown.checkpoint_origin).region == "eu"
+    assert "no copy is intact" in scene.events("DATA_DAMAGED")[0]
+
+
+def test_region_that_joins_again_is_asked_for_its_copies_again() -> None:
+    scene = finished("us")
+    scene.leave(region="us")
+    assert scene.has_left("us")
+    place = scene.harness.core.registry.records["us"].jurisdiction
+    scene.harness.handle(AdmitRegion(correlation_id=1, region="us", jurisdiction=place, actor="a"))
+    scene.harness.connect("us")
+    assert {item.intact_regions for item in scene.shown.items} == {("eu",)}
+    scene.hand_over()
+    assert {item.intact_regions for item in scene.shown.items} == {("eu", "us")}
+
+
+@pytest.mark.parametrize("is_damaged", [True, False])
+def test_checkpoint_that_is_lost_during_its_copy_survives_a_departure(is_damaged: bool) -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED)
+    ((_, request),) = scene.requests()
+    lose(scene, ItemKind.CHECKPOINT, is_damaged=is_damaged)
+    scene.harness.receive(CopyStatus(id=request.id, done=True), "us")
+    scene.leave(region="us")
+    scene.hand_over()
+    assert scene.has_left("us")
+    assert item_of(scene, ItemKind.CHECKPOINT).intact_regions == ("eu",)
+
+
+def test_of_two_regions_that_leave_the_one_with_intact_results_hands_them_over() -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.hand_over()
+    scene.leave()
+    scene.leave("d2", "us")
+    lose(scene, ItemKind.RESULTS)
+    scene.requests()
+    scene.harness.connect("third")
+    assert scene.answer(proof="third").source.region == "us"
+    scene.hand_over()
+    assert scene.has_left("eu")
+    assert scene.has_left("us")
+
+
+def test_copy_becomes_spare_again_after_a_long_outage() -> None:
+    scene = finished("us")
+    scene.harness.disconnect("eu")
+    skip(scene, 25 * HOUR_S)
+    assert scene.answer().check_only
+    scene.harness.connect("eu")
+    released = messages(scene.harness.advance(700), ReleaseCopy)
+    assert ("us", ReleaseCopy(task=str(scene.task.name), run=1, when_full=True)) in released
+
+
+def test_tasks_with_ever_new_rules_share_a_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queues, "MAX_QUEUES", 2, raising=False)
+    scene = Scene()
+    harness = scene.harness
+    specs = [make_spec(placement=Placement(only=("eu", f"r{n}"))) for n in range(6)]
+    tasks = [harness.run_task(spec) for spec in specs]
+    for task in tasks:
+        harness.end(task, outputs=(OUTPUT,))
+    assert sum(kind == COPY_QUEUE for kind, _ in harness.rows) == 3
+    for region in ("r4", "r5"):
+        harness.connect(region)
+        skip(scene, 200)
+        scene.hand_over()
+    assert [harness.shown(t).runs[0].copied_to for t in tasks] == [()] * 4 + [("r4",), ("r5",)]
+
+
+def test_copy_of_a_copy_goes_only_where_the_original_could_go() -> None:
+    scene = Scene()
+    harness = scene.harness
+    rules = (
+        TransferRule(name="to-us", data_classes=("personal",), source=("DE",), to=("US",)),
+        TransferRule(name="from-us", data_classes=("personal",), source=("US",), to=("*",)),
+    )
+    harness.handle(PolicyChanged(policy=Policy(data_classes=(("personal", ""),), rules=rules)))
+    scene.task = harness.run_task(make_spec(residency=Residency(data_class="personal")))
+    harness.connect("us", jurisdiction="US")
+    harness.connect("br", jurisdiction="BR")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.hand_over()
+    scene.remove("eu")
+    scene.hand_over()
+    assert {item.intact_regions for item in scene.shown.items} == {("us",)}
+    assert item_of(scene).problem == "no other region may store it"
+    harness.connect("us2", jurisdiction="US")
+    skip(scene, 200)
+    scene.hand_over()
+    assert {item.intact_regions for item in scene.shown.items} == {("us", "us2")}

@@ -763,7 +763,7 @@ class DataDeleted(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class CopyRequest(_message.Message):
-    __slots__ = ("is_continued", "id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only", "check_only", "payload", "secret", "is_last_disk")
+    __slots__ = ("is_continued", "id", "task", "source", "source_jurisdiction", "run", "snapshots", "keep", "residency", "data_classes", "since_ms", "proof_for", "proof_only", "check_only", "payload", "secret", "is_last_disk", "is_checkpoint")
     IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -781,6 +781,7 @@ class CopyRequest(_message.Message):
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
     IS_LAST_DISK_FIELD_NUMBER: _ClassVar[int]
+    IS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     is_continued: bool
     id: int
     task: str
@@ -798,7 +799,8 @@ class CopyRequest(_message.Message):
     payload: str
     secret: str
     is_last_disk: bool
-    def __init__(self, is_continued: bool = ..., id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ..., payload: _Optional[str] = ..., secret: _Optional[str] = ..., is_last_disk: bool = ...) -> None: ...
+    is_checkpoint: bool
+    def __init__(self, is_continued: bool = ..., id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ..., payload: _Optional[str] = ..., secret: _Optional[str] = ..., is_last_disk: bool = ..., is_checkpoint: bool = ...) -> None: ...
 
 class ReleaseCopy(_message.Message):
     __slots__ = ("id", "task", "run", "when_full")
