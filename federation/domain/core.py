@@ -188,15 +188,7 @@ class FederationCore:
             router.places[FEDERATION] = place
 
         self._init_spending(timing)
-        self.copies = CopyController(
-            effects,
-            timing,
-            fleet,
-            registry,
-            router,
-            tasks,
-            lambda task_id: self._enqueuer.requeue(task_id),
-        )
+        self.copies = CopyController(effects, timing, fleet, registry, router, tasks, self._requeue)
 
         # Restores.
         self.generations = Generations(effects, fleet, mark_key)
@@ -215,15 +207,7 @@ class FederationCore:
         self._init_services()
         self._init_moves(timing.savings_delay_ms)
         self._init_requests(timing, ceiling)
-        components = (
-            *self._account_components(),
-            *self._region_components(),
-            *self._task_components(),
-            *self._placement_components(),
-            *self._service_components(),
-            *self._data_components(),
-        )
-        self._components = ComponentList(components, tasks, registry)
+        self._components = ComponentList(self._all_components(), tasks, registry)
         self._components.load(_stored_values(list(loaded)))
 
     def _routing_lookups(self, order: OrderPolicy) -> RoutingLookups:
@@ -499,6 +483,16 @@ class FederationCore:
         )
 
     # --- the list of components, in the order in which their hooks run ---
+
+    def _all_components(self) -> Sequence[Component]:
+        return (
+            *self._account_components(),
+            *self._region_components(),
+            *self._task_components(),
+            *self._placement_components(),
+            *self._service_components(),
+            *self._data_components(),
+        )
 
     def _account_components(self) -> Iterator[Component]:
         yield Component(rows={Generation: self.generations.load})
@@ -944,6 +938,9 @@ class FederationCore:
         now_ns = self.effects.now.boot_ns
         if self.ledger.expire_fenced(lambda region: self.fleet.is_lost(region, now_ns)):
             self.queue.wake(now_ns)
+
+    def _requeue(self, task_id: str) -> None:
+        self._enqueuer.requeue(task_id)
 
     def _wake_queue(self) -> None:
         self.queue.wake(self.effects.now.boot_ns)

@@ -163,7 +163,8 @@ class Departures:
                     continue
                 departure.relies_on.update(filter(self._regions.is_safe, item.intact_regions))
                 if item.kind is not ItemKind.CHECKPOINT:
-                    sizes += [item.size] if self._regions.depends_on(item, region) else []
+                    if self._regions.depends_on(item, region):
+                        sizes.append(item.size)
                 elif left := self.checkpoint_left(task, region):
                     sizes += [snapshot.size for snapshot in left.checkpoint.snapshots]
             if sizes:
@@ -187,7 +188,10 @@ class Departures:
     def progress(self, region: str) -> HandoverProgress:
         """Return what a leaving region must still hand over."""
         departure = self._departures.get(region) or _Departure()
-        walk, tasks, size, problem = departure.walk, len(departure.left), 0, ""
+        walk = departure.walk
+        tasks = len(departure.left)
+        size = 0
+        problem = ""
         if walk is not None and not walk.is_done:
             tasks = max(tasks, min(walk.total, tasks + walk.total - walk.rows))
         for task_id, (total, own_problem) in departure.left.items():
