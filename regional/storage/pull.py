@@ -34,7 +34,7 @@ from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.http_client import BlobRequestError, BlobRoute, RouteBreaker
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.space import FindOlderSnapshot, StoreSpace
-from serverlib.blobs.store import BlobHealth, blobs_of_tree
+from serverlib.blobs.store import BlobHealth, blobs_of_tree, in_thread
 
 MAX_TRANSFERS = 8
 """How many blobs of one pull are copied at once."""
@@ -84,6 +84,8 @@ class TransferProgress:
     skipped_bytes: int = 0
     received: set[str] = field(default_factory=set)
     """The digests of the complete blobs among `done_bytes`."""
+    repairs: set[str] = field(default_factory=set)
+    """The digests of damaged or missing blobs, which still count towards the store's limits."""
 
 
 class _Received(set[str]):
@@ -139,7 +141,8 @@ class Puller:
         progress, lease = self.progress(reference), self.references.pull_lease(reference)
         received = self._received.setdefault((lease.project, *source.tasks[:1]), _Received())
         sizes = await self._list(reference, source)
-        held = await self.references.hold(lease, await self._known(lease, source, sizes))
+        known = await self._known(lease, source, sizes)
+        held = await self.references.hold(lease, known)
         for sha256 in [sha256 for sha256, size in held.items() if sizes[sha256] != size]:
             if await self.references.blobs.of(lease.project).check(sha256) is BlobHealth.INTACT:
                 raise invalid("manifest", "has a false size")
@@ -149,9 +152,12 @@ class Puller:
         progress.total_bytes = sum(sizes.values())
         progress.skipped_bytes = sum(held.values())
         progress.done_bytes = progress.skipped_bytes
+        counted = await self.references.held_as(lease.project, known.difference(held))
+        progress.repairs = {sha256 for sha256, size in counted.items() if sizes[sha256] == size}
+        repair_bytes = sum(sizes[sha256] for sha256 in progress.repairs)
         await self._space.reserve(
             lease,
-            progress.total_bytes - progress.done_bytes,
+            progress.total_bytes - progress.done_bytes - repair_bytes,
             is_copy=_is_copy(reference),
             older=older,
         )
@@ -224,8 +230,12 @@ class Puller:
         self._space.consume(lease, sum(sizes.values()))
         return bool(sizes)
 
-    async def _admit(self, reference: Reference, size: int) -> None:
+    async def _admit(self, reference: Reference, sha256: str, size: int) -> None:
         lease, progress = self.references.pull_lease(reference), self.progress(reference)
+        if sha256 in progress.repairs:
+            _, free_bytes = await in_thread(self.references.blobs.disk_space)
+            if size <= free_bytes:
+                return
         remaining = progress.total_bytes - progress.done_bytes
         await self._space.admit(lease, size, remaining, is_copy=_is_copy(reference))
 
@@ -246,7 +256,7 @@ class Puller:
             received += count
             progress.done_bytes += count
 
-        await self._admit(reference, size)
+        await self._admit(reference, sha256, size)
         try:
             await direct.fetch(lease.key, sha256, size, location, on_received)
         except BlobRequestError as failure:
@@ -266,7 +276,7 @@ class Puller:
         if upload.offset < size:
             async with aclosing(read(sha256, upload.offset)) as stream:
                 async for data in stream:
-                    await self._admit(reference, len(data))
+                    await self._admit(reference, sha256, len(data))
                     await upload.append(upload.offset, data)
                     progress.done_bytes += len(data)
         await upload.finish(partial(self._space.record, self.references.pull_lease(reference)))

@@ -9,6 +9,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.spec import Kind
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
+from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef, Run, Task
 from intertie.model.units import format_millis
 
@@ -48,7 +49,8 @@ def as_of_run(task: Task, n: int, *, last_disk: bool = False) -> Task:
         return task
     refs = {run.n: run.last_disk if last_disk else written_by(run) for run in task.runs}
     numbers = [number for number, ref in refs.items() if ref is not None]
-    ref = refs.get(n or max(numbers, default=0))
+    selected = n or max(numbers, default=0)
+    ref = refs.get(selected)
     if ref is None:
         what = "last disk besides its checkpoint" if last_disk else "checkpoint"
         raise error(
@@ -56,7 +58,15 @@ def as_of_run(task: Task, n: int, *, last_disk: bool = False) -> Task:
             f"{task.name} has no {f'run {n}' if n else 'run'} that wrote a {what}.",
             remedy=f"Runs that wrote one: {', '.join(map(str, numbers)) or 'none'}.",
         )
+    if last_disk and _is_disk_lost(task, selected):
+        message = f"No region has the last disk of run {selected} of {task.name} any more."
+        raise error(Reason.NOT_FOUND, message, remedy=f"See why: intertie task events {task.id}")
     return changed(task, checkpoint=ref)
+
+
+def _is_disk_lost(task: Task, n: int) -> bool:
+    disk = next((i for i in task.items if (i.kind, i.run) == (ItemKind.LAST_DISK, n)), None)
+    return disk is not None and not any(each.has_data for each in disk.locations)
 
 
 def has_only_last_disk(task: Task, n: int) -> bool:

@@ -337,6 +337,38 @@ async def test_a_copy_gives_up_its_older_snapshot_only_for_one_that_fits(
     assert stored.trees == (snapshot(3).manifests, snapshot(2).manifests)
 
 
+async def test_a_handed_over_checkpoint_stays_as_long_as_results_and_is_repaired_when_full(
+    job: Job, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    content = b"w" * 6 * MIB
+    served = {digest(data): data for data in (content, manifest_of(content))}
+
+    async def read(sha256: str, offset: int) -> AsyncGenerator[bytes, None]:
+        for start in range(offset, len(served[sha256]), MIB):
+            yield served[sha256][start : start + MIB]
+
+    monkeypatch.setattr(job.data.peers, "source", Mock(return_value=PullSource(read=read)))
+    request = CopyRequest(
+        task=job.task,
+        source=CheckpointOrigin(task=job.task, run=1, region="west"),
+        source_jurisdiction="DE",
+        snapshots=(Snapshot(step=1, manifests=(digest(manifest_of(content)),), size=1),),
+        since_ms=job.data.references.clock.now().utc_ms,
+        is_last_disk=True,
+        is_checkpoint=True,
+    )
+    statuses: list[CopyStatus] = []
+    await job.data.copies.serve(request, statuses.append)
+    (stored,) = await job.data.tasks.snapshots(job.task)
+    assert stored.expires_ms == request.since_ms + job.data.tasks.retention_ms
+
+    blobs = job.data.references.blobs.of(stored.project)
+    blobs.root.quarantine(digest(content))
+    await job.data.copies.serve(request, statuses.append)
+    assert statuses[-1].error == ""
+    assert await blobs.get(digest(content), len(content)) == content
+
+
 async def test_losses_are_reported_after_an_outage_and_a_restart(job: Job) -> None:
     await job.save(1)
     await job.save(2)

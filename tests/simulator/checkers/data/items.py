@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from federation.domain.copies.snapshots import is_superseded
 from federation.domain.regions.registry import RegionRecord
+from intertie.base.values import changed
 from intertie.model.outputs import runs_with_outputs
 from intertie.model.snapshot_choice import as_of_run, written_by
 from intertie.model.spec import CheckpointSpec
@@ -76,7 +77,7 @@ def listed_items(task: Task) -> Iterator[ListedItem]:
             name = results_item(run.n)
             yield ListedItem(task, ItemKind.RESULTS, run.n, name, wanted, (run.stored_at,))
         if run.last_disk is not None:
-            yield _snapshot(as_of_run(task, run.n, last_disk=True), ItemKind.LAST_DISK, run.n, 1)
+            yield _snapshot(changed(task, checkpoint=run.last_disk), ItemKind.LAST_DISK, run.n, 1)
         written = written_by(run)
         is_current = task.checkpoint is not None and task.checkpoint.token.epoch.n == run.n
         if written and not is_current and not is_superseded(task, run.n, written.manifest):

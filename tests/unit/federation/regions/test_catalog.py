@@ -15,6 +15,7 @@ from federation.domain.events import (
 )
 from federation.domain.rows import CATALOG, DONE
 from intertie.base.values import changed
+from intertie.errors import IntertieError
 from intertie.model.copies import CopyStatus, ReleaseCopy
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.snapshot_choice import with_selected
@@ -363,3 +364,13 @@ def test_copy_of_a_copy_goes_only_where_the_original_could_go() -> None:
     skip(scene, 200)
     scene.hand_over()
     assert {item.intact_regions for item in scene.shown.items} == {("us", "us2")}
+
+
+def test_reader_of_a_dropped_last_disk_is_not_sent_to_its_region() -> None:
+    scene = Scene()
+    token = Token(scene.current.epoch, 1)
+    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
+    scene.end(Outcome.SUCCEEDED, last_disk=disk)
+    lose(scene, ItemKind.LAST_DISK, is_damaged=False)
+    with pytest.raises(IntertieError, match="No region has the last disk of run 1"):
+        with_selected(scene.shown, "1:last-disk")
