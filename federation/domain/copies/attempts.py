@@ -25,7 +25,8 @@ class CopyState:
     """What is known about a task only while it is in memory. Times are boot_ns."""
 
     due_ns: int = 0
-    backoff_ns: dict[str, int] = field(default_factory=dict)
+    backoff_ns: dict[str, dict[tuple[ItemKind, int], int]] = field(default_factory=dict)
+    """Until when a region is not asked again, by region, and by the kind and run of the item."""
     confirmed: dict[tuple[str, int], str] = field(default_factory=dict)
     """The incarnation that last confirmed a copy, by region and `StoredItem.run`."""
     failed_run: int = 0
@@ -130,7 +131,7 @@ class CopyAttempts:
             return self._regions.refuses_runs(region, task.project), region not in prefer
 
         for region in sorted(regions, key=rank):
-            if self.is_backing_off(task, region):
+            if self.is_backing_off(task, region, item.kind, item.run):
                 continue
             if region in busy or not self.has_capacity(task, region, is_spare):
                 return ""
@@ -184,13 +185,14 @@ class CopyAttempts:
         """Note that a region has a run's results, or for run 0 its copy of the checkpoint."""
         self.state(task).confirmed[region, run] = self._fleet.members[region].hello.incarnation
 
-    def back_off(self, task: Task, region: str) -> None:
-        """Prefer other regions for a while."""
-        self.state(task).backoff_ns[region] = self._effects.now.boot_ns + BACKOFF_NS
+    def back_off(self, task: Task, region: str, kind: ItemKind, run: int = 0) -> None:
+        """Prefer other regions for one item. The task's other items may be smaller, or intact."""
+        by_item = self.state(task).backoff_ns.setdefault(region, {})
+        by_item[kind, run] = self._effects.now.boot_ns + BACKOFF_NS
 
-    def is_backing_off(self, task: Task, region: str) -> bool:
+    def is_backing_off(self, task: Task, region: str, kind: ItemKind, run: int = 0) -> bool:
         """Return whether a region has just failed, and look at the task again afterwards."""
-        until_ns = self.state(task).backoff_ns.get(region, 0)
+        until_ns = self.state(task).backoff_ns.get(region, {}).get((kind, run), 0)
         if until_ns > self._effects.now.boot_ns:
             self.wake_at(task, until_ns)
         return until_ns > self._effects.now.boot_ns

@@ -117,7 +117,9 @@ class CheckpointCopies:
                 message = f"{region} is gone, with its copy of snapshot {stored.step}"
                 self.catalog.save(task, after, "COPY_LOST" if is_gone else "", message)
                 return
-            if not self.regions.is_connected(region) or self.attempts.is_backing_off(task, region):
+            if not self.regions.is_connected(region):
+                continue
+            if self.attempts.is_backing_off(task, region, ItemKind.CHECKPOINT):
                 continue
             if stored is None:
                 self.transfers.start(task.id, region, ReleaseCopy(task=str(task.name)))
@@ -226,7 +228,7 @@ class CheckpointCopies:
                 return  # A newer snapshot replaced it before the transfer began.
             self.attempts.state(task).bad_snapshot = source
         if not is_skipped:  # Otherwise the region goes on with what else the source has.
-            self.attempts.back_off(task, region)
+            self.attempts.back_off(task, region, ItemKind.CHECKPOINT)
         if source is not None:
             message = f"{region} could not copy snapshot {source.checkpoint.step}: {text}"
             item = find_item(task, ItemKind.CHECKPOINT)

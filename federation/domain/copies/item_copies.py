@@ -112,7 +112,8 @@ class ItemCopies:
             may_be_gone = is_read and not self.attempts.is_confirmed(task, region, item.run)
             is_due = may_be_gone or location.state is LocationState.SPARE
             is_usable = self.attempts.counts(task, region)
-            if is_due and is_usable and not self.attempts.is_backing_off(task, region):
+            has_failed = self.attempts.is_backing_off(task, region, item.kind, item.run)
+            if is_due and is_usable and not has_failed:
                 if self.attempts.has_capacity(task, region):
                     request = changed(self._request(task, item, region), check_only=True)
                     self._start(task, item, region, request)
@@ -213,7 +214,7 @@ class ItemCopies:
                 message = f"{what} has expired or is damaged, and is not handed over"
             self._save(task, lost, "COPY_LOST", message)
             return
-        self.attempts.back_off(task, region)
+        self.attempts.back_off(task, region, item.kind, item.run)
         message = f"{region} could not copy {what}: {status.message}"
         self.attempts.report_failure(task, item, region, status.error, message)
 
