@@ -123,7 +123,9 @@ class CopyAttempts:
         permitted = self._regions.without_detours(task, item, permitted)
         regions = [region for region in permitted if self._regions.supports(region, item.kind)]
         if not regions and is_required:
-            state.problem = _NEEDS_UPGRADE if permitted else NO_DESTINATION
+            # What blocks a handover matters more than the lack of a second copy.
+            if not (skip and state.problem and self._regions.leaving):
+                state.problem = _NEEDS_UPGRADE if permitted else NO_DESTINATION
             state.lacks_destination = True
         busy = {t.destination for t in self._transfers.of_task(task.id) if t.kind is item.kind}
 

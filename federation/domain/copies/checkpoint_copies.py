@@ -52,7 +52,9 @@ class CheckpointCopies:
         if source is None or item is None:
             return
         wanted = self._wanted_copies(task, item)
-        lefts = (self.departures.checkpoint_left(task, r) for r in self.regions.connected_leaving())
+        # The newest snapshot goes first, because it also replaces those of other leaving regions.
+        leaving = [e.region for e in locations if e.region in self.regions.connected_leaving()]
+        lefts = (self.departures.checkpoint_left(task, region) for region in leaving)
         if left := next(filter(None, lefts), None):
             source = left
             wanted = 1

@@ -235,10 +235,9 @@ class Departures:
         return None if self._is_replaced(task, own) else own
 
     def _is_replaced(self, task: Task, own: SnapshotLocation) -> bool:
+        others = successors(task, own)
         if own.origin != task.checkpoint_origin or self._regions.is_gone(own.region):
-            others = [each for each in reliable_locations(task) if each.position >= own.position]
-        else:
-            others = successors(task, own)
+            others += [each for each in reliable_locations(task) if each.position >= own.position]
         return any(self._regions.is_safe(each.region) for each in others)
 
     # --- regions that are gone ---

@@ -5,12 +5,13 @@ from typing import Any
 import pytest
 
 from federation.domain.deletions import SECRET
-from federation.domain.events import ChangeSecrets, DeleteTasks
+from federation.domain.events import ChangeSecrets, DataLost, DeleteTasks
 from intertie.base.values import changed
 from intertie.model.federation_session import DeleteData
 from intertie.model.secrets import Secret, StoredSecret
 from intertie.model.spec import CheckpointSpec, PayloadRef, Placement, Residency
 from intertie.model.states import FailureClass, Outcome
+from intertie.model.stored_items import ItemKind
 from serverlib.runtime.effects import Fail
 from tests.support.federation import make_spec, messages, one, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
@@ -170,3 +171,37 @@ def test_submission_is_refused_if_its_payload_has_left_since_the_upload() -> Non
     refusal = one(scene.harness.create(make_spec(payload=lost)), Fail).error
     assert "uploaded to second, which left" in refusal.message
     scene.harness.submit(make_spec(payload=changed(lost, regions=("second", "third"))))
+
+
+@pytest.mark.parametrize("writer", ["leaves too", "is removed"])
+def test_outdated_copy_does_not_block_a_departure(writer: str) -> None:
+    scene = Scene("asia")
+    scene.save(1)
+    scene.answer()
+    scene.harness.connect("us")
+    scene.save(2)
+    scene.answer(error="QUOTA_EXCEEDED")
+    scene.end(Outcome.SUCCEEDED)
+    scene.answer()
+    assert scene.held == {"asia": 1, "us": 2}
+    if writer == "leaves too":
+        scene.leave()
+    else:
+        scene.remove("eu")
+    scene.leave(region="asia")
+    scene.hand_over()
+    assert scene.has_left("asia")
+    assert scene.has_left() == (writer == "leaves too")
+
+
+def test_copy_that_ends_after_the_damage_of_its_source_repairs_it() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED)
+    scene.harness.handle(
+        DataLost(task=scene.current, region="eu", kind=ItemKind.CHECKPOINT, run=1, is_damaged=True)
+    )
+    scene.answer()
+    assert present(scene.shown.checkpoint_origin).region == "us"
+    assert scene.answer().source.region == "us"
+    assert set(scene.shown.items[0].intact_regions) == {"eu", "us"}
