@@ -339,12 +339,13 @@ class Clients:
         self._retry(region, make_event, _ignore_response, (REGION_REQUESTS, name, name))
 
     def _remove(self, name: str, request: ClientRequest) -> None:
-        """Remove a node, but only if it has no power. Operators never attest something false."""
+        """Remove a node, but only while it has no power. Operators never attest something false."""
         machine = self._cluster.machines[request.node]
         if not machine.is_off:
             return
         make_event = _factory(RemoveNode, name, node=request.node, reason="no power")
-        self._operator_request(machine.region, name, make_event)
+        key = (REGION_REQUESTS, name, name)
+        self._retry(machine.region, make_event, _ignore_response, key, lambda: machine.is_off)
 
     def _fence(self, name: str, region: str) -> None:
         """Force-fence a region's runs if all its nodes are off. No retries: power may return."""
@@ -406,6 +407,7 @@ class Clients:
         make_event: EventFactory,
         on_response: OnResponse,
         idempotency_key: IdempotencyKey,
+        is_wanted: Callable[[], bool] = lambda: True,
     ) -> None:
         """Send a request until it gets a response. Transient server errors are retried."""
         state = {"done": False}
@@ -423,7 +425,7 @@ class Clients:
             on_response(response)
 
         def attempt() -> None:
-            if state["done"]:
+            if state["done"] or not is_wanted():
                 return
             is_delivered = cluster.request(
                 host, next(tries), make_event, on_attempt_response, idempotency_key
