@@ -25,7 +25,7 @@ from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.project import Project
 from intertie.model.spec import TaskSpec
-from intertie.model.states import OnDisconnect, TaskState
+from intertie.model.states import OnDisconnect, RegionState, TaskState
 from intertie.model.task import Task
 from intertie.model.units import format_millis
 
@@ -91,8 +91,16 @@ class UnreachableRegions:
             self._recheck(after.region)
 
     def lease_expiries(self) -> dict[str, int]:
-        """Return when the lease of each unreachable region expires (boot_ns)."""
-        return {region: self._fleet.lease_expiry_ns(region) for region in self._next_check_ns}
+        """Return when the lease of each unreachable region expires (boot_ns).
+
+        One that has left does not count: it has no runs, and nobody waits for its return.
+        """
+        members = self._fleet.members
+        return {
+            region: self._fleet.lease_expiry_ns(region)
+            for region in self._next_check_ns
+            if region not in members or members[region].state is not RegionState.LEFT
+        }
 
     def count_due(self) -> int:
         """Return the number of runs that are due to be rescheduled."""

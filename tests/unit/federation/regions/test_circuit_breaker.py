@@ -2,11 +2,11 @@
 
 import pytest
 
-from federation.domain.events import AcknowledgeCircuitBreaker, EtcdObserved
+from federation.domain.events import AcknowledgeCircuitBreaker, CreateDrain, EtcdObserved
 from intertie.errors import Reason
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.model.spec import Placement, TaskSpec
-from intertie.model.states import OnDisconnect, TaskState
+from intertie.model.states import OnDisconnect, RegionState, TaskState
 from intertie.model.task import Task
 from serverlib.runtime.effects import Fail, Reply
 from tests.support.federation import CoreHarness, make_spec, one
@@ -57,6 +57,16 @@ def test_breaker_stays_closed_for_two_of_five_regions(
     _lose(harness, 2)
     assert not _changes(harness.advance(LEASE_EXPIRY_S))
     assert _states(harness, placed[:2]) == [TaskState.PENDING] * 2
+
+
+def test_region_that_has_left_is_not_unreachable(harness: CoreHarness, placed: list[Task]) -> None:
+    harness.end(placed[4], region="r5")
+    _lose(harness, 2)
+    harness.handle(
+        CreateDrain(correlation_id=1, region="r5", id="d", reason="r", actor="a", leave=True)
+    )
+    assert not _changes(harness.advance(LEASE_EXPIRY_S))
+    assert harness.core.registry.records["r5"].state is RegionState.LEFT
 
 
 def test_breaker_opens_for_three_of_five_regions(harness: CoreHarness, placed: list[Task]) -> None:
