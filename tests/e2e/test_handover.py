@@ -36,6 +36,7 @@ async def test_restricted_work_outlives_its_only_region(tmp_path: Path) -> None:
         sweep = await user.wait(await user.submit(script, residency=IN_GERMANY, array=2))
         created = await client.create_tasks([user.spec("exit 7", residency=IN_GERMANY)] * 2)
         twins = [await client.wait(each.task) for each in created]
+        left = await user.wait(await user.submit("echo x > left; exit 1", residency=IN_GERMANY))
         await client.set_secret("STORED", "x" * 11, within=["DE"])
         submit = ("submit", job, "--name=job", "--secret=SUBMITTED")
         result = await asyncio.to_thread(cluster.cli, *submit, env={"SUBMITTED": "y" * 12})
@@ -64,6 +65,8 @@ async def test_restricted_work_outlives_its_only_region(tmp_path: Path) -> None:
             assert (tmp_path / f"{index}/model").read_text() == "weights\n"
             assert "confidential-command" in await cli(cluster, "task", "show", name, "-o", "json")
             assert "a log" in await cli(cluster, "task", "logs", name)
+        await cli(cluster, "task", "checkpoint", left.id, "--download", tmp_path / "disk")
+        assert [path.read_text() for path in tmp_path.glob("disk/**/left")] == ["x\n"]
         await client.wait_for_service("api", service.id)
         await client.delete_service("api")
         read = "cat $INTERTIE_CHECKPOINT_DIR/state"

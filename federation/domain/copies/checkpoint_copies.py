@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from federation.domain.copies.attempts import CopyAttempts
 from federation.domain.copies.catalog import DataCatalog
 from federation.domain.copies.departures import Departures
-from federation.domain.copies.items import find_item, with_item
+from federation.domain.copies.items import find_item, first_regions, with_item
 from federation.domain.copies.losses import without_lost_snapshots
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import (
@@ -100,6 +100,8 @@ class CheckpointCopies:
         earlier = {copy.region for copy in task.copies if copy.checkpoint is not None}
         is_falling_behind = bool(earlier) and len(skip) < 2 and earlier.isdisjoint(skip)
         is_required = not skip or is_falling_behind or (spec is not None and bool(spec.copies))
+        if task.is_final:  # A copy into a region that has reported damage also repairs that.
+            earlier.update(first_regions(task, item), (copy.region for copy in task.copies))
         return self.attempts.choose(
             task, item, source, skip=skip, prefer=earlier, is_required=is_required
         )

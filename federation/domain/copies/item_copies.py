@@ -203,14 +203,15 @@ class ItemCopies:
         is_checked = transfer.claim is not None
         if is_checked:
             self.on_cancelled(task, transfer)
-        # A source reports an expired snapshot as damaged. Damaged results block the handover
-        # instead, because their other files are intact.
-        gone = BAD_DATA if item.kind in RUN_SNAPSHOTS else (Reason.NOT_FOUND,)
+        # Damage blocks a handover, because the other files are intact. But a region of 0.5 reports
+        # an expired snapshot as damaged.
+        is_ambiguous = is_checked and not self.regions.supports(transfer.recipient, item.kind)
+        gone = BAD_DATA if is_ambiguous else (Reason.NOT_FOUND,)
         is_check = _is_check(transfer)
         if (is_checked and status.error in gone) or (is_check and status.error == COPY_MISSING):
             lost = item.with_location(transfer.recipient, LocationState.LOST)
             message = f"{transfer.recipient} no longer has {what}"
-            if item.kind in RUN_SNAPSHOTS:
+            if is_ambiguous:
                 message = f"{what} has expired or is damaged, and is not handed over"
             self._save(task, lost, "COPY_LOST", message)
             return

@@ -17,7 +17,7 @@ from intertie.base.codec import encode_body
 from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError, Reason, error
 from intertie.model.copies import (
     COPY_MISSING,
     CopyRequest,
@@ -152,6 +152,8 @@ class CopyHolder:
                     constraints = constraints_of_copy(request)
                     self._egress.check_arrival(constraints, request.source_jurisdiction)
                 return changed(done, proof=await self._payloads.prove(request, progress))
+            if request.proof_only and request.is_last_disk:
+                await self._check_not_expired(request)
             status = done if request.proof_only else await self._copy(request, progress, done)
             if request.proof_for and not status.error:
                 return changed(status, proof=await self._proofs.compute(request, progress))
@@ -171,6 +173,13 @@ class CopyHolder:
             with suppress(StoreUnavailableError, FencedError):  # The lease also expires.
                 await self._references.drop(self._references.pull_lease(self._reference(request)))
         return changed(done, error=code.value, message=text)
+
+    async def _check_not_expired(self, request: CopyRequest) -> None:
+        """Raise NOT_FOUND for a snapshot without a reference. A proof would report damage."""
+        await self._data.sync(request.task, request.source.run)
+        stored = await self._data.snapshots(request.task)
+        if not await self._references.held_by(stored, request.snapshots[0].manifests):
+            raise error(Reason.NOT_FOUND, "The snapshot has expired.")
 
     def _reference(self, request: CopyRequest | ReleaseCopy) -> Reference:
         task, name = request.task, _name_of(request)

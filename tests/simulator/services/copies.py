@@ -88,7 +88,8 @@ class SimulatedHolder:
         task, item = request.source.task, _items(request)[0]
         if item in self._files.items_of(task):
             return ""
-        is_known = request.snapshots or (task, item) in self._files.damaged
+        is_checkpoint = request.snapshots and not request.is_last_disk
+        is_known = is_checkpoint or (task, item) in self._files.damaged
         return Reason.DIGEST_MISMATCH if is_known else Reason.NOT_FOUND
 
     def _copy(self, request: CopyRequest, leased: frozenset[ItemName]) -> str:

@@ -137,6 +137,8 @@ def test_damage_is_repaired_at_once_and_a_dropped_copy_after_a_day(
     kind: ItemKind, region: str, is_damaged: bool
 ) -> None:
     scene = finished("us")
+    for other in "abc" if is_damaged else "":
+        scene.harness.connect(other)
     loss = DataLost(task=scene.current, region=region, kind=kind, run=1, is_damaged=is_damaged)
     scene.harness.handle(changed(loss, region="stranger"))
     scene.harness.handle(loss)
@@ -374,3 +376,18 @@ def test_reader_of_a_dropped_last_disk_is_not_sent_to_its_region() -> None:
     lose(scene, ItemKind.LAST_DISK, is_damaged=False)
     with pytest.raises(IntertieError, match="No region has the last disk of run 1"):
         with_selected(scene.shown, "1:last-disk")
+
+
+@pytest.mark.parametrize(("error", "leaves"), [("NOT_FOUND", True), ("DIGEST_MISMATCH", False)])
+def test_only_an_expired_last_disk_stays_behind(error: str, leaves: bool) -> None:
+    scene = Scene("us")
+    token = Token(scene.current.epoch, 1)
+    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
+    scene.harness.end(scene.task, last_disk=disk)
+    scene.leave()
+    while requests := scene.requests():
+        for region, request in requests:
+            code = error if request.is_last_disk else ""
+            status = CopyStatus(id=request.id, done=True, error=code, proof="us")
+            scene.harness.receive(status, region)
+    assert scene.has_left() is leaves
