@@ -24,6 +24,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     fuzz_parser.add_argument("--seeds", type=int, default=100, help="number of seeds")
     fuzz_parser.add_argument("--first-seed", type=int, default=0)
     fuzz_parser.add_argument("--jobs", type=int, default=1, help="processes")
+    fuzz_parser.add_argument(
+        "--no-shrink", action="store_true", help="do not search for the faults that a failure needs"
+    )
     replay_parser = commands.add_parser("replay", help="run a single seed")
     replay_parser.add_argument("seed", type=int)
     replay_parser.add_argument("--trace", action="store_true", help="print the history")
@@ -33,7 +36,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.command == "fuzz":
         seeds = range(options.first_seed, options.first_seed + options.seeds)
-        return EXIT_VIOLATED if fuzz(seeds, jobs=options.jobs, write=_print_line).failed else 0
+        total = fuzz(seeds, jobs=options.jobs, write=_print_line, shrink_plan=not options.no_shrink)
+        return EXIT_VIOLATED if total.failed else 0
     result = replay(plan_of(options.seed), _print_line, trace=options.trace)
     if result.violations:
         report(result, _print_line, shrink_plan=options.shrink)

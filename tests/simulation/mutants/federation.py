@@ -203,8 +203,8 @@ MUTANTS = (
         (
             Cut(
                 f"{_TASKS}.lifecycle:_newest_checkpoint",
-                "if old is not None and",
-                "if False and",
+                "(old.token, old.step) >= (new.token, new.step)",
+                "False",
             ),
             Cut(
                 f"{_REGIONS}.runs:RunTracker._is_out_of_order",

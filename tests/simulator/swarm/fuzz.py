@@ -48,13 +48,13 @@ def run_seed(seed: int) -> Result:
     return simulate(plan_of(seed))
 
 
-def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer) -> Totals:
+def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer, shrink_plan: bool = True) -> Totals:
     """Run the seeds in `jobs` processes. Write a report for each failure, then a summary."""
     total, started = Totals(), time.perf_counter()
     for result in _results(seeds, jobs):
         total.add(result)
         if result.violations:
-            report(result, write)
+            report(result, write, shrink_plan=shrink_plan)
     elapsed_s = time.perf_counter() - started
     write(
         f"{total.seeds} seeds, {total.tasks} tasks, {total.events} events, {elapsed_s:.1f} s, "
