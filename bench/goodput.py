@@ -37,7 +37,7 @@ from intertie.model.token import Epoch, Token
 from regional.domain.effects import EffectBuffer, ToNode
 from regional.domain.health.controller import HealthController
 from regional.domain.nodes.pool import NodePool, PoolNode
-from regional.domain.runs.run import RegionRun, RunPlacement, RunRequest
+from regional.domain.runs.run import RegionRank, RunPlacement, RunRequest
 from regional.domain.scheduler.jobs import Job
 from regional.domain.settings import Site
 
@@ -165,7 +165,7 @@ class Intertie(PlainRestart):
         site = Site(region="bench", jurisdiction="DE", incarnation="1")
         self._effects = EffectBuffer(site, _now(0))
         self._pool = NodePool(self._effects, lambda: None, site.placement)
-        self._ranks: list[RegionRun] = []
+        self._ranks: list[RegionRank] = []
         self._health = HealthController(
             site, self._effects, self._pool, lambda _: self._ranks, lambda run, _: run
         )
@@ -211,7 +211,7 @@ class Intertie(PlainRestart):
     def _fail_run(self, fault: Fault, nodes: Sequence[int]) -> None:
         """Report a failure as rank 0 sees it, whichever node has caused it."""
         failure_class = FailureClass.USER if fault.kind == "user" else FailureClass.COMMUNICATION
-        run = RegionRun(
+        run = RegionRank(
             task="projects/train/tasks/job",
             project="train",
             token=Token(Epoch(1, round(fault.hour * _HOUR_MS)), 1),

@@ -38,7 +38,7 @@ from regional.domain.core import RegionCore
 from regional.domain.effects import ToNode
 from regional.domain.events import CreateNative, EvictRun, NodeConnected, NodeMessage
 from regional.domain.rows import RUN
-from regional.domain.runs.run import RegionRun, RunRequest
+from regional.domain.runs.run import RegionRank, RunRequest
 from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
@@ -250,7 +250,7 @@ def peak_memory_mib(nodes_path: Path, pods_path: Path) -> float:
         spec: TaskSpec = msgspec.json.decode(next(stored), type=TaskSpec)  # No shared objects.
         request = RunRequest(spec=spec, resources=resource_requests(spec)[0], queued_ms=NOW.utc_ms)
         token = Token(Epoch(1, 1), 0)
-        run = RegionRun(
+        run = RegionRank(
             task=_task(number), project="bench", token=token, native=False, request=request
         )
         return LoadedRow(RUN, run.key, run)

@@ -29,6 +29,7 @@ from edge_agent.data.inputs import InputStep, with_input_space
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
 from edge_agent.data.transfers import Transfers
+from edge_agent.data.user_caches import UserCaches
 from edge_agent.data.volumes import PathMonitor
 from edge_agent.devices.monitor import DeviceMonitor
 from edge_agent.diagnosis.activity import ActivityMonitor
@@ -81,7 +82,6 @@ from edge_agent.staging.crashes import CrashRecords
 from edge_agent.staging.overlap import StagingSteps
 from edge_agent.staging.preparer import Preparer
 from edge_agent.staging.stager import Stager
-from edge_agent.staging.user_caches import UserCaches
 from edge_agent.telemetry.collector import TelemetryCollector
 from edge_agent.telemetry.coolant import coolant_sensors
 from edge_agent.telemetry.host_usage import OwnerUsage

@@ -668,7 +668,7 @@ class Application(BaseApplication):
                     assert_never(effect)
 
     def _dispatch_to_node(self, effect: ToNode) -> None:
-        if not self._services.holds(effect):
+        if not self._services.defers(effect):
             self._send_to_node(effect)
 
     def _send_to_node(self, effect: ToNode) -> None:

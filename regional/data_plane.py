@@ -20,9 +20,9 @@ from intertie.model.units import format_size
 from intertie.transport.channels import Channels
 from regional.adapters.assignments import PayloadLoader
 from regional.adapters.checkpoint_import import CheckpointImport
-from regional.adapters.copies.holder import CopyHolder
 from regional.adapters.copies.payloads import PayloadHandover
 from regional.adapters.copies.proofs import CopyProofs
+from regional.adapters.copies.receiver import CopyReceiver
 from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
 from regional.adapters.loss_reports import LossReports
@@ -131,7 +131,7 @@ class DataPlane:
         self.copies = self._make_copies()
         self._make_sweepers(clock)
 
-    def _make_copies(self) -> CopyHolder:
+    def _make_copies(self) -> CopyReceiver:
         proofs = CopyProofs(self.references.blobs, self.reader.report)
         handover = PayloadHandover(
             self.payloads,
@@ -143,7 +143,7 @@ class DataPlane:
             proofs,
             self._config.blob.retention,
         )
-        return CopyHolder(
+        return CopyReceiver(
             self.tasks, self._puller, self.peers, self._egress, proofs, handover, self._older
         )
 

@@ -15,7 +15,7 @@ from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.data_plane import DataPlane
 from regional.domain.rows import DONE, LENDING, RUN, SHARD, SINGLETON_KEY
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
 from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
@@ -28,7 +28,7 @@ from serverlib.rpc.server import Server
 from serverlib.rpc.tunnels import DialBacks, Tunnels
 from serverlib.runtime.commit_loop import CommitLoop
 
-_decode_run = decoder(RegionRun)
+_decode_run = decoder(RegionRank)
 
 
 class TaskAccess:
@@ -88,24 +88,24 @@ class TaskAccess:
         await self.dial_backs.stop()
         await self._routes.stop()
 
-    def ranks(self, task: str, n: int) -> Iterable[RegionRun]:
+    def ranks(self, task: str, n: int) -> Iterable[RegionRank]:
         """Return the ranks of an open run."""
         return (rank for rank in self._ranks_of(task) if rank.token.epoch.n == n)
 
-    def staged_ranks(self, task: str, n: int) -> Iterable[RegionRun]:
+    def staged_ranks(self, task: str, n: int) -> Iterable[RegionRank]:
         """Return the ranks of an open run or of a preparation."""
         ranks = staged_ranks(self._commit_loop.runtime.view.values)
         return (rank for rank in ranks if rank.task == task and rank.token.epoch.n == n)
 
-    def _ranks_of(self, task: str) -> Iterable[RegionRun]:
+    def _ranks_of(self, task: str) -> Iterable[RegionRank]:
         runs = self._commit_loop.runtime.view.values(RUN)
-        return (run for run in runs if isinstance(run, RegionRun) and run.task == task)
+        return (run for run in runs if isinstance(run, RegionRank) and run.task == task)
 
-    def _rank(self, key: str) -> RegionRun | None:
+    def _rank(self, key: str) -> RegionRank | None:
         run = self._commit_loop.runtime.view.get(RUN, key)
-        return run if isinstance(run, RegionRun) else None
+        return run if isinstance(run, RegionRank) else None
 
-    async def _closed_rank(self, key: str) -> RegionRun | None:
+    async def _closed_rank(self, key: str) -> RegionRank | None:
         body = await self._commit_loop.store.get(SHARD, DONE, key)
         return None if body is None else _decode_run(body)
 

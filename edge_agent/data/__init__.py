@@ -1,1 +1,1 @@
-"""Inputs, outputs and checkpoints that are outside Intertie: S3, the Hub, HTTPS and volumes."""
+"""Connects a run to the data that its task names: uploads, inputs, volumes, caches and buckets."""

@@ -20,11 +20,11 @@ from edge_agent.drivers import translate
 from edge_agent.drivers.container import work_directory
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.disk_rules import restores_after_setup
 from edge_agent.run_files.shared import shared_entries, sharing_status
+from edge_agent.snapshots.disk_rules import restores_after_setup
+from edge_agent.snapshots.disk_swap import DiskSwap
+from edge_agent.snapshots.snapshot_capture import in_thread_to_end
 from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.staging.disk_swap import DiskSwap
-from edge_agent.staging.snapshot_capture import in_thread_to_end
 from edge_agent.supervisor.container.sockets import init_pid
 from edge_agent.supervisor.machine import procfs
 from intertie.errors import IntertieError

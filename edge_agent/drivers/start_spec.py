@@ -51,8 +51,8 @@ from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.image import SandboxUser, read_file
 from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
 from edge_agent.sandbox.site import proxy_user
+from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.software.python import setup_venv_of
-from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE, Limits, StartSpec
 from intertie.base.programs import python_variables

@@ -1,4 +1,1 @@
-"""Stage a run in before its start, upload snapshots while it runs, and stage it out after its end.
-
-The directories, caches and file operations that this uses are in `edge_agent.run_files`.
-"""
+"""Orders the work on a run's files: before its start, while it runs and after its end."""

@@ -35,22 +35,22 @@ from edge_agent.domain.torn import SaveVerdict, TornSnapshots
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.disk import TaskDisk, TooManyFilesError
-from edge_agent.run_files.disk_rules import started_ns
-from edge_agent.run_files.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.run_files.image_users import run_tree
-from edge_agent.run_files.pins import PinnedFiles, Spool
 from edge_agent.run_files.progress import report_blocked
 from edge_agent.run_files.results import FindWork
 from edge_agent.run_files.shared import own_saves_checksum, shared_entries, sharing_status
 from edge_agent.run_files.snapshot_tree import (
     SnapshotReader,
 )
+from edge_agent.snapshots.disk import TaskDisk, TooManyFilesError
+from edge_agent.snapshots.disk_rules import started_ns
+from edge_agent.snapshots.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
+from edge_agent.snapshots.disk_swap import remove_borrowed
+from edge_agent.snapshots.pins import PinnedFiles, Spool
+from edge_agent.snapshots.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
+from edge_agent.snapshots.snapshot_restore import Restored
+from edge_agent.snapshots.snapshot_upload import SnapshotUploader
 from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.staging.disk_swap import remove_borrowed
-from edge_agent.staging.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
-from edge_agent.staging.snapshot_restore import Restored
-from edge_agent.staging.snapshot_upload import SnapshotUploader
 from edge_agent.supervisor.machine.process import NOTICE_FILE
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from intertie.base.interfaces import NS_PER_MS, Clock

@@ -13,8 +13,8 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from edge_agent.data.checkpoints import SnapshotStager
 from edge_agent.data.transfers import Transfers
+from edge_agent.data.uploads import write_uploads
 from edge_agent.domain.compatibility import is_merged, without_shards
 from edge_agent.domain.events import (
     EventSink,
@@ -28,7 +28,6 @@ from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directories import PRIVATE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.disk_rules import record_upload, restores_after_setup
 from edge_agent.run_files.image_users import shared_mode
 from edge_agent.run_files.progress import (
     ProgressReporter,
@@ -40,11 +39,12 @@ from edge_agent.run_files.results import FindWork, mark_staged, mark_time
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.steps import DriverMismatchError, Prepared, StagingContext
 from edge_agent.run_files.trees import RunTrees, remove_tree
-from edge_agent.staging.disk_swap import DiskSwap
-from edge_agent.staging.home_restore import restore_home
-from edge_agent.staging.overlap import Overlap, StagingSteps
-from edge_agent.staging.snapshot_capture import in_thread_to_end
-from edge_agent.staging.snapshot_restore import (
+from edge_agent.snapshots.bucket import SnapshotStager
+from edge_agent.snapshots.disk_rules import record_upload, restores_after_setup
+from edge_agent.snapshots.disk_swap import DiskSwap
+from edge_agent.snapshots.home_restore import restore_home
+from edge_agent.snapshots.snapshot_capture import in_thread_to_end
+from edge_agent.snapshots.snapshot_restore import (
     Restored,
     RestorePlan,
     collects_shared,
@@ -53,8 +53,8 @@ from edge_agent.staging.snapshot_restore import (
     store,
     upload_of,
 )
+from edge_agent.staging.overlap import Overlap, StagingSteps
 from edge_agent.staging.time_limit import with_time_limit
-from edge_agent.staging.uploads import write_uploads
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from edge_agent.supervisor.machine.quota import scan
 from edge_agent.supervisor.masking import mask_text

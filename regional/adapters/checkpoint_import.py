@@ -28,7 +28,7 @@ from intertie.rules.residency import constraints_of
 from regional.domain.events import ImportEnded, ImportMeasured, ImportProgressed
 from regional.domain.rows import PREPARATION, RUN
 from regional.domain.runs.imports import may_import
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller, ReadBlob, TransferProgress
 from regional.storage.task_data import (
@@ -87,14 +87,14 @@ class CheckpointImport:
         self._statuses = WeakValueDictionary[str, _Status]()
         self._imports: dict[str, asyncio.Task[None]] = {}
 
-    def start(self, run: RegionRun) -> None:
+    def start(self, run: RegionRank) -> None:
         """Import the checkpoint of a run, unless that is in progress. `run` is rank 0."""
         if run.key not in self._imports:
             task = asyncio.create_task(self._run(run), name=f"import {run.key}")
             self._imports[run.key] = task
             task.add_done_callback(lambda _: self._imports.pop(run.key))
 
-    def has_received(self, rank: RegionRun, sha256: str) -> bool:
+    def has_received(self, rank: RegionRank, sha256: str) -> bool:
         """Return whether the unfinished import of a rank's run has verified a blob."""
         status = self._statuses.get(key_of(rank.task, rank.token.epoch))
         return status is not None and sha256 in status.progress.received
@@ -103,7 +103,7 @@ class CheckpointImport:
         """Cancel all transfers. They resume when they are started again."""
         await cancel_and_wait(*self._imports.values())
 
-    async def _run(self, run: RegionRun) -> None:
+    async def _run(self, run: RegionRank) -> None:
         """Report the progress until the import ends, or the run no longer waits for it."""
         status = self._statuses[run.key] = _Status()
         pause_s = FIRST_REPORT_S
@@ -139,14 +139,14 @@ class CheckpointImport:
             if not work.done():
                 await cancel_and_wait(work)
 
-    def _is_waiting(self, run: RegionRun) -> bool:
+    def _is_waiting(self, run: RegionRank) -> bool:
         preparation = self._commit_loop.runtime.view.get(PREPARATION, run.key)
-        if isinstance(preparation, RegionRun):
+        if isinstance(preparation, RegionRank):
             return preparation.progress is not None
         current = self._commit_loop.runtime.view.get(RUN, run.key)
-        return isinstance(current, RegionRun) and may_import(current)
+        return isinstance(current, RegionRank) and may_import(current)
 
-    async def _import(self, run: RegionRun, status: _Status) -> ImportEnded:
+    async def _import(self, run: RegionRank, status: _Status) -> ImportEnded:
         """Copy the newest snapshot. Use the one before only if the newest is missing or damaged."""
         assert run.checkpoint is not None, "the run has a checkpoint to import"
         reasons = []
@@ -166,7 +166,7 @@ class CheckpointImport:
         is_too_large = reasons[0] is Reason.TOO_LARGE
         return ImportEnded(key=run.key, problem=_PERMANENT[reasons[0]], is_too_large=is_too_large)
 
-    async def _fetch(self, run: RegionRun, snapshot: Snapshot, status: _Status) -> None:
+    async def _fetch(self, run: RegionRank, snapshot: Snapshot, status: _Status) -> None:
         """Pull a snapshot. Raise only the errors that another attempt would repeat."""
         origin = run.request.checkpoint_origin
         assert origin is not None, "only a checkpoint with an origin is imported"
@@ -210,7 +210,9 @@ class CheckpointImport:
         if rate := measured_rate(moved, progress.total_bytes, elapsed_s):
             self._commit_loop.post(ImportMeasured(project=project, source=source, bytes_per_s=rate))
 
-    def _reference(self, run: RegionRun, origin: CheckpointOrigin, snapshot: Snapshot) -> Reference:
+    def _reference(
+        self, run: RegionRank, origin: CheckpointOrigin, snapshot: Snapshot
+    ) -> Reference:
         """Return the lease that has a snapshot until its run has it. Heirs of one task share it."""
         name, n = snapshot.manifests[0], 0
         if origin.task == run.task:

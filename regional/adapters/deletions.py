@@ -10,12 +10,12 @@ from intertie.model.agent_session import PurgeCache
 from intertie.model.dependencies import input_tasks
 from intertie.model.federation_session import DeleteData
 from intertie.model.inputs import uploaded_digests
-from regional.adapters.copies.holder import CopyHolder
+from regional.adapters.copies.receiver import CopyReceiver
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.secrets import CiphertextFiles
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, PREPARED
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
 from regional.storage.blob_source import FETCHED
 from regional.storage.task_data import (
@@ -51,7 +51,7 @@ class Deleter:
         data: TaskData,
         payloads: PayloadStore,
         ciphertexts: CiphertextFiles,
-        copies: CopyHolder,
+        copies: CopyReceiver,
         send: Callable[[str, PurgeCache], bool],
     ) -> None:
         self._region = region
@@ -86,7 +86,7 @@ class Deleter:
         references, project = self._data.references, request.project
         if project == self._region or not references.may_collect():
             return project == self._region  # Native tasks belong to the operator.
-        runs: list[RegionRun] = []
+        runs: list[RegionRank] = []
         for name in names:
             async with self._data.lock(name):
                 for kind in (DONE, PREPARED):
@@ -100,7 +100,7 @@ class Deleter:
         await asyncio.to_thread(scrub, self._store_url)
         return True
 
-    async def _drop_inputs(self, request: DeleteData, runs: Sequence[RegionRun]) -> None:
+    async def _drop_inputs(self, request: DeleteData, runs: Sequence[RegionRank]) -> None:
         """Delete the payloads of some runs and what was fetched for them."""
         references, project = self._data.references, request.project
         live = [
@@ -125,7 +125,7 @@ class Deleter:
         for reference in cached:
             await references.drop_with_pull(reference)
 
-    def _purge_nodes(self, runs: Sequence[RegionRun]) -> None:
+    def _purge_nodes(self, runs: Sequence[RegionRank]) -> None:
         tasks: dict[str, set[str]] = {}
         for run in runs:
             for node in (run.node, *(failure.node for failure in run.attempts.failures)):

@@ -28,7 +28,7 @@ from intertie.rules.residency.parser import decode_policy
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import PolicyReceived
 from regional.domain.rows import POLICY, SINGLETON_KEY
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.runtime.commit_loop import CommitLoop
 
 
@@ -46,16 +46,16 @@ class RegionEgress:
         self._jurisdiction = jurisdiction
         self._clock = clock
 
-    def check(self, run: RegionRun, request: ReadBytes) -> None:
+    def check(self, run: RegionRank, request: ReadBytes) -> None:
         """Raise RESIDENCY_VIOLATION, naming the rule, unless the requested data may leave."""
         self.check_reader(run, request.reader, None if request.relay == DIRECT else request.relay)
 
-    def check_reader(self, run: RegionRun, reader: str, relay: str | None) -> None:
+    def check_reader(self, run: RegionRank, reader: str, relay: str | None) -> None:
         """Like `check`, given the jurisdictions. `relay` is None for a reader at the gateway."""
         stops = [*([] if relay is None else [Hop("relay", relay)]), Hop("reader", reader)]
         self._check(f"Logs and outputs of {run.task}", constraints_of(run.spec), stops)
 
-    def check_link(self, run: RegionRun, peer: str, relay: str | None) -> None:
+    def check_link(self, run: RegionRank, peer: str, relay: str | None) -> None:
         """Like `check_reader`, for what a run sends to a task in the jurisdiction `peer`."""
         stops = [*([] if relay is None else [Hop("relay", relay)]), Hop("peer", peer)]
         self._check(f"Data of {run.task}", constraints_of(run.spec), stops)

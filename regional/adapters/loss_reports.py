@@ -96,7 +96,7 @@ class LossReports:
                 missing.update(s.sha256 for s in await blobs.stat([sha256]) if not s.exists)
         for reference in await references.below(project, "") if missing else ():
             if len(missing) <= BATCH:
-                lacking = await references.held_by([reference], missing)
+                lacking = await references.referenced_by([reference], missing)
             else:
                 lacking = missing.intersection(await references.blobs_of(reference))
             if not lacking:

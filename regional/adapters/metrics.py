@@ -17,7 +17,7 @@ from regional.domain.core import RegionCore
 from regional.domain.health.store import HealthStore
 from regional.domain.nodes.pool import NodePool
 from regional.domain.provisioning.controller import PilotController
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry import metrics as m
 from serverlib.telemetry.registry import Metrics, Sample
@@ -61,7 +61,7 @@ class RegionMetrics:
         core.runs.state_watchers.append(self._on_run_state)
         core.lender.reclaim_watchers.append(self._on_reclaimed)
 
-    def _on_run_state(self, run: RegionRun) -> None:
+    def _on_run_state(self, run: RegionRank) -> None:
         if run.state is RunState.ENDED and run.result.outcome is not None:
             self._metrics.counter(m.RUNS_ENDED, _ORIGINS[run.native], run.result.outcome).inc()
         elif run.state is RunState.STAGING and run.attempts.count == 1 and not run.rank:
@@ -107,7 +107,7 @@ def _by_resource(metric: m.GaugeMetric, quantity: Quantity, *labels: str) -> Ite
 
 def _utilization(pool: NodePool) -> Iterator[Sample]:
     yield from _by_resource(m.CAPACITY, in_thousandths(pool.size))
-    placed = [run for allocation in pool.allocations.values() for run in allocation.holders()]
+    placed = [run for allocation in pool.allocations.values() for run in allocation.occupants()]
     for is_native, origin in _ORIGINS.items():
         runs = [run for run in placed if run.native == is_native]
         held = Quantity(

@@ -133,7 +133,7 @@ class PayloadStore:
             await self._uploads.keep(project, [found[0]], self._config.blob.retention)
 
     async def take_over(self, project: str, sha256: str, data: bytes) -> None:
-        """Like `claim`, for a payload of which this region may become the last holder."""
+        """Like `claim`, for a payload of which this region may keep the last copy."""
         await self.claim(project, sha256, data)
         await _in_thread(write_private, self._path(project, sha256, "taken"), b"")
 

@@ -13,13 +13,13 @@ from intertie.model.federation_session import ResyncPage, ResyncRequest, ResyncR
 from intertie.model.report_limits import within_limits
 from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
 from regional.domain.runs.redaction import redacted_update
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 
 PAGE_ROWS = 200
 PAGE_BYTES = 256 << 10
 """A page ends with the run that exceeds this size, and so stays within the federation's limits."""
 
-_run, _grant = decoder(RegionRun), decoder(SignedGrant)
+_run, _grant = decoder(RegionRank), decoder(SignedGrant)
 _NO_GRANT = SignedGrant(b"", 0, (), b"")
 
 
@@ -44,7 +44,7 @@ async def resync_page(store: Store, request: ResyncRequest) -> ResyncPage:
     return ResyncPage(page=request.page, runs=tuple(runs), next=next_)
 
 
-async def _describe_run(store: Store, head: RegionRun) -> ResyncRun | None:
+async def _describe_run(store: Store, head: RegionRank) -> ResyncRun | None:
     """Describe a run, given its rank 0. Return None if the run is being purged."""
     ranks = [head]
     for rank in range(1, head.resources.nodes):

@@ -8,7 +8,7 @@ from intertie.model.names import order_at_ms
 from regional.config import RetentionSection
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, LISTED, PREPARED
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.metering.publisher import Publisher
 from regional.metering.store import LogStore
 from regional.storage.task_data import (
@@ -20,7 +20,7 @@ BATCH_SIZE = 500
 """Maximum rows per commit, so that purging delays other work by at most one batch."""
 PAUSE_S = 0.05
 
-_decode = decoder(RegionRun)
+_decode = decoder(RegionRank)
 
 
 class RunRetention:
@@ -61,13 +61,13 @@ class RunRetention:
             after = rows[-1].ord
             await asyncio.sleep(PAUSE_S)
 
-    async def _unneeded(self, runs: list[RegionRun]) -> tuple[RegionRun, ...]:
+    async def _unneeded(self, runs: list[RegionRank]) -> tuple[RegionRank, ...]:
         kept = set[tuple[str, int]]()
         for task in {run.task for run in runs}:
             kept.update([(task, reference.run) for reference in await self._data.owned(task)])
         return tuple(run for run in runs if (run.task, run.token.epoch.n) not in kept)
 
-    async def _purge(self, expired: tuple[RegionRun, ...]) -> None:
+    async def _purge(self, expired: tuple[RegionRank, ...]) -> None:
         await self._commit_loop.call(
             lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=expired)
         )

@@ -44,7 +44,7 @@ from regional.domain.rows import (
     UNFENCED,
     USAGE,
 )
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.tracker import ProjectUsage
 from regional.domain.session import Leader
 from serverlib.runtime.commit_loop import CommitLoop
@@ -52,9 +52,9 @@ from serverlib.runtime.commit_loop import CommitLoop
 UNCACHED_KINDS = frozenset({DONE, PREPARED, PENDING, GRANT})
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
-    RUN: decoder(RegionRun),
-    PREPARATION: decoder(RegionRun),
-    UNFENCED: decoder(RegionRun),
+    RUN: decoder(RegionRank),
+    PREPARATION: decoder(RegionRank),
+    UNFENCED: decoder(RegionRank),
     REMOVED: decoder(Removed),
     QUARANTINED: decoder(Quarantined),
     HEALTH: decoder(HealthRecord),

@@ -34,7 +34,7 @@ from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_
 from regional.adapters.egress import RegionEgress
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.redaction import proof_salt
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.storage.task_data import (
     IMPORT,
     PINNED,
@@ -131,7 +131,7 @@ class RunReader:
                 await asyncio.sleep(PAUSE_S)
 
     async def report(self, task: str, n: int) -> RunUpdate:
-        """Return the report of a run as a holder of its results gets it. Raises NOT_FOUND."""
+        """Return the report of a run as a copy of its results has it. Raises NOT_FOUND."""
         request = _local_request(task, n)
         if (copy := await self._results_copy(request)) is not None:
             data = await self._blobs(request).get(copy.report, MAX_REPORT_BYTES)
@@ -143,13 +143,15 @@ class RunReader:
     ) -> AsyncGenerator[bytes, None]:
         """Stream a blob of a run's results for use within this region. Raises NOT_FOUND."""
         request = _local_request(task, n)
-        await self._holder(request, sha256)
+        await self._reference_with(request, sha256)
         async for data in self._blobs(request).read(sha256, offset):
             yield data
 
     async def _read(self, request: ReadBytes) -> ByteChunk:
         if request.checkpoint_blob and request.limit < 1:
-            await self._keep_snapshot(request, await self._holder(request, request.checkpoint_blob))
+            await self._keep_snapshot(
+                request, await self._reference_with(request, request.checkpoint_blob)
+            )
             return _chunk(request, b"", 0, final=True)
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
@@ -191,16 +193,16 @@ class RunReader:
         if run.state is RunState.ENDED:
             segments = _segments(run.result.logs, request.stream)
             for segment in segments:
-                await self._holder(request, segment.sha256)
+                await self._reference_with(request, segment.sha256)
             return await self._read_stored(segments, request)
         await asyncio.sleep(min(request.wait_ms, MAX_WAIT_MS) / 1000)
         return _chunk(request, b"", max(request.offset, 0), final=False)
 
-    async def _find_run(self, request: ReadBytes) -> RegionRun:
+    async def _find_run(self, request: ReadBytes) -> RegionRank:
         """Return the committed state of the requested run and rank, live or finished."""
         return next(rank for rank in await self._ranks(request) if rank.rank == request.rank)
 
-    async def _ranks(self, request: ReadBytes) -> list[RegionRun]:
+    async def _ranks(self, request: ReadBytes) -> list[RegionRank]:
         ranks = await stored_ranks(self._store, request.task, request.run or -1)
         ranks = [rank for rank in ranks if rank.token.epoch == ranks[-1].token.epoch]
         if any(rank.rank == request.rank for rank in ranks):
@@ -220,7 +222,7 @@ class RunReader:
         reference = await self._references.get(project_of(request.task), path)
         return copy_of(reference) if reference and request.run else None
 
-    async def _holder(self, request: ReadBytes, sha256: str) -> Reference:
+    async def _reference_with(self, request: ReadBytes, sha256: str) -> Reference:
         """Return a reference of the requested data that has a blob. Raises NOT_FOUND."""
         for is_synced in (False, True):
             if request.checkpoint_blob:
@@ -230,37 +232,37 @@ class RunReader:
             # The region knows the residency only of its own runs and of copies.
             references.sort(key=lambda each: (each.name.startswith(IMPORT), not each.detail))
             for reference in references:
-                if await self._references.held_by([reference], [sha256]):
+                if await self._references.referenced_by([reference], [sha256]):
                     return reference
             if not is_synced and request.run > 0:
                 await self._data.sync(request.task, request.run)
         what = "the checkpoint" if request.checkpoint_blob else f"the results of run {request.run}"
         raise error(Reason.NOT_FOUND, f"The region no longer has all of {what} of {request.task}.")
 
-    async def _keep_snapshot(self, request: ReadBytes, holder: Reference) -> None:
+    async def _keep_snapshot(self, request: ReadBytes, reference: Reference) -> None:
         """Give the reader of a manifest a lease, so that newer snapshots do not end its download.
 
         A request for no bytes is for a task that will resume from the snapshot.
         """
         references, manifest = self._references, request.checkpoint_blob
         now_ms = references.clock.now().utc_ms
-        group = next((each for each in holder.trees if manifest in each), None)
+        group = next((each for each in reference.trees if manifest in each), None)
         if group is None:
             for lease in await self._data.owned(request.task, READER):
                 is_aging = lease.expires_ms < now_ms + READ_LEASE_MS * 9 // 10
-                if is_aging and await references.held_by([lease], [manifest]):
+                if is_aging and await references.referenced_by([lease], [manifest]):
                     await references.update(lease, expires_ms=now_ms + READ_LEASE_MS)
             return
         # A region reads one snapshot after another, so each replaces its last one.
         purpose = "copy" if request.for_copy else "run"
         name = f"region/{request.reader_region}/{purpose}" if request.reader_region else group[0]
         lease = references.new(
-            holder.project, id_of(request.task), READER + name, keep_ms=READ_LEASE_MS
+            reference.project, id_of(request.task), READER + name, keep_ms=READ_LEASE_MS
         )
         if request.limit < 1:
             keep_ms = self._data.retention_ms
             lease = references.new(
-                holder.project, lease.owner, PINNED + group[0], StorageClass.SNAPSHOT, keep_ms
+                reference.project, lease.owner, PINNED + group[0], StorageClass.SNAPSHOT, keep_ms
             )
             lease = changed(lease, review_ms=now_ms + READ_LEASE_MS)
         times = {"expires_ms": lease.expires_ms, "review_ms": lease.review_ms}
@@ -274,19 +276,19 @@ class RunReader:
         ):  # The next snapshot must not replace it meanwhile.
             for tree in group:
                 sizes |= await self._blobs(request).tree(tree)
-            if not sizes or len(await references.held_by([holder], sizes)) < len(sizes):
+            if not sizes or len(await references.referenced_by([reference], sizes)) < len(sizes):
                 raise error(
                     Reason.NOT_FOUND, f"The region no longer has that snapshot of {request.task}."
                 )
             await references.put(
-                changed(lease, run=request.run, trees=(group,), detail=holder.detail), sizes
+                changed(lease, run=request.run, trees=(group,), detail=reference.detail), sizes
             )
 
     async def find_blob(self, request: ReadBytes) -> tuple[StoredFile, Callable[[], None]]:
         """Return the requested blob if it may be sent, and a way to check again."""
         digest = request.checkpoint_blob or request.result_blob
-        holder = await self._holder(request, digest)
-        if copy := copy_of(holder):
+        reference = await self._reference_with(request, digest)
+        if copy := copy_of(reference):
             check = partial(
                 self._egress.check_copy, request.task, constraints_of_copy(copy), request
             )
@@ -294,7 +296,7 @@ class RunReader:
             check = partial(self._egress.check, await self._find_run(request), request)
         check()
         if request.checkpoint_blob and not request.offset:
-            await self._keep_snapshot(request, holder)
+            await self._keep_snapshot(request, reference)
         (stat,) = await self._blobs(request).stat([digest])
         if not stat.exists:
             raise blob_not_found(digest)
@@ -302,7 +304,7 @@ class RunReader:
             await self._blobs(request).check_for_reader(stat)
         return StoredFile(path="", sha256=digest, size=stat.size), check
 
-    async def _read_live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
+    async def _read_live(self, run: RegionRank, request: ReadBytes) -> ByteChunk:
         response = await self._read_from_node(
             run.node,
             AgentRead(
@@ -340,7 +342,7 @@ class RunReader:
         return _chunk_of_file(request, data, offset, end)
 
 
-def _report_for_copy(ranks: Sequence[RegionRun]) -> RunUpdate:
+def _report_for_copy(ranks: Sequence[RegionRank]) -> RunUpdate:
     logs = (changed(file, rank=run.rank) for run in ranks for file in run.result.logs)
     return changed(build_update(ranks), logs=tuple(logs), proof_salt=proof_salt(ranks[0]))
 

@@ -21,7 +21,7 @@ from intertie.model.names import PROJECT
 from intertie.model.secrets import MAX_VALUE_BYTES, OPAQUE_ID
 from intertie.transport.gateways import Gateways, Target
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 MAX_CIPHERTEXTS_PER_PROJECT = 10_000
 TIMEOUT_S = 10.0
@@ -77,7 +77,7 @@ class SecretSource:
         self._stub = stub
         self._gateways = gateways
 
-    async def values(self, run: RegionRun) -> dict[str, bytes]:
+    async def values(self, run: RegionRank) -> dict[str, bytes]:
         """Return the values by name. Raises an infrastructure error if a retry may help."""
         request = pb.GetRunSecretsRequest(
             task=run.task, run=run.token.epoch.n, for_preparation=bool(run.preparation)
@@ -91,7 +91,7 @@ class SecretSource:
             for secret in response.secrets
         }
 
-    async def _decrypt(self, run: RegionRun, secret: pb.RunSecret) -> bytes:
+    async def _decrypt(self, run: RegionRank, secret: pb.RunSecret) -> bytes:
         unreachable = list(secret.regions)
         for region in sorted(secret.regions, key=lambda id_: id_ != self._region):
             with suppress(IntertieError):
@@ -106,7 +106,7 @@ class SecretSource:
             remedy="If it is lost, set it again.",
         )
 
-    async def _ciphertext(self, run: RegionRun, region: str, version: str) -> bytes:
+    async def _ciphertext(self, run: RegionRank, region: str, version: str) -> bytes:
         if region == self._region:
             return await asyncio.to_thread(self._ciphertexts.get, run.project, version)
         return await fetch_ciphertext(self._gateways, region, run.project, version, run.task)

@@ -141,7 +141,7 @@ from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.imports import ImportingRuns
 from regional.domain.runs.overhead import OverheadMeter
 from regional.domain.runs.progress import RunProgress
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.apply import PlanApplier
 from regional.domain.scheduler.backfill import BackfillScheduler
@@ -635,7 +635,7 @@ class RegionCore:
             if (action := self._budgets.check_staging(run, unrecorded_ms)) is not None:
                 self._enforce_limit(run, action)
 
-    def _enforce_limit(self, run: RegionRun, action: GrantRequest | StopIntent) -> None:
+    def _enforce_limit(self, run: RegionRank, action: GrantRequest | StopIntent) -> None:
         if isinstance(action, GrantRequest):
             self.session.send(action)
         elif run.stop is None:
@@ -685,13 +685,13 @@ class RegionCore:
 
     def _load(self, row: LoadedRow) -> None:  # noqa: C901 - one case per kind of row
         match value := row.value:
-            case RegionRun() if row.kind == RUN:
+            case RegionRank() if row.kind == RUN:
                 assert row.key == value.key, "a run is stored under its key"
                 self.runs.load(value)
                 self._deadlines.watch(value)
-            case RegionRun() if row.kind == UNFENCED:
+            case RegionRank() if row.kind == UNFENCED:
                 self.pool.allocation(value.node).add_unfenced(value)
-            case RegionRun() if row.kind == PREPARATION:
+            case RegionRank() if row.kind == PREPARATION:
                 self._preparations.active.load(value)
             case NodeRecord():
                 self.pool.load(value)
@@ -722,7 +722,7 @@ class RegionCore:
 
     # --- callbacks -------------------------------------------------------------------------------
 
-    def _on_run_change(self, run: RegionRun) -> None:
+    def _on_run_change(self, run: RegionRank) -> None:
         self._tracker.on_run_change(run)
         self._overhead.on_run_change(run)
         self._imports.on_run_change(run)

@@ -16,7 +16,7 @@ from intertie.model.federation_session import FromRegion
 from intertie.model.health import HealthState
 from regional.domain.events import OperatorRequest
 from regional.domain.rows import PENDING, REQUESTS, SHARD
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Site
 from serverlib.runtime.effects import CheckOwnership, Durable, Fail, Reply, Reserve, Write
 
@@ -75,7 +75,7 @@ class WakeProvider(Value, frozen=True):
 class ImportCheckpoint(Value, frozen=True):
     """Fetch the checkpoint of a queued run, given as its rank 0, from another region."""
 
-    run: RegionRun
+    run: RegionRank
 
 
 class Alarm(Value, frozen=True, kw_only=True):

@@ -24,7 +24,7 @@ from intertie.rules.residency import Policy
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.provisioning.observation import ProviderObservation
 from regional.domain.restore.replay import LoggedRun
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.runtime.effects import Tick
 
 
@@ -215,7 +215,7 @@ class PurgeRuns(Value, frozen=True, kw_only=True):
     """Delete closed runs whose retention has expired. The reply is their count."""
 
     correlation_id: int
-    runs: tuple[RegionRun, ...]
+    runs: tuple[RegionRank, ...]
 
 
 class DropPreviousSnapshot(Value, frozen=True):
@@ -317,7 +317,7 @@ class AdjustUsage(_Request, frozen=True, kw_only=True):
 
     original: bytes
     run: str
-    closed: RegionRun | None
+    closed: RegionRank | None
     n: int
     quantity: int
     reason: str

@@ -16,7 +16,7 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.adjustments import adjustment_error, apply_adjustment
 from regional.domain.runs.run import (
     PlacementHistory,
-    RegionRun,
+    RegionRank,
     RunRequest,
     RunStopper,
     StopIntent,
@@ -49,7 +49,7 @@ class RunRequests:
             ),
             default=-1,
         )
-        run = RegionRun(
+        run = RegionRank(
             task=request.task,
             project=self.region,
             token=Token(Epoch(1, 1), 0),

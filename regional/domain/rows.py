@@ -60,7 +60,7 @@ AWAITED = "awaited"
 """A node that has not reported its runs since the restore."""
 
 LISTED = "runs"
-"""The list scope of all runs, ordered by `RegionRun.ord`."""
+"""The list scope of all runs, ordered by `RegionRank.ord`."""
 RECLAIMS = "reclaims"
 """The list scope of all reclaims."""
 REQUESTS = "request"

@@ -7,7 +7,7 @@ from intertie.model.service_routes import ServiceRoute, ServiceRoutes
 from intertie.model.states import Outcome, RunState
 from intertie.model.validate.defaults import MAX_DRAIN_MS
 from intertie.rules.residency import Hop, Policy, build_constraints, check_egress, decide
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 MIN_DRAIN_MS = 30_000
 """The lowest limit on how long a cancelled replica may finish its requests."""
@@ -49,7 +49,7 @@ def _permitted(
     )
 
 
-def takes_requests(run: RegionRun) -> bool:
+def takes_requests(run: RegionRank) -> bool:
     """Return whether a run is a started replica that is not being stopped."""
     return run.spec.service is not None and not run.native and run.state is RunState.RUNNING
 

@@ -22,7 +22,7 @@ from regional.domain.rows import HIGH_WATER, LEADER, SHARD, SINGLETON_KEY
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import inventory_entry
 from regional.domain.runs.redaction import redacted_update
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.effects import Write
@@ -160,7 +160,7 @@ class FederationSession:
         left_ns = self._lease_expiry_ns - self.effects.now.boot_ns
         return max(0, left_ns // NS_PER_MS - self.timing.delta_ms)
 
-    def save_ms(self, run: RegionRun) -> int:
+    def save_ms(self, run: RegionRank) -> int:
         """Return how long before the deadline of its lease a run is asked to save and exit."""
         write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
         limit_ms = self._max_save_ms(run.long_lease_ms(self.timing.long_lease_ms))
@@ -173,7 +173,7 @@ class FederationSession:
             long_lease_ms = min(long_lease_ms, renewed_ms)
         return max(0, long_lease_ms - self.timing.agent_lease_ms) // 4
 
-    def may_start(self, run: RegionRun) -> bool:
+    def may_start(self, run: RegionRank) -> bool:
         """Return whether a run may start a process now.
 
         A run at home needs no current lease. But it may have been fenced while the scheduler was
@@ -184,12 +184,12 @@ class FederationSession:
         is_wanted = self._granted_ms > 0 or (run.task, run.token.epoch) in self._seen_alive
         return is_wanted and run.token.epoch.generation >= self.min_generation
 
-    def on_run_alive(self, run: RegionRun) -> None:
+    def on_run_alive(self, run: RegionRank) -> None:
         """Note that a run has outlived the previous scheduler, so nobody has found it dead."""
         if run.is_autonomous and not self._granted_ms:
             self._seen_alive.add((run.task, run.token.epoch))
 
-    def has_lease_for(self, run: RegionRun) -> bool:
+    def has_lease_for(self, run: RegionRank) -> bool:
         """Return whether the region's lease allows a run to start now.
 
         A guest run needs a valid lease to start, even if it needs none to keep running. While the
@@ -255,7 +255,7 @@ class FederationSession:
 
     # --- runs ------------------------------------------------------------------------------------
 
-    def report(self, run: RegionRun) -> None:
+    def report(self, run: RegionRank) -> None:
         """Send the full state of a guest run.
 
         After a restore the run may be alive on another node, so any end other than success is
@@ -265,7 +265,7 @@ class FederationSession:
             return
         ranks = self.runs.ranks(run)
         update = within_limits(redacted_update(ranks))
-        may_be_alive = any(map(self.restore.is_held, ranks))
+        may_be_alive = any(map(self.restore.is_unconfirmed, ranks))
         if not may_be_alive or update.outcome in (None, Outcome.SUCCEEDED):
             self.send(update)
 
@@ -280,6 +280,6 @@ class FederationSession:
             page, last = tuple(entries[start : start + size]), start + size >= len(entries)
             self.send(RunInventory(id=request_id, entries=page, last=last, restored=restored))
 
-    def _guest_runs(self) -> list[RegionRun]:
+    def _guest_runs(self) -> list[RegionRank]:
         """Return rank 0 of every guest run."""
         return [run for run in self.runs.values() if not run.native and not run.rank]

@@ -60,7 +60,7 @@ class InputClaim(Value, frozen=True, kw_only=True):
 
 
 class SiteCacheState:
-    """The entries by ID, and the claims by the IDs that their holders chose."""
+    """The entries by ID, and the claims by the IDs that their nodes chose."""
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
@@ -68,7 +68,7 @@ class SiteCacheState:
         self.claims: dict[str, InputClaim] = {}
 
     def expire_claims(self, now_ms: int) -> None:
-        """Drop the claims whose holders have stalled."""
+        """Drop the claims whose nodes have stalled."""
         self.claims = {
             name: claim
             for name, claim in self.claims.items()

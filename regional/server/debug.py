@@ -16,7 +16,7 @@ from intertie.model.debug import (
 )
 from intertie.model.gateway import Scope
 from intertie.model.lending import Lending
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.server.links.forwarder import LinkForwarder
 from regional.server.run_calls import RunCallForwarder
 from regional.server.secrets import Ranks
@@ -46,7 +46,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         self,
         ranks: Ranks,
         lending: Callable[[], Lending],
-        check_reader: Callable[[RegionRun, str, str | None], None],
+        check_reader: Callable[[RegionRank, str, str | None], None],
         tunnels: Tunnels,
         trail: AuditTrail,
         links: LinkForwarder,
@@ -118,7 +118,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
             async for response in responses:
                 yield response
 
-    def _check_policies(self, run: RegionRun, start: pb.DebugStart, *, is_relayed: bool) -> None:
+    def _check_policies(self, run: RegionRank, start: pb.DebugStart, *, is_relayed: bool) -> None:
         if start.HasField("worker"):
             if is_relayed:
                 raise denied("A worker session needs the gateway.")

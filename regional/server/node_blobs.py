@@ -21,7 +21,7 @@ from intertie.model.states import Outcome
 from intertie.model.units import format_size
 from regional.domain.rows import PILOT, RUN
 from regional.domain.runs.checkpoints import needs_import
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
 from regional.storage.blob_source import FETCHED, BlobSource
 from regional.storage.older_snapshots import OlderSnapshots
@@ -56,7 +56,7 @@ class NodeBlobs:
     source: BlobSource
     direct: DirectTransfers
     is_attached: Callable[[str], bool]
-    has_imported: Callable[[RegionRun, str], bool]
+    has_imported: Callable[[RegionRank, str], bool]
     older_snapshots: OlderSnapshots
 
     def __post_init__(self) -> None:
@@ -115,12 +115,14 @@ class _NodeCaller(BlobCaller):
         return self._nodes.granted.get(node, set()).intersection(digests) | await self._own(digests)
 
     async def _own(self, digests: Sequence[str]) -> set[str]:
-        return await self._nodes.references.held_by([self._lease], digests)
+        return await self._nodes.references.referenced_by([self._lease], digests)
 
-    async def hold(self, digests: Sequence[str]) -> Container[str]:
+    async def retain(self, digests: Sequence[str]) -> Container[str]:
         visible = await self.visible(digests)
         await self._nodes.space.admit(self._lease, 0)  # Its reservation is still in use.
-        return await self._nodes.references.hold(self._lease, (d for d in digests if d in visible))
+        return await self._nodes.references.retain(
+            self._lease, (d for d in digests if d in visible)
+        )
 
     async def admit(self, sha256: str, size: int, offset: int) -> None:
         if not offset:
@@ -141,7 +143,7 @@ class _NodeCaller(BlobCaller):
 class _RunCaller(_NodeCaller):
     """A node that stages or saves a rank."""
 
-    def __init__(self, nodes: NodeBlobs, rank: RegionRun, scope: BlobScope) -> None:
+    def __init__(self, nodes: NodeBlobs, rank: RegionRank, scope: BlobScope) -> None:
         is_reader = bool(scope.claim or rank.preparation)
         max_bytes = 0 if is_reader else _DISKS_PER_LEASE * rank.resources.disk + _EXTRA_BYTES
         super().__init__(nodes, nodes.data.lease(rank), max_bytes)
@@ -151,16 +153,16 @@ class _RunCaller(_NodeCaller):
 
     async def _own(self, digests: Sequence[str]) -> set[str]:
         references, named = self._nodes.references, uploaded_digests(self._rank.spec)
-        holders = await self._nodes.data.usable_by(self._rank)
+        usable = await self._nodes.data.usable_by(self._rank)
         for owner in (UPLOADS, FETCHED):
-            holders += [references.new(self._rank.project, owner, each) for each in named]
-        return named.intersection(digests) | await references.held_by(holders, digests)
+            usable += [references.new(self._rank.project, owner, each) for each in named]
+        return named.intersection(digests) | await references.referenced_by(usable, digests)
 
-    async def hold(self, digests: Sequence[str]) -> Container[str]:
+    async def retain(self, digests: Sequence[str]) -> Container[str]:
         if self._is_reader:
             return await self.visible(digests)
         self._nodes.data.watch(self._rank)
-        return await super().hold(digests)
+        return await super().retain(digests)
 
     async def reserve(self, size: int, *, replace: bool) -> None:
         if replace and not self._is_reader:
@@ -188,7 +190,7 @@ class _RunCaller(_NodeCaller):
 
     def _is_importing(self) -> bool:
         rank = self._nodes.commit_loop.runtime.view.get(RUN, self._rank.key)
-        if not isinstance(rank, RegionRun) or not rank.is_live:
+        if not isinstance(rank, RegionRank) or not rank.is_live:
             return False
         return rank.is_import_ending and needs_import([rank], self._nodes.region)
 

@@ -7,11 +7,11 @@ from typing import Protocol
 from intertie.api.federation.v1 import secret_service_pb2 as pb
 from intertie.api.federation.v1 import secret_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.capability import capability
 
-Ranks = Callable[[str, int], Iterable[RegionRun]]
+Ranks = Callable[[str, int], Iterable[RegionRank]]
 """Returns the ranks of an open run, given its task and number."""
 
 
@@ -32,7 +32,7 @@ class SecretServicer(pb_grpc.SecretServiceServicer):
     def __init__(
         self,
         ranks: Ranks,
-        values: Callable[[RegionRun], Awaitable[dict[str, bytes]]],
+        values: Callable[[RegionRank], Awaitable[dict[str, bytes]]],
         ciphertexts: Ciphertexts,
     ) -> None:
         self._ranks = ranks

@@ -177,12 +177,12 @@ class SiteCacheServicer(SiteCacheServiceServicer):
         parts = (await asyncio.to_thread(decode_input_index, wanted.id, blob)).parts
         listed = {index, *(part.sha256 for part in parts.values())}
         # Readers get access to the listed blobs, so a node may list only those of this input.
-        held = await self._references.held_by(
+        held = await self._references.referenced_by(
             [self._lease(wanted), self._reference(wanted)], listed
         )
         if held != listed:
             raise invalid("index", "is not a list of blobs that this node has uploaded")
-        sizes = await self._references.held_as(wanted.project, held)
+        sizes = await self._references.referenced_as(wanted.project, held)
         version = wanted.version if is_complete else ""
         entry = changed(wanted, index=index, size=sum(sizes.values()), version=version)
         await self._references.put(self._reference(entry), sizes)

@@ -30,7 +30,7 @@ from intertie.model.task import CheckpointOrigin
 from intertie.rules.residency import Constraints, constraints_of
 from intertie.tree.outputs import ListingBudget, list_tree
 from intertie.wire.tasks import EXTENT, FILE_REF
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.server.secrets import Ranks
 from regional.storage.pull import Puller, PullSource
 from regional.storage.task_data import (
@@ -61,11 +61,11 @@ class LocalResults(Protocol):
 class InputPeers(Protocol):
     """The federation and other regions. See `regional.storage.peers`."""
 
-    async def producers(self, run: RegionRun, name: str, token: str) -> ListProducersResponse:
+    async def producers(self, run: RegionRank, name: str, token: str) -> ListProducersResponse:
         """Return one page of the runs that hold an upstream task's outputs."""
         ...
 
-    async def report(self, run: RegionRun, origin: CheckpointOrigin) -> RunUpdate:
+    async def report(self, run: RegionRank, origin: CheckpointOrigin) -> RunUpdate:
         """Return the report of one of those runs, which lists its outputs."""
         ...
 
@@ -122,7 +122,7 @@ class InputServicer(InputServiceServicer):
             raise error(Reason.REGION_UNREACHABLE, exc.message) from exc
 
     async def _list_files(
-        self, run: RegionRun, uri: str
+        self, run: RegionRank, uri: str
     ) -> AsyncGenerator[pb.ListInputFilesResponse, None]:
         upstream, path = split_task_uri(uri)
         count = ready_bytes = 0
@@ -161,7 +161,7 @@ class InputServicer(InputServiceServicer):
                 )
 
     async def _producers(
-        self, run: RegionRun, upstream: str
+        self, run: RegionRank, upstream: str
     ) -> AsyncIterator[tuple[ProducerRuns, bool]]:
         """Yield the upstream task, or each of its members, and whether it is an array."""
         name = f"projects/{run.project}/tasks/{upstream}"
@@ -180,7 +180,7 @@ class InputServicer(InputServiceServicer):
         if count < page.array_size:
             raise _deleted(f"{page.array_size - count} members of {name}")
 
-    async def _outputs(self, run: RegionRun, producer: ProducerRuns) -> dict[str, TaskOutput]:
+    async def _outputs(self, run: RegionRank, producer: ProducerRuns) -> dict[str, TaskOutput]:
         """Return the same tree as `intertie task outputs`, by path."""
         outputs, budget = list[TaskOutput](), ListingBudget(MAX_LISTING_BYTES)
         for location in producer.runs:
@@ -198,7 +198,7 @@ class InputServicer(InputServiceServicer):
         return await asyncio.to_thread(merge_outputs, outputs)
 
     def _read(
-        self, run: RegionRun, origin: CheckpointOrigin, sha256: str, offset: int, _size: int = 0
+        self, run: RegionRank, origin: CheckpointOrigin, sha256: str, offset: int, _size: int = 0
     ) -> AsyncGenerator[bytes, None]:
         if origin.region == self._region:
             return self._local.result(origin.task, origin.run, sha256, offset)
@@ -206,7 +206,7 @@ class InputServicer(InputServiceServicer):
         return source.read(sha256, offset)
 
     def _pull(
-        self, run: RegionRun, producer: ProducerRuns, location: RunLocation, blobs: dict[str, int]
+        self, run: RegionRank, producer: ProducerRuns, location: RunLocation, blobs: dict[str, int]
     ) -> AsyncGenerator[int, None]:
         """Copy some blobs of a run from another region, and yield how many bytes have arrived."""
         origin = _origin(producer, location)

@@ -24,7 +24,7 @@ from intertie.model.spec import TaskSpec
 from intertie.transport.client import clock_metadata
 from intertie.transport.gateways import Metadata
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller, PullSource
 from serverlib.blobs.progress import progress_of
@@ -65,7 +65,7 @@ class BlobSource:
         self._keep_ms = keep_ms
         self._on_transfer = on_transfer
 
-    async def fetch(self, run: RegionRun, sha256: str) -> AsyncGenerator[int, None]:
+    async def fetch(self, run: RegionRank, sha256: str) -> AsyncGenerator[int, None]:
         """Pull the upload of a run that has a blob, and yield the bytes received so far.
 
         Raises:
@@ -84,7 +84,7 @@ class BlobSource:
                 async for count in counts:
                     yield count
 
-    async def _fetch(self, run: RegionRun, reference: Reference) -> None:
+    async def _fetch(self, run: RegionRank, reference: Reference) -> None:
         if run.spec.payload is None:
             attempts = [partial(self._from_federation, stub) for stub in self._stubs()]
         else:
@@ -102,13 +102,13 @@ class BlobSource:
         errors.sort(key=lambda exc: exc.entry.code != "UNAVAILABLE")
         raise errors[0] if errors else _missing(reference.name)
 
-    async def _from_region(self, region: str, run: RegionRun, reference: Reference) -> None:
+    async def _from_region(self, region: str, run: RegionRank, reference: Reference) -> None:
         await self.pull(
             reference, run.task, run.spec, *await self._peers.payload_files(region, run.task)
         )
 
     async def _from_federation(
-        self, stub: BlobServiceStub, run: RegionRun, reference: Reference
+        self, stub: BlobServiceStub, run: RegionRank, reference: Reference
     ) -> None:
         clock, progress = self._references.clock, self._puller.progress(reference)
         start_ns = clock.now().boot_ns

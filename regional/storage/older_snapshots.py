@@ -9,7 +9,7 @@ from itertools import chain
 from intertie.errors import IntertieError
 from regional.domain.events import DropPreviousSnapshot
 from regional.domain.runs.checkpoints import may_drop_previous, newest_checkpoint
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.storage.task_data import OF_RUN, TaskData, stored_ranks
 from serverlib.blobs.references import Reference, Review, StorageClass
 from serverlib.blobs.space import OlderSnapshot
@@ -30,7 +30,7 @@ class OlderSnapshots:
         self._review = review
         self._checks: dict[tuple[str, Manifests], asyncio.Task[bool]] = {}
 
-    async def of_run(self, rank: RegionRun) -> OlderSnapshot | None:
+    async def of_run(self, rank: RegionRank) -> OlderSnapshot | None:
         """Return the previous snapshot of a live run, unless its task may have to go back to it."""
         n = rank.token.epoch.n
         await self._data.sync(rank.task, n)
@@ -57,7 +57,7 @@ class OlderSnapshots:
         older = next((group for group in stored.trees if group != newer), newer)
         return await self._find([stored], newer, older)
 
-    async def _resumable(self, rank: RegionRun) -> list[Reference]:
+    async def _resumable(self, rank: RegionRank) -> list[Reference]:
         owned = await self._data.owned(rank.task, OF_RUN)
         return [each for each in owned if each.storage_class is StorageClass.SNAPSHOT]
 

@@ -26,7 +26,7 @@ from intertie.rules.residency import Constraints
 from intertie.transport.channels import Channels
 from intertie.transport.gateways import Gateways, Metadata, Read, Target
 from intertie.transport.rpc_errors import error_from_rpc
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.storage.pull import DirectSource, PullSource
 from serverlib.blobs.http_client import BlobRoute, RouteBreaker, data_server_route
 
@@ -88,7 +88,7 @@ class Peers:
         """Return a stub and call metadata for reading the files of a task's payload."""
         return await self.gateways.open(Target(region, Scope.TASK, task, consumer), BlobServiceStub)
 
-    async def producers(self, run: RegionRun, name: str, token: str) -> pb.ListProducersResponse:
+    async def producers(self, run: RegionRank, name: str, token: str) -> pb.ListProducersResponse:
         """Return one page of the runs that hold the outputs of the upstream task `name`."""
         request = pb.ListProducersRequest(name=name, consumer=run.task, page_token=token)
         return cast(pb.ListProducersResponse, await self._call("ListProducers", request))
@@ -97,7 +97,7 @@ class Peers:
         """Ask the federation which runs of a task a reader needs, and where they are."""
         return cast(pb.ListRunLocationsResponse, await self._call("ListRunLocations", request))
 
-    async def report(self, run: RegionRun, origin: CheckpointOrigin) -> RunUpdate:
+    async def report(self, run: RegionRank, origin: CheckpointOrigin) -> RunUpdate:
         """Return the report of the run `origin` of an upstream task, which lists its outputs."""
         target = Target(origin.region, Scope.TASK, origin.task, run.task)
         return await self.gateways.report(target, origin.run)

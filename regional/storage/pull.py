@@ -104,7 +104,7 @@ class Puller:
         self._received = WeakValueDictionary[object, _Received]()
 
     def progress(self, reference: Reference) -> TransferProgress:
-        """Return an object that the pulls of a reference update for as long as it is held."""
+        """Return an object that the pulls of a reference update for as long as it is kept."""
         return self._progress.setdefault(reference.key, TransferProgress())
 
     async def pull(
@@ -142,17 +142,17 @@ class Puller:
         received = self._received.setdefault((lease.project, *source.tasks[:1]), _Received())
         sizes = await self._list(reference, source)
         known = await self._known(lease, source, sizes)
-        held = await self.references.hold(lease, known)
-        for sha256 in [sha256 for sha256, size in held.items() if sizes[sha256] != size]:
+        present = await self.references.retain(lease, known)
+        for sha256 in [sha256 for sha256, size in present.items() if sizes[sha256] != size]:
             if await self.references.blobs.of(lease.project).check(sha256) is BlobHealth.INTACT:
                 raise invalid("manifest", "has a false size")
-            del held[sha256]
-        await self.references.put(lease, held)  # An interrupted pull may have had other trees.
-        progress.received = set(held)
+            del present[sha256]
+        await self.references.put(lease, present)  # An interrupted pull may have had other trees.
+        progress.received = set(present)
         progress.total_bytes = sum(sizes.values())
-        progress.skipped_bytes = sum(held.values())
+        progress.skipped_bytes = sum(present.values())
         progress.done_bytes = progress.skipped_bytes
-        counted = await self.references.held_as(lease.project, known.difference(held))
+        counted = await self.references.referenced_as(lease.project, known.difference(present))
         progress.repairs = {sha256 for sha256, size in counted.items() if sizes[sha256] == size}
         repair_bytes = sum(sizes[sha256] for sha256 in progress.repairs)
         await self._space.reserve(
@@ -174,14 +174,14 @@ class Puller:
                     progress.received.add(sha256)
 
         trees = _manifests(reference)
-        await work(tree for tree in trees if tree not in held)
-        missing = (sha256 for sha256 in sizes if sha256 not in held and sha256 not in trees)
+        await work(tree for tree in trees if tree not in present)
+        missing = (sha256 for sha256 in sizes if sha256 not in present and sha256 not in trees)
         workers = [asyncio.create_task(work(missing)) for _ in range(MAX_TRANSFERS)]
         try:
             await asyncio.gather(*workers)
         finally:
             await cancel_and_wait(*workers)
-        if len(await self.references.held_by([lease], sizes)) < len(sizes):
+        if len(await self.references.referenced_by([lease], sizes)) < len(sizes):
             raise error(Reason.STREAM_EXPIRED, "The lease of the transfer has ended.")
         return sizes
 
@@ -214,19 +214,19 @@ class Puller:
         self, lease: Reference, source: PullSource, digests: Iterable[str]
     ) -> set[str]:
         """Return the digests that the source need not send if they exist."""
-        references, holders = self.references, [lease]
+        references, usable = self.references, [lease]
         for task in dict.fromkeys(source.tasks):
-            holders += await references.below(lease.project, f"{task}/")
-        known = await references.held_by(holders, digests)
+            usable += await references.below(lease.project, f"{task}/")
+        known = await references.referenced_by(usable, digests)
         if not source.tasks:
             classes = (StorageClass.UPLOAD, StorageClass.CACHE)
-            known.update(await references.held_as(lease.project, digests, classes))
+            known.update(await references.referenced_as(lease.project, digests, classes))
         return known
 
     async def _share(self, reference: Reference, sha256: str) -> bool:
         """Take a blob that another pull has received. Return False if it is gone."""
         lease = self.references.pull_lease(reference)
-        sizes = await self.references.hold(lease, [sha256])
+        sizes = await self.references.retain(lease, [sha256])
         self._space.consume(lease, sum(sizes.values()))
         return bool(sizes)
 

@@ -24,7 +24,7 @@ from intertie.model.states import Outcome
 from intertie.model.task import OutputTree, StoredFile
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.blobs.references import UNKNOWN_OWNER, Reference, References, StorageClass
 from serverlib.runtime.commit_loop import CommitLoop
 
@@ -41,7 +41,7 @@ SAVED = "/saved"
 FIRST_REVIEW_MS = 60_000
 _PAGE = 500
 
-_decode = decoder(RegionRun)
+_decode = decoder(RegionRank)
 
 
 def id_of(task: str) -> str:
@@ -56,7 +56,7 @@ def task_of(reference: Reference) -> str:
 
 async def stored_ranks(
     store: Store, task: str, n: int = 0, kinds: Iterable[str] = (RUN, DONE)
-) -> list[RegionRun]:
+) -> list[RegionRank]:
     """Return the committed ranks of a task's run `n`, or of all its runs, in order."""
     order = order_of_id(TaskName.parse(task, "task").id)
     bodies: dict[str, bytes] = {}
@@ -105,11 +105,11 @@ class TaskData:
         """Return the lock to hold while a task's references and rows must change together."""
         return self._locks.setdefault(task, asyncio.Lock())
 
-    def watch(self, rank: RegionRun) -> None:
+    def watch(self, rank: RegionRank) -> None:
         """Sync a rank's run whenever its data changes, until it ends."""
         self._watched.setdefault((rank.task, rank.token.epoch.n, rank.key), None)
 
-    def lease(self, rank: RegionRun) -> Reference:
+    def lease(self, rank: RegionRank) -> Reference:
         """Return the lease into which a rank's current placement uploads."""
         lease = self.references.new(
             rank.project, id_of(rank.task), f"{UPLOAD}{rank.token}/{rank.rank}"
@@ -128,7 +128,7 @@ class TaskData:
                 found.append(copy)
         return found
 
-    async def usable_by(self, rank: RegionRun) -> list[Reference]:
+    async def usable_by(self, rank: RegionRank) -> list[Reference]:
         """Return the references of a rank's task, and the snapshots that it resumes from."""
         origin, found = rank.request.checkpoint_origin, await self.owned(rank.task)
         if (
@@ -146,7 +146,7 @@ class TaskData:
             self._watched[watched] = self._watched.pop(watched)
             task, n, key = watched
             rank = self._commit_loop.runtime.view.get(RUN, key)
-            if not isinstance(rank, RegionRun) or not rank.is_live:
+            if not isinstance(rank, RegionRank) or not rank.is_live:
                 await self.sync(task, n)
                 del self._watched[watched]
                 continue
@@ -180,7 +180,7 @@ class TaskData:
                 if is_over or (lease.name.startswith(IMPORT) and ranks and not is_importing):
                     await self.references.drop(lease)
 
-    async def _put_run(self, ranks: Sequence[RegionRun]) -> None:
+    async def _put_run(self, ranks: Sequence[RegionRank]) -> None:
         head, n = ranks[0], ranks[0].token.epoch.n
         result = self.references.new(
             head.project,
@@ -232,7 +232,7 @@ class TaskData:
 
     async def _put(
         self,
-        rank: RegionRun,
+        rank: RegionRank,
         reference: Reference,
         groups: tuple[tuple[str, ...], ...],
         blobs: Mapping[str, int],
@@ -257,12 +257,14 @@ class TaskData:
         if stored is not None and stored.trees == groups and not all(listed.values()):
             return False  # A manifest is damaged, and its blobs must stay for the repair.
         wanted = set(blobs).union(*listed.values())
-        held = await references.held_by(await self.usable_by(rank), wanted)
-        if held != wanted:
+        present = await references.referenced_by(await self.usable_by(rank), wanted)
+        if present != wanted:
             await references.adopt_unknown()
             if await references.below(project, f"{UNKNOWN_OWNER}/"):
-                held = wanted  # The leases that would prove it are newer than the restored table.
-        sizes = await references.held_as(project, held)
+                present = (
+                    wanted  # The leases that would prove it are newer than the restored table.
+                )
+        sizes = await references.referenced_as(project, present)
         complete = {tree for tree, each in listed.items() if each and each.keys() <= sizes.keys()}
         trees = tuple(group for group in groups if complete.issuperset(group))
         if not trees and sizes.keys().isdisjoint(blobs):
@@ -271,7 +273,7 @@ class TaskData:
         return True
 
 
-def _snapshots_of(ranks: Sequence[RegionRun]) -> tuple[tuple[str, ...], ...]:
+def _snapshots_of(ranks: Sequence[RegionRank]) -> tuple[tuple[str, ...], ...]:
     """Return the manifests of each snapshot that a run needs, the checkpoint first."""
     checkpoint = newest_checkpoint(ranks)
     groups = [snapshot.manifests for snapshot in checkpoint.snapshots] if checkpoint else []

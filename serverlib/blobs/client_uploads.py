@@ -98,11 +98,11 @@ class ClientUploads:
         """Return the sizes of the blobs that the caller may name, by digest."""
         if run := calling_run():
             digests = [each for each in digests if (run.task, each) in self._of_runs]
-        return await self._references.held_as(project, digests, [StorageClass.UPLOAD])
+        return await self._references.referenced_as(project, digests, [StorageClass.UPLOAD])
 
     async def in_tree(self, project: str, tree: str, digests: Iterable[str]) -> set[str]:
         """Return the digests that belong to an uploaded tree."""
-        return await self._references.held_by([self.reference(project, tree)], digests)
+        return await self._references.referenced_by([self.reference(project, tree)], digests)
 
     async def keep(self, project: str, specs: Collection[TaskSpec], keep_ms: int) -> set[str]:
         """Keep the files of specs for at least about `keep_ms`, and return the missing digests.
@@ -135,8 +135,8 @@ class ClientUploads:
             changed(wanted, trees=trees, expires_ms=expires_ms, review_ms=review_ms), sizes
         )
         for lease in await references.below(project, f"{UPLOADS}/{_NEW}"):
-            if held := await references.held_by([lease], sizes):
-                await references.update(lease, removed=held)
+            if present := await references.referenced_by([lease], sizes):
+                await references.update(lease, removed=present)
         return all(stat.exists for stat in await blobs.stat(list(sizes)))
 
     async def release(self, project: str, digests: Iterable[str]) -> None:

@@ -225,15 +225,17 @@ class References:
         """Return the digests of a reference's blobs."""
         return [row.ord async for rows in self._pages(MEMBER, reference.key) for row in rows]
 
-    async def held_by(self, references: Iterable[Reference], digests: Iterable[str]) -> set[str]:
+    async def referenced_by(
+        self, references: Iterable[Reference], digests: Iterable[str]
+    ) -> set[str]:
         """Return the digests that any of some references has."""
-        missing, held = set(digests), set[str]()
+        missing, present = set(digests), set[str]()
         for reference in references:
-            held.update(await self._get_many(MEMBER, f"{reference.key}/", missing))
-            missing -= held
-        return held
+            present.update(await self._get_many(MEMBER, f"{reference.key}/", missing))
+            missing -= present
+        return present
 
-    async def held_as(
+    async def referenced_as(
         self, project: str, digests: Iterable[str], classes: Iterable[StorageClass] = StorageClass
     ) -> dict[str, int]:
         """Return the sizes of the blobs that a reference of one of some classes has, by digest."""
@@ -252,19 +254,19 @@ class References:
         """Create or renew a reference, and add blobs to it. `sizes` are bytes, by digest."""
         await self._locked(reference.project, lambda: self._write(reference, sizes, ()))
 
-    async def hold(self, lease: Reference, digests: Iterable[str]) -> dict[str, int]:
+    async def retain(self, lease: Reference, digests: Iterable[str]) -> dict[str, int]:
         """Add the blobs that exist to a lease, and return their sizes by digest."""
-        blobs, held = self.blobs.of(lease.project), dict[str, int]()
+        blobs, present = self.blobs.of(lease.project), dict[str, int]()
         for batch in _batches(digests):
             stats = await blobs.stat(batch)
             found = {stat.sha256: stat.size for stat in stats if stat.exists}
-            if new := found.keys() - await self.held_by([lease], found):
+            if new := found.keys() - await self.referenced_by([lease], found):
                 await self.add(lease, found)
                 for stat in await blobs.stat(list(new)):  # The collector may have been faster.
                     if not stat.exists:
                         del found[stat.sha256]
-            held |= found
-        return held
+            present |= found
+        return present
 
     async def put(self, reference: Reference, sizes: Mapping[str, int]) -> None:
         """Create or replace a reference. Until this returns, a lease must hold its new blobs."""
@@ -290,7 +292,7 @@ class References:
                 return False
             after, sizes = changed(stored, **fields), dict[str, int]()
             if after.storage_class is not stored.storage_class:
-                sizes = await self.held_as(stored.project, await self.blobs_of(stored))
+                sizes = await self.referenced_as(stored.project, await self.blobs_of(stored))
             await self._write(after, sizes, removed)
             return True
 
@@ -438,7 +440,7 @@ class References:
                 )
                 # Their trees may also have known blobs, whose references can end at any time.
                 reference = changed(reference, review_ms=now_ms)
-                await self.hold(reference, (each for each in digests if each not in known))
+                await self.retain(reference, (each for each in digests if each not in known))
             self._has_adopted = True
 
     # --- rows ------------------------------------------------------------------------------------

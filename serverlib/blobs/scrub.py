@@ -162,7 +162,9 @@ class Scrubber:
     ) -> bool:
         """The file is looked up first, because it is collected only after its last reference."""
         (stat,) = await self._references.blobs.of(project).stat([sha256])
-        return not stat.exists and bool(await self._references.held_as(project, [sha256], classes))
+        return not stat.exists and bool(
+            await self._references.referenced_as(project, [sha256], classes)
+        )
 
     async def _record(self, project: str, sha256: str) -> None:
         key = f"{project}/{sha256}"

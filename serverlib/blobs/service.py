@@ -43,7 +43,7 @@ class BlobCaller:
         """Return the digests that the caller may read, and need not upload if they exist."""
         return digests
 
-    async def hold(self, digests: Sequence[str]) -> Container[str]:
+    async def retain(self, digests: Sequence[str]) -> Container[str]:
         """Like `visible`, for a caller that will depend on those of the blobs that exist."""
         return await self.visible(digests)
 
@@ -150,7 +150,7 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
             raise offset_mismatch(size, 0, "Send the blob in a stream.")
         (stat,) = await access.store.stat([sha256], owner=access.owner)
         if stat.exists:  # A caller that cannot see the blob must prove that it has the content.
-            visible = await access.hold([sha256])
+            visible = await access.retain([sha256])
             (stat,) = await access.store.stat([sha256], owner=access.owner, visible=visible)
         url = None
         if direct and not stat.exists and not stat.size and is_direct_size(size):
@@ -184,7 +184,7 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         digests = list(request.sha256)
         check_digests(digests)
         access = await self._authorize(request.scope)
-        visible = await access.hold(digests)
+        visible = await access.retain(digests)
         stats = await access.store.stat(digests, owner=access.owner, visible=visible)
         return pb.StatBlobsResponse(
             blobs=[pb.BlobStat(sha256=s.sha256, exists=s.exists, size_bytes=s.size) for s in stats],

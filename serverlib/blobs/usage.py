@@ -66,7 +66,7 @@ async def _items(references: References, owned: Sequence[Reference]) -> AsyncIte
     sizes = Counter[StorageClass]()
     for reference in sorted(owned, key=lambda each: list(StorageClass).index(each.storage_class)):
         digests = await references.blobs_of(reference) if len(owned) > 1 else []
-        counted = await references.held_as(project, seen.intersection(digests))
+        counted = await references.referenced_as(project, seen.intersection(digests))
         sizes[reference.storage_class] += reference.size - sum(counted.values())
         seen.update(digests)
     for storage_class, size in (+sizes).items():

@@ -40,7 +40,7 @@ from regional.domain.events import (
 from regional.domain.restore.replay import LogReplay
 from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import PENDING, RESTORED, RUN, SINGLETON_KEY, UNFENCED
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.effects import Erase, Record, Reserve, Tick, Write
 from serverlib.runtime.runtime import LoadedRow
@@ -307,12 +307,12 @@ class Region:
 
     # --- stored state ----------------------------------------------------------------------------
 
-    def run(self, task: str) -> RegionRun:
+    def run(self, task: str) -> RegionRank:
         """Return the newest stored run of a task, open or closed."""
         result = [
             value
             for (kind, _), value in self.rows.items()
-            if kind != UNFENCED and isinstance(value, RegionRun) and value.task == task
+            if kind != UNFENCED and isinstance(value, RegionRank) and value.task == task
         ]
         return max(result, key=lambda run: run.token)
 
@@ -326,8 +326,8 @@ class Region:
         """Return all stored rows of these kinds."""
         return [self.row(of_type, kind, key) for kind, key in self.rows if kind in kinds]
 
-    def live(self) -> list[RegionRun]:
-        return self.rows_of(RegionRun, RUN)
+    def live(self) -> list[RegionRank]:
+        return self.rows_of(RegionRank, RUN)
 
     def records(self, kind: str) -> list[dict[str, Any]]:
         """Return the pending usage records of one kind."""

@@ -1,8 +1,8 @@
 """Compute the proof that this region has the data of a handover.
 
-A proof is the SHA-256 of the holder's name followed by all of the data. Neither the digests of the
-files nor the proof of another holder help to compute it. The holder and the leaving region both
-compute it, and the federation compares the two.
+A proof is the SHA-256 of the receiver's name followed by all of the data. Neither the digests of
+the files nor the proof of another receiver help to compute it. The receiver and the leaving region
+both compute it, and the federation compares the two.
 """
 
 from collections import OrderedDict, deque
@@ -54,7 +54,7 @@ class CopyProofs:
 
         Raises:
             IntertieError: NOT_FOUND for an unknown run. DIGEST_MISMATCH if a blob is missing or
-                damaged. A damaged one is quarantined, so that a holder fetches it again.
+                damaged. A damaged one is quarantined, so that a receiver fetches it again.
         """
         prefix = request.proof_for
         if request.run:

@@ -11,7 +11,7 @@ from regional.domain.effects import ToNode
 from regional.domain.serving import split_grace
 
 
-class _Held(NamedTuple):
+class _Deferred(NamedTuple):
     effect: ToNode
     kill_at_s: float
     timer: asyncio.TimerHandle
@@ -25,34 +25,34 @@ class ReplicaDrains:
 
     def __init__(self, send: Callable[[ToNode], None]) -> None:
         self._send = send
-        self._held: dict[str, _Held] = {}
+        self._deferred: dict[str, _Deferred] = {}
 
     @property
     def replicas(self) -> frozenset[str]:
         """The replicas that are draining."""
-        return frozenset(self._held)
+        return frozenset(self._deferred)
 
-    def hold(self, replica: str, effect: ToNode, stop: StopRun, request_timeout_ms: int) -> None:
+    def defer(self, replica: str, effect: ToNode, stop: StopRun, request_timeout_ms: int) -> None:
         """Keep a stop command until `release`, or until its deadline. A repeat can shorten that."""
         loop = asyncio.get_running_loop()
         # A reclaim repeats the command of a cancelled replica, and does not change its outcome.
-        outcome = Outcome.RECLAIMED if replica in self._held else stop.outcome
+        outcome = Outcome.RECLAIMED if replica in self._deferred else stop.outcome
         limits_ms = split_grace(outcome, stop.notice_ms, request_timeout_ms)
         drain_at_s, kill_at_s = (loop.time() + ms / 1000 for ms in limits_ms)
-        if (before := self._held.get(replica)) is not None:
+        if (before := self._deferred.get(replica)) is not None:
             before.timer.cancel()
             drain_at_s = min(drain_at_s, before.timer.when())
             kill_at_s = min(kill_at_s, before.kill_at_s)
         timer = loop.call_at(drain_at_s, self.release, [replica])
-        self._held[replica] = _Held(effect, kill_at_s, timer)
+        self._deferred[replica] = _Deferred(effect, kill_at_s, timer)
 
     def release(self, replicas: Collection[str]) -> None:
         """Send the stop commands of these replicas, with what is left of their grace periods."""
         for replica in replicas:
-            if (held := self._held.pop(replica, None)) is not None:
-                held.timer.cancel()
-                stop = held.effect.message
-                assert isinstance(stop, StopRun), "only stop commands are held"
-                left_ms = int((held.kill_at_s - asyncio.get_running_loop().time()) * 1000)
+            if (deferred := self._deferred.pop(replica, None)) is not None:
+                deferred.timer.cancel()
+                stop = deferred.effect.message
+                assert isinstance(stop, StopRun), "only stop commands are deferred"
+                left_ms = int((deferred.kill_at_s - asyncio.get_running_loop().time()) * 1000)
                 stop = changed(stop, notice_ms=min(stop.notice_ms, max(left_ms, 0)))
-                self._send(changed(held.effect, message=stop))
+                self._send(changed(deferred.effect, message=stop))

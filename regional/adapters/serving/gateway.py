@@ -52,7 +52,7 @@ from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.effects import ToNode
 from regional.domain.rows import RUN
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.serving import permitted_routes, takes_requests
 from serverlib.haproxy.config import bind, installation_problem
 from serverlib.haproxy.process import HAProxy, Stat
@@ -172,12 +172,12 @@ class ServiceGateway:
         self._reported = None
         self._wake.set()
 
-    def holds(self, effect: ToNode) -> bool:
+    def defers(self, effect: ToNode) -> bool:
         """Return whether this is the stop command of a replica, which is sent after its drain."""
         if not self._servers or not isinstance(stop := effect.message, StopRun):
             return False
         if (replica := replica_id(stop.task, stop.token)) in self._servers:
-            self._drains.hold(replica, effect, stop, self._servers[replica].request_timeout_ms)
+            self._drains.defer(replica, effect, stop, self._servers[replica].request_timeout_ms)
             self._wake.set()
         return replica in self._servers
 
@@ -207,7 +207,7 @@ class ServiceGateway:
                         settings = await self._settings(core, identity)
                         runs = commit_loop.runtime.view.values(RUN)
                         serving = [
-                            r for r in runs if isinstance(r, RegionRun) and takes_requests(r)
+                            r for r in runs if isinstance(r, RegionRank) and takes_requests(r)
                         ]
                         replicas = await self._replicas(core, settings, serving)
                         if await self._load(workers, policy, settings, replicas):
@@ -268,7 +268,7 @@ class ServiceGateway:
         return changed(peer, gateway=changed(peer.gateway, service_address=address))
 
     async def _replicas(
-        self, core: RegionCore, settings: GatewaySettings, runs: list[RegionRun]
+        self, core: RegionCore, settings: GatewaySettings, runs: list[RegionRank]
     ) -> dict[str, _Replica]:
         """Return the replicas that should get requests, by ID."""
         services = {(route.project, route.name) for route in settings.routes}

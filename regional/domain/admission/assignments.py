@@ -37,7 +37,7 @@ from regional.domain.runs.controller import RunController
 from regional.domain.runs.redaction import mask_image_digest
 from regional.domain.runs.run import (
     PlacementHistory,
-    RegionRun,
+    RegionRank,
     RunBilling,
     RunRequest,
     StopIntent,
@@ -205,7 +205,7 @@ class Assignments:
             self._ack(assignment, "STALE_TOKEN", f"epoch {existing.token.epoch} already exists")
         return True
 
-    def _new_run(self, event: Assigned) -> RegionRun:
+    def _new_run(self, event: Assigned) -> RegionRank:
         assignment, now_ms = event.assignment, self.effects.now.utc_ms
         project = TaskName.parse(assignment.task).project
         variants = resource_requests(event.spec, project)
@@ -224,7 +224,7 @@ class Assignments:
             resources = with_lent_share(
                 resources, project, quota, pool.capacity(), pool.available()
             )
-        return RegionRun(
+        return RegionRank(
             task=assignment.task,
             project=project,
             token=Token(assignment.epoch, 0),
@@ -274,7 +274,7 @@ class Assignments:
             ),
         )
 
-    def _check(self, event: Assigned, run: RegionRun) -> tuple[str, str] | None:
+    def _check(self, event: Assigned, run: RegionRank) -> tuple[str, str] | None:
         """Return the reason code and the message if the region must reject the assignment."""
         last_seen = event.assignment.last_seen
         if last_seen is not None and last_seen.accepted:
@@ -298,7 +298,7 @@ class Assignments:
             return "QUOTA_EXCEEDED", f"the queue is full ({self.site.max_queue} runs)"
         return None
 
-    def _is_queue_full(self, run: RegionRun) -> bool:
+    def _is_queue_full(self, run: RegionRank) -> bool:
         """Runs of a lower class or of another project fill the queue only at twice its limit."""
         limit, queued = self.site.max_queue, len(self.queue)
         if run.request.at_home and queued >= limit:  # Guests cannot fill the queue for it.

@@ -39,7 +39,7 @@ from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.rows import LENDING, POOL, RECLAIM, RECLAIMS, SHARD, SINGLETON_KEY
 from regional.domain.runs.commands import stop_command
 from regional.domain.runs.credits import RUNS_WITH_RECLAIM_ALLOWANCE
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Write
 
@@ -143,7 +143,7 @@ class Lender:
     def _is_warming_up(self) -> bool:
         return self.effects.now.boot_ns < self._warmup_end_ns
 
-    def _guest_runs(self) -> Iterator[RegionRun]:
+    def _guest_runs(self) -> Iterator[RegionRank]:
         """Yield one rank of each placed guest run. A gang is counted and stopped as a whole."""
         seen: set[str] = set()
         for allocation in self.pool.allocations.values():
@@ -307,13 +307,13 @@ class Lender:
         if not select_victims(staying, self.lent()):
             self.stops.withdraw_reclaims()
 
-    def _excess_guests(self, lent: Quantity) -> list[RegionRun]:
+    def _excess_guests(self, lent: Quantity) -> list[RegionRank]:
         """Return the guests that must stop, so that the others fit in a quantity."""
         placed = {run.key: run for run in self._guest_runs()}
         victims = select_victims([self._as_guest(run) for run in placed.values()], lent)
         return [placed[key] for key in victims]
 
-    def _as_guest(self, run: RegionRun) -> Guest:
+    def _as_guest(self, run: RegionRank) -> Guest:
         resources = changed(run.resources, max_share=run.counted_resources.max_share)
         quantity, placement = total_quantity(resources), run.placement
         if run.stop or placement.delayed_stop:  # It leaves anyway, so it is the best victim.

@@ -11,7 +11,7 @@ from intertie.model.failure import Failure
 from intertie.model.units import HOUR_MS
 from intertie.rules.failure.recovery import is_hardware_fault
 from regional.domain.health.score import Incident
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.scheduling.blame import NODE_FAILURE_CLASSES
 
 TASKS_FOR_QUARANTINE, PROJECTS_FOR_QUARANTINE = 3, 2
@@ -21,7 +21,7 @@ _MAX_FORGEABLE_WEIGHT = 0.25
 """A task's own bug is the likelier cause of a hang or a logged error, unless the gang is large."""
 
 
-def attribute(run: RegionRun, failure: Failure, now_ms: int) -> tuple[Incident, bool] | None:
+def attribute(run: RegionRank, failure: Failure, now_ms: int) -> tuple[Incident, bool] | None:
     """Return the incident of a failed rank, and whether all nodes of its gang share it.
 
     Returns None for a user error, and for a device error, which the node reports separately.

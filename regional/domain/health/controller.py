@@ -18,7 +18,7 @@ from regional.domain.health.score import Incident
 from regional.domain.health.store import HealthStore
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
-from regional.domain.runs.run import RegionRun, RunStopper, StopIntent
+from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
 from regional.domain.settings import Site
 
 REVIEW_MS, DECAY_MS = 5_000, 300_000
@@ -34,7 +34,7 @@ class HealthController:
     site: Site
     effects: EffectBuffer
     pool: NodePool
-    ranks_of: Callable[[RegionRun], Sequence[RegionRun]]
+    ranks_of: Callable[[RegionRank], Sequence[RegionRank]]
     stop_rank: RunStopper
 
     def __post_init__(self) -> None:
@@ -95,7 +95,7 @@ class HealthController:
             if cause.device in run.placement.device_uuids:
                 self._move(run, cause, fatal=fatal)
 
-    def _move(self, run: RegionRun, cause: Incident, *, fatal: bool) -> None:
+    def _move(self, run: RegionRank, cause: Incident, *, fatal: bool) -> None:
         """Stop a rank. The other ranks follow it, and the task resumes from its checkpoint."""
         if fatal or run.native:  # An evicted native run would not start again.
             request = StopIntent(
@@ -129,7 +129,7 @@ class HealthController:
 
     # --- failed runs -----------------------------------------------------------------------------
 
-    def on_placement_end(self, run: RegionRun, outcome: Outcome, failure: Failure | None) -> None:
+    def on_placement_end(self, run: RegionRank, outcome: Outcome, failure: Failure | None) -> None:
         """Check the devices that a rank leaves, and attribute its failure."""
         self._check_after(run)
         if outcome is Outcome.SUCCEEDED and run.node in self.store.records:
@@ -151,7 +151,7 @@ class HealthController:
             self.store.add(run.node, cause)
             self.quarantines.impose(run.node, cause)
 
-    def _check_after(self, run: RegionRun) -> None:
+    def _check_after(self, run: RegionRank) -> None:
         node, devices = self.pool.connected(run.node), run.placement.device_uuids
         if devices and node is not None and run.has_started and not run.resources.sharing:
             self.pool.send(run.node, CheckDevices(devices=devices))

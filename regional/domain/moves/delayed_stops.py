@@ -23,7 +23,7 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import DelayedStop, RegionRun, StopIntent, key_of
+from regional.domain.runs.run import DelayedStop, RegionRank, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.serving import split_grace, takes_requests
@@ -35,7 +35,7 @@ _NODE_LAG_MS = 500
 
 
 def save_time_ms(
-    ranks: Sequence[RegionRun], notice_ms: int, upload_bytes_per_s: int, *, with_upload: bool
+    ranks: Sequence[RegionRank], notice_ms: int, upload_bytes_per_s: int, *, with_upload: bool
 ) -> int | None:
     """Return how much of a notice a run needs to save, or None if that is unknown.
 
@@ -76,7 +76,7 @@ class DelayedStops:
         self._stops: dict[str, DelayedStop] = {}
 
     def stop_within(
-        self, run: RegionRun, intent: StopIntent, within_ms: int, *, node_ends: bool = False
+        self, run: RegionRank, intent: StopIntent, within_ms: int, *, node_ends: bool = False
     ) -> None:
         """Stop a run so that it has saved within a time. With `node_ends`, also uploaded."""
         if takes_requests(run):
@@ -107,7 +107,7 @@ class DelayedStops:
             )
             self._store(rank, stop)
 
-    def give_notice(self, run: RegionRun, intent: StopIntent) -> None:
+    def give_notice(self, run: RegionRank, intent: StopIntent) -> None:
         """Start a run's notice now. A task is signalled to save, and a replica serves during it."""
         if takes_requests(run):
             self._serve_within(run, intent, intent.notice_ms, is_final=True)
@@ -115,7 +115,7 @@ class DelayedStops:
             self.controller.stop(run, intent)
 
     def _serve_within(
-        self, run: RegionRun, intent: StopIntent, within_ms: int, *, is_final: bool
+        self, run: RegionRank, intent: StopIntent, within_ms: int, *, is_final: bool
     ) -> None:
         """Let a replica take requests until one grace period before its earliest deadline."""
         age_ms = placement_age_ms(run, self.effects.now)
@@ -140,7 +140,7 @@ class DelayedStops:
             self._store(run, stop)
 
     def _stop_again(
-        self, run: RegionRun, earlier: DelayedStop, intent: StopIntent, within_ms: int
+        self, run: RegionRank, earlier: DelayedStop, intent: StopIntent, within_ms: int
     ) -> None:
         """Signal a run now, unless its delayed stop also serves the new request."""
         if intent.outcome is Outcome.EVICTED:  # A drain is repeated, and has no notice of its own.
@@ -149,7 +149,7 @@ class DelayedStops:
         if intent.outcome is not earlier.intent.outcome or within_ms + _NODE_LAG_MS < left_ms:
             self.controller.stop(run, intent)
 
-    def withdraw_eviction(self, run: RegionRun) -> None:
+    def withdraw_eviction(self, run: RegionRank) -> None:
         """Let a run stay whose drain was cancelled, unless it has been signalled."""
         for rank in self.runs.ranks(run):
             stop = self._stops.get(rank.key)
@@ -162,7 +162,7 @@ class DelayedStops:
             if stop.intent.outcome is Outcome.RECLAIMED and not stop.is_final:
                 self._store(self.runs.by_key[key], None)
 
-    def on_run_change(self, run: RegionRun) -> None:
+    def on_run_change(self, run: RegionRank) -> None:
         """Track a rank that was loaded or changed, and notice when the owner submits work."""
         stop = run.placement.delayed_stop
         if stop is None or not run.node or run.state is not RunState.RUNNING:
@@ -209,7 +209,7 @@ class DelayedStops:
                 self.session.send(request)
         self.deadline = now.boot_ns + next_ms * NS_PER_MS if self._stops else None
 
-    def _may_wait(self, ranks: Sequence[RegionRun]) -> bool:
+    def _may_wait(self, ranks: Sequence[RegionRank]) -> bool:
         is_owner_waiting = any(
             group.is_native or (group.priority < FIRST_GUEST and ranks[0].request.reclaimable)
             for group in self.queue.classes
@@ -218,14 +218,14 @@ class DelayedStops:
             return False
         return all(r.state is RunState.RUNNING and self.pool.connected(r.node) for r in ranks)
 
-    def _store(self, run: RegionRun, stop: DelayedStop | None) -> None:
+    def _store(self, run: RegionRank, stop: DelayedStop | None) -> None:
         now_ms = self.effects.now.utc_ms
         after = run.with_condition(ConditionKind.MOVING_SOON, stop is not None, now_ms)
         after = after.with_placement(delayed_stop=stop).revised()
         self.controller.update(run, after)
         self._notify_node(after)
 
-    def _notify_node(self, run: RegionRun) -> None:
+    def _notify_node(self, run: RegionRank) -> None:
         stop = run.placement.delayed_stop
         message = ScheduleStop(task=run.task, token=run.token, is_withdrawn=stop is None)
         if stop is not None:

@@ -21,7 +21,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.moves.preparations import NodePreparations
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.checkpoints import is_local_checkpoint
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.start_estimates import StartEstimate
@@ -40,9 +40,9 @@ _ARRIVAL_MS = 180_000
 class _Choice:
     """The nodes of a run. It counts against the limits until the run is placed, or `until_ns`."""
 
-    run: RegionRun
+    run: RegionRank
     nodes: tuple[str, ...]
-    is_move: bool
+    is_relocation: bool
     until_ns: int
     retry_ns: float = math.inf
 
@@ -70,7 +70,7 @@ class PreparationPlanner:
         )
         self._choices: dict[str, _Choice] = {}
 
-    def on_run_change(self, run: RegionRun) -> None:
+    def on_run_change(self, run: RegionRank) -> None:
         """Free the place of a run that gets its nodes.
 
         A cancelled run keeps it for a while. Otherwise a tenant could flush the caches for free.
@@ -95,13 +95,13 @@ class PreparationPlanner:
                 continue
             if not (nodes := self._likely_nodes(run, estimate)):
                 continue
-            self._choose(run, nodes, is_move=False)
+            self._choose(run, nodes, is_relocation=False)
             if run.native:
                 self.active.start(self._with_checkpoint_of(run, changed(run, preparation=1)), nodes)
             else:
                 self.session.send(PreparationRequest(task=run.task, epoch=run.token.epoch))
 
-    def start(self, head: RegionRun) -> None:
+    def start(self, head: RegionRank) -> None:
         """Start or refuse a preparation that the federation has sent."""
         self._expire()
         run = self.runs.latest(head.task)
@@ -110,7 +110,7 @@ class PreparationPlanner:
         if run is None or not run.is_live or run.placement.delayed_stop is not None:
             self._choices.pop(head.task, None)
             if nodes := self._free_nodes(head):
-                self._choose(head, nodes, is_move=True)
+                self._choose(head, nodes, is_relocation=True)
         elif run.state is RunState.QUEUED and choice is not None:
             head = self._with_checkpoint_of(run, head)
             nodes = choice.nodes
@@ -122,22 +122,22 @@ class PreparationPlanner:
     def _on_failed(self, task: str) -> None:
         """Expect no move, or ask again later. The federation limits the number of tries."""
         choice = self._choices.get(task)
-        if choice is not None and choice.is_move:
+        if choice is not None and choice.is_relocation:
             del self._choices[task]
         elif choice is not None and not choice.run.native:
             choice.retry_ns = self.effects.now.boot_ns + _RETRY_MS * NS_PER_MS
 
-    def _with_checkpoint_of(self, run: RegionRun, head: RegionRun) -> RegionRun:
+    def _with_checkpoint_of(self, run: RegionRank, head: RegionRank) -> RegionRank:
         """A queued run has already fetched its checkpoint, or has written a newer one here."""
         imported = run.imported
         if run.checkpoint is not None and is_local_checkpoint(run, self.residency.site.region):
             imported = run.checkpoint.snapshots[0]
         return changed(head, checkpoint=run.checkpoint, imported=imported)
 
-    def _choose(self, run: RegionRun, nodes: tuple[str, ...], *, is_move: bool) -> None:
-        lasts_ms = _ARRIVAL_MS if is_move else MAX_PREPARATION_MS
+    def _choose(self, run: RegionRank, nodes: tuple[str, ...], *, is_relocation: bool) -> None:
+        lasts_ms = _ARRIVAL_MS if is_relocation else MAX_PREPARATION_MS
         until_ns = self.effects.now.boot_ns + lasts_ms * NS_PER_MS
-        self._choices[run.task] = _Choice(run, nodes, is_move, until_ns)
+        self._choices[run.task] = _Choice(run, nodes, is_relocation, until_ns)
         self.pool.locality.prefer(run.task, nodes)
 
     def _expire(self) -> None:
@@ -152,8 +152,8 @@ class PreparationPlanner:
         run = self.runs.latest(task)
         return run is not None and run.state is RunState.QUEUED
 
-    def _likely_nodes(self, run: RegionRun, estimate: StartEstimate) -> tuple[str, ...]:
-        queued = [choice for choice in self._choices.values() if not choice.is_move]
+    def _likely_nodes(self, run: RegionRank, estimate: StartEstimate) -> tuple[str, ...]:
+        queued = [choice for choice in self._choices.values() if not choice.is_relocation]
         if sum(choice.run.project == run.project for choice in queued) >= MAX_PER_PROJECT:
             return ()
         reserved = estimate.reservation.nodes if estimate.reservation else ()
@@ -167,12 +167,12 @@ class PreparationPlanner:
                 return nodes
         return ()
 
-    def _free_nodes(self, run: RegionRun) -> tuple[str, ...]:
+    def _free_nodes(self, run: RegionRank) -> tuple[str, ...]:
         """Return where a run could start after the others that are moving here."""
         placer = self.pool.available()
         quota = self.lender.quota() if run.is_guest else None
         with placer.what_if():
-            for choice in (each for each in self._choices.values() if each.is_move):
+            for choice in (each for each in self._choices.values() if each.is_relocation):
                 other = choice.run
                 ranks = placer.find(other.resources, other.project, only=choice.nodes)
                 placer.allocate(other.resources, other.project, ranks)
@@ -183,7 +183,7 @@ class PreparationPlanner:
                 return ()
             return self._find(placer, run, set())
 
-    def _find(self, placer: Placer, run: RegionRun, excluded: set[str]) -> tuple[str, ...]:
+    def _find(self, placer: Placer, run: RegionRank, excluded: set[str]) -> tuple[str, ...]:
         excluded = excluded.union(run.attempts.excluded)
         excluded.update(node for node in self.pool.pilots if not self._may_use(run, [node]))
         locality, _ = self.pool.locality.preferences(run)
@@ -198,10 +198,10 @@ class PreparationPlanner:
         nodes = tuple(rank.node for rank in ranks)
         return nodes if self._may_use(run, nodes) else ()
 
-    def _may_use(self, run: RegionRun, nodes: Sequence[str]) -> bool:
+    def _may_use(self, run: RegionRank, nodes: Sequence[str]) -> bool:
         return all(self.pool.connected(node) and self._is_allowed(run, node) for node in nodes)
 
-    def _is_allowed(self, run: RegionRun, node: str) -> bool:
+    def _is_allowed(self, run: RegionRank, node: str) -> bool:
         pilot = self.pool.pilots.get(node)
         if pilot is not None and not pilot.is_sandboxed and pilot.project != run.project:
             return False

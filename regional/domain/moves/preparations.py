@@ -1,6 +1,6 @@
 """Run preparations on nodes, and limit the CPU time of their builds.
 
-A preparation has one `RegionRun` for each rank, so that its nodes can fetch what a run's could.
+A preparation has one `RegionRank` for each rank, so that its nodes can fetch what a run's could.
 These are not in the `RunStore` and hold no resources. A preparation ends at the first obstacle,
 such as a lost session or a restart, because losing it costs only time.
 """
@@ -29,7 +29,7 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import LISTED, PREPARATION, PREPARED, SHARD
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.commands import ZonePaths, start_command
-from regional.domain.runs.run import RegionRun, RunPlacement
+from regional.domain.runs.run import RegionRank, RunPlacement
 from regional.domain.session import FederationSession
 from serverlib.runtime.effects import Erase, Write
 
@@ -38,7 +38,7 @@ _REVIEW_MS = 1_000
 
 @dataclass(slots=True)
 class _Rank:
-    run: RegionRun
+    run: RegionRank
     session_id: int
     build_cpu_ms: int = 0
     is_done: bool = False
@@ -48,7 +48,7 @@ class _Rank:
 class _Preparation:
     """`is_adopted` once the task's run is placed on its nodes, and pays for the cores."""
 
-    head: RegionRun
+    head: RegionRank
     session_id: int
     started_ns: int
     is_importing: bool
@@ -73,7 +73,7 @@ class NodePreparations:
     pool: NodePool
     session: FederationSession
     zone_paths: ZonePaths
-    is_allowed: Callable[[RegionRun, str], bool]
+    is_allowed: Callable[[RegionRank, str], bool]
     on_failed: Callable[[str], None]
     """Gets the task of a preparation that was refused, or has ended early."""
 
@@ -81,7 +81,7 @@ class NodePreparations:
         self.deadline: int | None = None
         """When the preparations are next reviewed (boot_ns)."""
         self._by_task: dict[str, _Preparation] = {}
-        self._loaded: list[RegionRun] = []
+        self._loaded: list[RegionRank] = []
         self._hour = 0
         self._build_cpu_ms: Counter[str] = Counter()
         """What each project has used in `_hour`. A restart resets it."""
@@ -90,12 +90,12 @@ class NodePreparations:
         """Return whether a task is being prepared."""
         return task in self._by_task
 
-    def load(self, run: RegionRun) -> None:
+    def load(self, run: RegionRank) -> None:
         """Load the rank of a preparation that a restart has ended."""
         self._loaded.append(run)
         self.deadline = self.effects.now.boot_ns
 
-    def start(self, head: RegionRun, nodes: Sequence[str]) -> None:
+    def start(self, head: RegionRank, nodes: Sequence[str]) -> None:
         """Prepare one rank on each node. `head` is rank 0, with the preparation's number."""
         assert head.task not in self._by_task, "a task has at most one preparation"
         now = self.effects.now
@@ -120,7 +120,7 @@ class NodePreparations:
             self.effects.emit(ImportCheckpoint(head))
         self.deadline = self.deadline or now.boot_ns + _REVIEW_MS * NS_PER_MS
 
-    def refuse(self, head: RegionRun) -> None:
+    def refuse(self, head: RegionRank) -> None:
         """Answer that a preparation cannot start. Its payload may be here, so keep a row."""
         self._close(head)
         self.on_failed(head.task)
@@ -132,7 +132,7 @@ class NodePreparations:
         if preparation is not None and preparation.head.preparation == number:
             self._end(preparation)
 
-    def on_run_change(self, run: RegionRun) -> None:
+    def on_run_change(self, run: RegionRank) -> None:
         """End the preparation of a run that has started elsewhere, or has left the queue."""
         preparation = self._by_task.get(run.task)
         if preparation is None or run.rank:
@@ -174,7 +174,7 @@ class NodePreparations:
         elif all(each.is_done for each in preparation.ranks.values()):
             self._end(preparation, is_ready=True)
 
-    def _count_build(self, run: RegionRun, cpu_ms: int) -> bool:
+    def _count_build(self, run: RegionRank, cpu_ms: int) -> bool:
         """Add CPU time to the run's project, and return whether a guest has reached the limit."""
         hour = self.effects.now.utc_ms // HOUR_MS
         if hour != self._hour:
@@ -241,7 +241,7 @@ class NodePreparations:
         if not head.native:
             self._report(head, is_ready=is_ready, is_build_limited=preparation.is_build_limited)
 
-    def _report(self, head: RegionRun, *, is_ready: bool, is_build_limited: bool) -> None:
+    def _report(self, head: RegionRank, *, is_ready: bool, is_build_limited: bool) -> None:
         ended = PreparationEnded(
             task=head.task,
             epoch=head.token.epoch,
@@ -251,7 +251,7 @@ class NodePreparations:
         )
         self.session.send(ended)
 
-    def _close(self, run: RegionRun) -> None:
+    def _close(self, run: RegionRank) -> None:
         """Keep a row of what was fetched, so that a deletion of the task can remove it."""
         ended = changed(run, state=RunState.ENDED).with_result(ended_ms=self.effects.now.utc_ms)
         self.effects.emit(Erase(SHARD, PREPARATION, run.key))

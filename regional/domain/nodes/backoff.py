@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.model.units import HOUR_MS
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 _DELAY_MINUTES = (0, 1, 2, 4, 8, 16)
 """The backoff after each failure in a row. The last value repeats."""
@@ -28,7 +28,7 @@ class NodeBackoffs:
     def __init__(self) -> None:
         self._streaks: dict[str, dict[str, _Streak]] = {}
 
-    def record(self, run: RegionRun, now: Now, *, has_failed: bool) -> None:
+    def record(self, run: RegionRank, now: Now, *, has_failed: bool) -> None:
         """Count the end of a placement. Runs that fail together, as in a reboot, count once."""
         streaks = self._streaks.setdefault(run.project, {})
         before = streaks.get(run.node)

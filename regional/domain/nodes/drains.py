@@ -22,7 +22,7 @@ from regional.domain.moves.delayed_stops import DelayedStops, save_time_ms
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.controller import RunController
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.serving import takes_requests
 from regional.domain.settings import Timing
@@ -91,7 +91,7 @@ class NodeDrains:
             why = f"its pilot is ending ({_WALL_TIME})"
             self._preempt(run, why, max(write_ms, notice_ms), left_ms)
 
-    def _save_times_ms(self, run: RegionRun, notice_ms: int) -> tuple[int, int]:
+    def _save_times_ms(self, run: RegionRank, notice_ms: int) -> tuple[int, int]:
         """Return how long a run needs to write its last save, and to upload it."""
         ranks = self.runs.ranks(run)
         rate = self.stops.rates.current().upload
@@ -104,14 +104,14 @@ class NodeDrains:
         transfer_ms = 1000 * size // len(ranks) // (rate or _UNMEASURED_BYTES_PER_S)
         return write_ms or transfer_ms, transfer_ms
 
-    def _close_pilots(self, run: RegionRun, ending_before_ms: int) -> None:
+    def _close_pilots(self, run: RegionRank, ending_before_ms: int) -> None:
         """Give no more runs to the pilots of a run that end soon, or it would return to them."""
         for rank in self.runs.ranks(run):
             pilot = self.pool.pilots.get(rank.node)
             if pilot is not None and not pilot.leaving and 0 < pilot.end_ms < ending_before_ms:
                 self.pool.save_pilot(changed(pilot, leaving=_WALL_TIME))
 
-    def _has_wasted_its_pilot(self, run: RegionRun) -> bool:
+    def _has_wasted_its_pilot(self, run: RegionRank) -> bool:
         """Return whether a run has had most of its pilot's wall time, and has saved nothing yet."""
         spec = run.spec
         # Saves on a volume are invisible to the region.
@@ -142,7 +142,7 @@ class NodeDrains:
                 self.remove_pilot(node.id)
 
     def _preempt(
-        self, run: RegionRun, why: str, notice_ms: int, within_ms: int | None = None
+        self, run: RegionRank, why: str, notice_ms: int, within_ms: int | None = None
     ) -> None:
         """Stop a run. The federation reschedules a guest; a native run returns to the queue.
 

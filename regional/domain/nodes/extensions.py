@@ -13,7 +13,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.events import SchedulerStopping
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.rows import EXTENDED, SHARD
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Erase, Reply, Write
 
@@ -101,7 +101,7 @@ class LeaseExtensions:
             self.clear(node_id)
 
 
-def abandoned_runs(node: PoolNode) -> list[RegionRun]:
+def abandoned_runs(node: PoolNode) -> list[RegionRank]:
     """Return the abandoned placements that any new lease of a node could revive or start."""
     return [
         run

@@ -15,7 +15,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import SHARD, UNFENCED
 from regional.domain.runs.lifecycle import transition
-from regional.domain.runs.run import RegionRun, placement_id
+from regional.domain.runs.run import RegionRank, placement_id
 from regional.domain.runs.store import RunStore
 from serverlib.runtime.effects import Erase, Write
 
@@ -28,7 +28,7 @@ class Fencing:
     runs: RunStore
     pool: NodePool
 
-    def add_unfenced(self, run: RegionRun) -> None:
+    def add_unfenced(self, run: RegionRank) -> None:
         """Keep the resources of an abandoned placement allocated."""
         allocation = self.pool.allocation(run.node)
         current = allocation.runs.get(run.key)
@@ -59,14 +59,14 @@ class Fencing:
         for run in list(self.pool.allocation(node_id).unfenced.values()):
             self.release(run)
 
-    def unconfirmed_placements(self, hello: AgentHello) -> list[RegionRun]:
+    def unconfirmed_placements(self, hello: AgentHello) -> list[RegionRank]:
         """Return the unfenced placements that the node does not list but can confirm dead.
 
         Unkillable ones are left out, because their processes can outlive the node's record.
         """
         return [run for run in self._unlisted(hello) if not run.placement.unkillable]
 
-    def uncontrollable_runs(self, hello: AgentHello) -> list[RegionRun]:
+    def uncontrollable_runs(self, hello: AgentHello) -> list[RegionRank]:
         """Return the node's runs that may be alive where it can neither see nor kill them."""
         listed = _listed_placements(hello)
         return [
@@ -76,14 +76,14 @@ class Fencing:
             or (run.placement_id not in listed and _has_other_journal(run, hello))
         ]
 
-    def bind_to_supervisor(self, run: RegionRun, hello: AgentHello) -> RegionRun:
+    def bind_to_supervisor(self, run: RegionRank, hello: AgentHello) -> RegionRank:
         """Record that a run may start under the node's current supervisor, and return it.
 
         From then on, the end of the previous supervisor no longer proves that the run is dead.
         """
         return self._set_location(run, hello.machine, incarnation_of(hello))
 
-    def on_run_listed(self, run: RegionRun, hello: AgentHello, state: RunState) -> None:
+    def on_run_listed(self, run: RegionRank, hello: AgentHello, state: RunState) -> None:
         """Update a run that a node lists: its machine ID or its supervisor may have changed."""
         previous = run.placement.incarnation
         is_inherited = (
@@ -92,18 +92,18 @@ class Fencing:
         incarnation = previous if previous and is_inherited else incarnation_of(hello)
         self._set_location(run, hello.machine, incarnation)
 
-    def _set_location(self, run: RegionRun, machine: str, incarnation: str) -> RegionRun:
+    def _set_location(self, run: RegionRank, machine: str, incarnation: str) -> RegionRank:
         if (run.placement.machine, run.placement.incarnation) == (machine, incarnation):
             return run
         after = transition(run.with_placement(machine=machine, incarnation=incarnation), run.state)
         self.runs.save(run, after)
         return after
 
-    def _unlisted(self, hello: AgentHello) -> list[RegionRun]:
+    def _unlisted(self, hello: AgentHello) -> list[RegionRank]:
         listed, unfenced = _listed_placements(hello), self.pool.allocation(hello.node).unfenced
         return [run for run in unfenced.values() if run.placement_id not in listed]
 
-    def release(self, run: RegionRun) -> None:
+    def release(self, run: RegionRank) -> None:
         """Free the resources of an unfenced placement."""
         self.pool.allocation(run.node).remove_unfenced(run.placement_id)
         self.pool.mark_changed(run.node)
@@ -132,7 +132,7 @@ def _has_no_record(update: AgentRunUpdate) -> bool:
     return bool(update.evidence.get(Evidence.LOST)) and not update.started_ms
 
 
-def is_dead(run: RegionRun, hello: AgentHello) -> bool:
+def is_dead(run: RegionRank, hello: AgentHello) -> bool:
     """Return whether a hello proves that a placement, which it does not list, is dead.
 
     A reboot is proof. So is a new supervisor that has its predecessor's journal, because it kills
@@ -143,7 +143,7 @@ def is_dead(run: RegionRun, hello: AgentHello) -> bool:
     return boot_id != hello.boot_id or (is_successor and not run.placement.unkillable)
 
 
-def _is_on_other_machine(run: RegionRun, hello: AgentHello) -> bool:
+def _is_on_other_machine(run: RegionRank, hello: AgentHello) -> bool:
     """Return whether the run was placed on another machine, as when a node's disk was cloned.
 
     Containers share a boot ID, so only the same supervisor proves that a machine was just renamed.
@@ -152,7 +152,7 @@ def _is_on_other_machine(run: RegionRun, hello: AgentHello) -> bool:
     return not is_same_supervisor and run.placement.machine not in ("", hello.machine)
 
 
-def _has_other_journal(run: RegionRun, hello: AgentHello) -> bool:
+def _has_other_journal(run: RegionRank, hello: AgentHello) -> bool:
     """Return whether the run started in this boot, under a supervisor with a different journal."""
     boot_id, _, supervisor = run.placement.incarnation.partition("/")
     is_same_journal = _journal_id(supervisor) == _journal_id(hello.supervisor_incarnation)
@@ -167,5 +167,5 @@ def _listed_placements(hello: AgentHello) -> set[str]:
     return {placement_id(run.task, run.token) for run in hello.runs}
 
 
-def _row_key(run: RegionRun) -> str:
+def _row_key(run: RegionRank) -> str:
     return f"{run.placement_id}#{run.rank}" if run.rank else run.placement_id

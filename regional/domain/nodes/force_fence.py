@@ -17,7 +17,7 @@ from regional.domain.events import FenceRun
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import SHARD
 from regional.domain.runs.completion import RunCompletion
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Record
@@ -48,7 +48,7 @@ class ForceFence:
             after = self._fence_rank(request, self.runs.by_key[key])
         self.effects.reply(request, after, result=after.key)
 
-    def _fence_rank(self, request: FenceRun, run: RegionRun) -> RegionRun:
+    def _fence_rank(self, request: FenceRun, run: RegionRank) -> RegionRank:
         actor, reason = request.actor, request.reason
         attestation = Attestation(by=actor, at_ms=self.effects.now.utc_ms, reason=reason)
         attested = run.with_attempts(attestation=attestation).revised()
@@ -59,7 +59,7 @@ class ForceFence:
         assert after.node != run.node or not after.is_live, "a fenced run leaves its node"
         return after
 
-    def _check(self, run: RegionRun) -> IntertieError | None:
+    def _check(self, run: RegionRank) -> IntertieError | None:
         if not run.is_live:
             return _no_active_run_error(run.task)
         if run.state is RunState.QUEUED:

@@ -13,7 +13,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.extensions import LeaseExtensions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import LEASED, SHARD
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Write
 
@@ -45,7 +45,7 @@ class NodeLeases:
         """Return the time (boot_ns) by which a node has stopped the runs with a short lease."""
         return self._expiry_ns(node_id, self.timing.agent_lease_ms, self._before_restart.longest_ms)
 
-    def run_expiry_ns(self, node_id: str, run: RegionRun) -> int:
+    def run_expiry_ns(self, node_id: str, run: RegionRank) -> int:
         """Return the time (boot_ns) by which a node has stopped a run that has any lease."""
         long_ms = run.long_lease_ms(self.timing.long_lease_ms)
         old_ms = run.long_lease_ms(self._before_restart.long_lease_ms)

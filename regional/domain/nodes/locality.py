@@ -4,7 +4,7 @@ from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 
 from intertie.rules.residency.cache_keys import CacheDirectory, cache_keys, largest
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 FULL_PREFERENCE_BYTES = 1 << 30
 """A node with less than this of a run's data gets a proportionally smaller preference."""
@@ -38,7 +38,7 @@ class Locality:
             self._summary = largest({**self._site, **sizes})
         return self._summary
 
-    def preferences(self, run: RegionRun | None) -> tuple[Mapping[str, float], Sequence[str]]:
+    def preferences(self, run: RegionRank | None) -> tuple[Mapping[str, float], Sequence[str]]:
         """Return the part of a run's cacheable bytes on each node (0 to 1), and nodes to avoid."""
         if run is None:
             return {}, ()
@@ -49,7 +49,7 @@ class Locality:
             )
         return scores, self._avoided.get(run.task, ())
 
-    def _scores(self, run: RegionRun) -> Mapping[str, float]:
+    def _scores(self, run: RegionRank) -> Mapping[str, float]:
         held: dict[str, int] = {}
         total = 0
         for key in cache_keys(run.spec, run.project, principal=run.request.cache_owner).values():
@@ -66,7 +66,7 @@ class Locality:
         if len(self._prepared) > _MAX_TASKS:
             self._prepared.popitem(last=False)
 
-    def avoid(self, run: RegionRun) -> None:
+    def avoid(self, run: RegionRank) -> None:
         """Prefer other nodes for a task that failed on a node. The latest node is kept last."""
         earlier = self._avoided.pop(run.task, ())
         self._avoided[run.task] = (*(node for node in earlier if node != run.node), run.node)

@@ -20,7 +20,7 @@ from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import transition
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
 from serverlib.runtime.timers import earliest
 
@@ -57,7 +57,7 @@ class NodeMonitor:
         self.pool.unreachable.update(self.pool.missing_nodes())
         self.deadline = self.effects.now.boot_ns
 
-    def on_run_change(self, run: RegionRun) -> None:
+    def on_run_change(self, run: RegionRank) -> None:
         """Recheck a run that may have waited beyond its lease, and now has to stop."""
         if run.stop is not None and run.is_move and run.node in self.pool.unreachable:
             self.deadline = self.effects.now.boot_ns
@@ -139,7 +139,7 @@ class NodeMonitor:
         if (node := self.pool.nodes.get(node_id)) is not None:
             node.unknown = True
 
-    def _wait(self, run: RegionRun) -> Wait:
+    def _wait(self, run: RegionRank) -> Wait:
         next_step, next_ms = f"waits {_UNTIL_CONFIRMED}", 0
         if moves_at_expiry(run):
             action = "it counts as ended" if run.stop is not None else "it starts elsewhere"
@@ -158,13 +158,13 @@ class NodeMonitor:
     def _unknown_at_ns(self, node_id: str) -> int:
         return self.pool.last_seen_ns(node_id) + self.timing.unknown_after_ms * NS_PER_MS
 
-    def _lease_expiry_ms(self, run: RegionRun) -> int:
+    def _lease_expiry_ms(self, run: RegionRank) -> int:
         now = self.effects.now
         expiry_ns = self.leases.run_expiry_ns(run.node, run)
         return now.utc_ms + max(0, (expiry_ns - now.boot_ns) // NS_PER_MS)
 
 
-def moves_at_expiry(run: RegionRun) -> bool:
+def moves_at_expiry(run: RegionRank) -> bool:
     """Return whether a run is abandoned when its lease expires.
 
     A resumable task on its last attempt is not, because nothing could replace it.

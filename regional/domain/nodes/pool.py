@@ -32,7 +32,7 @@ from regional.domain.nodes.load import NodeLoad, assess_load, assess_signals
 from regional.domain.nodes.locality import Locality
 from regional.domain.nodes.racks import Racks
 from regional.domain.rows import METERED, PILOT, SHARD
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.resources import (
@@ -78,8 +78,8 @@ class NodeAllocation:
     billed twice (docs/internals/guarantees.md, I8). One value per node is enough: its runs share
     one clock.
     """
-    runs: dict[str, RegionRun] = field(default_factory=dict)
-    unfenced: dict[str, RegionRun] = field(default_factory=dict)
+    runs: dict[str, RegionRank] = field(default_factory=dict)
+    unfenced: dict[str, RegionRank] = field(default_factory=dict)
     """Abandoned placements that may still be alive, by placement ID. They use resources too."""
 
     @property
@@ -87,7 +87,7 @@ class NodeAllocation:
         """Whether any resources are allocated."""
         return bool(self.runs or self.unfenced)
 
-    def put(self, run: RegionRun) -> RegionRun | None:
+    def put(self, run: RegionRank) -> RegionRank | None:
         """Add or update a rank. Return its previous state, or None if it is new on this node."""
         assert run.is_live, "an ended run has no allocation"
         before = self.runs.get(run.key)
@@ -99,11 +99,11 @@ class NodeAllocation:
         self.runs[run.key] = run
         return before
 
-    def remove(self, key: str) -> RegionRun | None:
+    def remove(self, key: str) -> RegionRank | None:
         """Remove and return a rank, if it is on this node."""
         return self.runs.pop(key, None)
 
-    def add_unfenced(self, run: RegionRun) -> None:
+    def add_unfenced(self, run: RegionRank) -> None:
         """Keep the resources of an abandoned placement allocated."""
         assert run.node, "a queued run has no allocation"
         if run.placement_id not in self.unfenced:
@@ -114,13 +114,13 @@ class NodeAllocation:
         """Free the resources of an abandoned placement that is confirmed dead."""
         del self.unfenced[placement]
 
-    def holders(self) -> list[RegionRun]:
+    def occupants(self) -> list[RegionRank]:
         """Return all placements that use resources."""
         return [*self.runs.values(), *self.unfenced.values()]
 
-    def _check_devices(self, run: RegionRun) -> None:
+    def _check_devices(self, run: RegionRank) -> None:
         for index in run.held_devices:
-            used = sum(r.placement.share for r in self.holders() if index in r.held_devices)
+            used = sum(r.placement.share for r in self.occupants() if index in r.held_devices)
             assert used + run.placement.share <= WHOLE, f"a device of {run.node} is oversubscribed"
 
 
@@ -192,7 +192,7 @@ class PoolNode:
         """The UUIDs of the devices that the node once had, and that nothing has replaced."""
         return sorted(set(self.allocation.cards).difference(self.cards))
 
-    def has_devices_of(self, run: RegionRun) -> bool:
+    def has_devices_of(self, run: RegionRank) -> bool:
         """Return whether the device indices of a placement still mean the same devices."""
         if not run.placement.device_uuids:
             return True
@@ -207,7 +207,7 @@ class PoolNode:
         """Return a snapshot of the unallocated resources."""
         claims = (
             Claim.of(run) if self.has_devices_of(run) else changed(Claim.of(run), devices=())
-            for run in self.allocation.holders()
+            for run in self.allocation.occupants()
         )
         return NodeResources(self.hardware, (*claims, *self.load.owner_claims()))
 
@@ -413,7 +413,7 @@ class NodePool:
             allocation = self.allocations[node_id] = NodeAllocation()
         return allocation
 
-    def runs_on(self, node_id: str) -> list[RegionRun]:
+    def runs_on(self, node_id: str) -> list[RegionRank]:
         """Return a snapshot of the live ranks on a node."""
         return list(self.allocation(node_id).runs.values())
 
@@ -444,7 +444,7 @@ class NodePool:
         self._save_record(node.id, allocation)
         return True
 
-    def allocate(self, run: RegionRun) -> None:
+    def allocate(self, run: RegionRank) -> None:
         """Add or update a placed rank. Only `RunStore` calls this."""
         before = self.allocation(run.node).put(run)
         if before is None:
@@ -457,7 +457,7 @@ class NodePool:
             self._count(run, 1)
             self.mark_metered(run.node, run.billing.metered_until_ms)
 
-    def release(self, run: RegionRun) -> None:
+    def release(self, run: RegionRank) -> None:
         """Free the resources of a rank. Only `RunStore` calls this."""
         allocation = self.allocation(run.node)
         removed = allocation.remove(run.key)
@@ -476,7 +476,7 @@ class NodePool:
             allocation.metered_until_ms = until_ms
             self._save_record(node_id, allocation)
 
-    def _count(self, run: RegionRun, sign: int) -> None:
+    def _count(self, run: RegionRank, sign: int) -> None:
         self.placed_runs += sign
         self.mark_changed(run.node)
         if address := run.placement.rendezvous:

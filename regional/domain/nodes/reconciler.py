@@ -26,7 +26,7 @@ from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.lifecycle import placement_age_ms, transition
-from regional.domain.runs.run import RegionRun, StopIntent, placement_id
+from regional.domain.runs.run import RegionRank, StopIntent, placement_id
 from regional.domain.runs.store import RunStore
 from regional.domain.runs.usage import clamp_start_ms
 
@@ -59,7 +59,7 @@ class RunReconciler:
         for run in self.pool.runs_on(node.id):
             if (agent_run := reported.pop((run.task, run.token), None)) is not None:
                 self._adopt(run, agent_run, node.hello)
-            elif not self.restore.is_held(run):  # A held run may have ended since the backup.
+            elif not self.restore.is_unconfirmed(run):  # It may have ended since the backup.
                 self._handle_missing(run, node.hello)
         node.has_unknown_runs = self.restore.in_progress and bool(reported)
         self.pool.mark_changed(node.id)
@@ -76,7 +76,7 @@ class RunReconciler:
         for run in self.fencing.unconfirmed_placements(node.hello):
             self._probe(run)
 
-    def _adopt(self, run: RegionRun, agent_run: AgentRun, hello: AgentHello) -> None:
+    def _adopt(self, run: RegionRank, agent_run: AgentRun, hello: AgentHello) -> None:
         is_same_supervisor = run.placement.incarnation == incarnation_of(hello)
         if is_same_supervisor and agent_run.state is RunState.RUNNING:
             self.controller.session.on_run_alive(run)
@@ -87,7 +87,7 @@ class RunReconciler:
         if run.stop is not None:
             self.controller.send_stop(run)
 
-    def _handle_missing(self, run: RegionRun, hello: AgentHello) -> None:
+    def _handle_missing(self, run: RegionRank, hello: AgentHello) -> None:
         if not run.has_started and run.stop is None:
             if run.placement.awaits_launch:  # The node has lost what it staged.
                 before = run
@@ -101,7 +101,7 @@ class RunReconciler:
         elif not run.placement.unkillable:  # An unkillable process can outlive the node's record.
             self._probe(run)
 
-    def _probe(self, run: RegionRun) -> None:
+    def _probe(self, run: RegionRank) -> None:
         """Ask a node to confirm that a run is dead. Absence from its hello does not prove that.
 
         A node answers a stop command for an unknown run with an ENDED update and `lost` evidence.
@@ -164,7 +164,7 @@ class RunReconciler:
             )
             self.controller.stop(run, request)
 
-    def _apply_state(self, run: RegionRun, update: AgentRunUpdate) -> None:
+    def _apply_state(self, run: RegionRank, update: AgentRunUpdate) -> None:
         placement = run.placement
         state: RunState = RunState.STOPPING if run.stop is not None else update.state
         if state not in RUN_TRANSITIONS[run.state]:

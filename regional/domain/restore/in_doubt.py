@@ -21,7 +21,7 @@ from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import AwaitedNode, RestoreStatus
 from regional.domain.rows import AWAITED, SHARD
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from serverlib.runtime.effects import Erase, Write
@@ -119,11 +119,11 @@ class InDoubtRuns:
         self._long_expiry_ns = min((ns for _, ns in expiries if ns > now_ns), default=None)
         self._release([run for run, ns in expiries if ns <= now_ns])
 
-    def _expiry_ns(self, run: RegionRun) -> int:
+    def _expiry_ns(self, run: RegionRank) -> int:
         anywhere = run.with_placement(node="")  # It may have left a pilot since the backup.
         return max(self.leases.run_expiry_ns(node, anywhere) for node in self.status.awaited_nodes)
 
-    def _release(self, runs: list[RegionRun]) -> None:
+    def _release(self, runs: list[RegionRank]) -> None:
         for run in runs:
             assert run.is_move or not self.status.awaited_nodes, "a `stay` run waits for all nodes"
             self._set_flags(run, in_doubt=False)
@@ -133,6 +133,6 @@ class InDoubtRuns:
             self.effects.emit(ReconnectNodes(reason="The region has located its restored runs."))
         self.pool.on_capacity_change()
 
-    def _set_flags(self, run: RegionRun, **changes: object) -> None:
+    def _set_flags(self, run: RegionRank, **changes: object) -> None:
         assert not run.native, "a native run is never in doubt"
         self.runs.save(run, run.with_restore(**changes).revised())

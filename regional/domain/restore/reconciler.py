@@ -23,7 +23,7 @@ from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.replay import LoggedRun, apply_log
 from regional.domain.restore.status import RestoreMarker, RestoreStatus
 from regional.domain.rows import RESTORED, SHARD, SINGLETON_KEY
-from regional.domain.runs.run import RegionRun, key_of, ranks_of
+from regional.domain.runs.run import RegionRank, key_of, ranks_of
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from serverlib.runtime.effects import Erase, Reply, Write
@@ -101,7 +101,7 @@ class RestoreReconciler:
             self._adopt_newer_placements(node)
             self.in_doubt.on_node_connect(node)
 
-    def readopt(self, run: RegionRun, last_seen: LastSeenRun | None) -> bool:
+    def readopt(self, run: RegionRank, last_seen: LastSeenRun | None) -> bool:
         """Recreate a run that was accepted after the backup. Return False if the run is new."""
         marker = self.status.marker
         if marker is None or last_seen is None or not marker.is_replayed:
@@ -117,8 +117,8 @@ class RestoreReconciler:
         return True
 
     def _last_known_state(
-        self, rank: RegionRun, logged: LoggedRun | None, last_seen: LastSeenRun
-    ) -> RegionRun:
+        self, rank: RegionRank, logged: LoggedRun | None, last_seen: LastSeenRun
+    ) -> RegionRank:
         if logged is not None:
             rank = apply_log(rank, logged, self.effects.now.utc_ms)
         if last_seen.token <= rank.token:
@@ -128,13 +128,13 @@ class RestoreReconciler:
             return self._with_unlogged_placement(rank, last_seen.token, node_id)
         return changed(rank, token=last_seen.token)
 
-    def _with_unlogged_placement(self, run: RegionRun, token: Token, node_id: str) -> RegionRun:
+    def _with_unlogged_placement(self, run: RegionRank, token: Token, node_id: str) -> RegionRank:
         assert token > run.token, "tokens never decrease (docs/internals/guarantees.md, I4)"
         placement_ms = max(run.request.queued_ms, run.placement.created_ms)
         logged = LoggedRun(token, 0, node_id, placement_ms=placement_ms)
         return apply_log(run, logged, self.effects.now.utc_ms)
 
-    def _is_on_a_node(self, run: RegionRun) -> bool:
+    def _is_on_a_node(self, run: RegionRank) -> bool:
         reported = (each for node in self.pool.nodes.values() for each in node.hello.runs)
         return any(key_of(each.task, each.token.epoch) == run.key for each in reported)
 
@@ -150,7 +150,7 @@ class RestoreReconciler:
                 self._save_run(closed, after.with_restore(may_skip_samples=True))
                 self.session.report(run)
 
-    def _save_run(self, before: RegionRun | None, after: RegionRun) -> None:
+    def _save_run(self, before: RegionRank | None, after: RegionRank) -> None:
         if after.node:
             self.on_node_in_use(after.node)
             self.pool.register(after.node)

@@ -18,7 +18,7 @@ from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.token import Token
 from regional.domain.runs import lifecycle
 from regional.domain.runs.classify import Cause
-from regional.domain.runs.run import RegionRun, StopIntent, UsageInterval, key_of
+from regional.domain.runs.run import RegionRank, StopIntent, UsageInterval, key_of
 
 MAX_ENDED_RUNS = 10_000
 """How many of the latest ended runs outside the backup are kept. The federation has the rest."""
@@ -52,7 +52,7 @@ class LoggedRun:
 class LogReplay:
     """Accumulates the records that the backup lacks. Add them in log order."""
 
-    def __init__(self, runs: Iterable[RegionRun]) -> None:
+    def __init__(self, runs: Iterable[RegionRank]) -> None:
         self._backup = {run.key: run for run in runs if run.is_live}
         self._logged = {key: LoggedRun(*_position(run)) for key, run in self._backup.items()}
         self._counted: dict[str, set[tuple[Token, int]]] = {}
@@ -139,11 +139,11 @@ class LogReplay:
             logged.earlier_ms += record["boot_ms"]
 
 
-def _position(run: RegionRun) -> tuple[Token, int]:
+def _position(run: RegionRank) -> tuple[Token, int]:
     return run.token, run.placement.usage.number
 
 
-def _has_recorded(run: RegionRun, token: Token, interval: int, last_sample: int) -> bool:
+def _has_recorded(run: RegionRank, token: Token, interval: int, last_sample: int) -> bool:
     if not token.sub:  # Overhead has its own intervals, over all placements.
         return interval <= run.billing.overhead_intervals
     if (token, interval) == _position(run):
@@ -151,7 +151,7 @@ def _has_recorded(run: RegionRun, token: Token, interval: int, last_sample: int)
     return (token, interval) < _position(run)
 
 
-def apply_log(run: RegionRun, logged: LoggedRun, now_ms: int) -> RegionRun:
+def apply_log(run: RegionRank, logged: LoggedRun, now_ms: int) -> RegionRank:
     """Return a restored run, updated from the log.
 
     The log has no outputs, so a successful run that declares outputs becomes LOST. A federation
@@ -180,7 +180,7 @@ def apply_log(run: RegionRun, logged: LoggedRun, now_ms: int) -> RegionRun:
     return lifecycle.end(after.with_restore(is_end_logged=True), cause, now_ms)
 
 
-def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
+def _with_placement(run: RegionRank, logged: LoggedRun) -> RegionRank:
     """Update the current placement, or replace it with the newer one from the log.
 
     The log has neither device indices nor a rendezvous address, so a newer placement that needs

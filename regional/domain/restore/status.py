@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, field
 from regional.domain.restore.replay import LoggedRun
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 
 class RestoreMarker(Value, frozen=True, kw_only=True):
@@ -50,7 +50,7 @@ class RestoreStatus:
         """Whether only the resync with the federation is still outstanding."""
         return self.marker is not None and self.marker.is_replayed
 
-    def is_held(self, run: RegionRun) -> bool:
+    def is_unconfirmed(self, run: RegionRank) -> bool:
         """Return whether a run must be neither started nor abandoned yet."""
         if run.restore.in_doubt:
             return True

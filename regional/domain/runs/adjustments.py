@@ -9,12 +9,12 @@ from typing import Any
 
 from intertie.errors import IntertieError, invalid
 from intertie.model.meters import METERS
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.usage import billing_limits
 
 
 def adjustment_error(
-    run: RegionRun, original: Mapping[str, Any], quantity: int, now_ms: int
+    run: RegionRank, original: Mapping[str, Any], quantity: int, now_ms: int
 ) -> IntertieError | None:
     """Return why the record `original` cannot be adjusted by `quantity`, or None if it can."""
     meter, recorded = original["meter"], original["quantity"]
@@ -48,7 +48,7 @@ def adjustment_error(
     return None
 
 
-def apply_adjustment(run: RegionRun, meter: str, quantity: int) -> RegionRun:
+def apply_adjustment(run: RegionRank, meter: str, quantity: int) -> RegionRank:
     """Return the run with its total adjusted, or the same object if the meter is not billed."""
     if not _is_billed(run, meter):
         return run
@@ -57,5 +57,5 @@ def apply_adjustment(run: RegionRun, meter: str, quantity: int) -> RegionRun:
     return run.with_billing(billed={**run.billing.billed, meter: after}).revised()
 
 
-def _is_billed(run: RegionRun, meter: str) -> bool:
+def _is_billed(run: RegionRank, meter: str) -> bool:
     return not run.native and METERS[meter].billable

@@ -11,7 +11,7 @@ from intertie.model.agent_session import LaunchRun
 from intertie.model.states import RunState
 from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 
@@ -25,7 +25,7 @@ class StartBarrier:
     session: FederationSession
     restore: RestoreStatus
 
-    def on_report(self, run: RegionRun) -> None:
+    def on_report(self, run: RegionRank) -> None:
         """Launch the waiting ranks of a run if all of its ranks are ready."""
         ranks = [rank for rank in self.runs.ranks(run) if rank.is_live]
         waiting = [rank for rank in ranks if rank.placement.awaits_launch]
@@ -33,8 +33,8 @@ class StartBarrier:
             for rank in waiting:
                 self.pool.send(rank.node, LaunchRun(task=rank.task, token=rank.token))
 
-    def _is_ready(self, rank: RegionRun) -> bool:
-        if self.restore.is_held(rank) or rank.stop is not None or not rank.node:
+    def _is_ready(self, rank: RegionRank) -> bool:
+        if self.restore.is_unconfirmed(rank) or rank.stop is not None or not rank.node:
             return False
         if rank.placement.awaits_launch:
             return self.pool.connected(rank.node) is not None

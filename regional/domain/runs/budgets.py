@@ -16,7 +16,7 @@ from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.units import format_millis
 from regional.domain.runs.commands import grace_ms, stop_command
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 
 _MIN_RETRY_MS = 500
 _RENEW_WITHIN_MS = 60_000
@@ -40,7 +40,7 @@ class BudgetTimers:
         """When the next timer fires, as boot_ns."""
         return self._heap[0][0] if self._heap else None
 
-    def watch(self, run: RegionRun, now: Now) -> None:
+    def watch(self, run: RegionRank, now: Now) -> None:
         """Schedule the next check halfway to the stop, which also repeats lost requests."""
         if not (run.node and run.has_started and run.is_live and self._limits(run)):
             self._due_ns.pop(run.key, None)
@@ -52,8 +52,8 @@ class BudgetTimers:
             heapq.heappush(self._heap, (due_ns, run.key))
 
     def due(
-        self, runs: Mapping[str, RegionRun], now: Now
-    ) -> Iterator[tuple[RegionRun, GrantRequest | StopIntent]]:
+        self, runs: Mapping[str, RegionRank], now: Now
+    ) -> Iterator[tuple[RegionRank, GrantRequest | StopIntent]]:
         """Yield each rank whose timer has fired, with the request to send or the stop to apply."""
         while self._heap and self._heap[0][0] <= now.boot_ns:
             due_ns, key = heapq.heappop(self._heap)
@@ -69,7 +69,9 @@ class BudgetTimers:
             if run.billing.budget_ms:
                 yield run, self._renewal(run, used_ms)
 
-    def check_staging(self, run: RegionRun, unrecorded_ms: int) -> GrantRequest | StopIntent | None:
+    def check_staging(
+        self, run: RegionRank, unrecorded_ms: int
+    ) -> GrantRequest | StopIntent | None:
         """Return the stop or renewal that is due for a rank whose staging is being billed."""
         if run.has_started or run.stop is not None:
             return None
@@ -79,7 +81,7 @@ class BudgetTimers:
         needs_renewal = 0 < run.billing.budget_ms < used_ms + self._lead_ms(run) + _RENEW_WITHIN_MS
         return self._renewal(run, used_ms) if needs_renewal else None
 
-    def _limits(self, run: RegionRun) -> dict[FailureClass, int]:
+    def _limits(self, run: RegionRank) -> dict[FailureClass, int]:
         """Return the run times at which a placed rank must be stopped, by the reason."""
         limits: dict[FailureClass, int] = {}
         is_stopping = run.stop is not None
@@ -93,14 +95,14 @@ class BudgetTimers:
             limits[FailureClass.TIME_LIMIT] = run.billing.earlier_run_ms + run.spec.run.timeout
         return limits
 
-    def _has_long_grace(self, run: RegionRun) -> bool:
+    def _has_long_grace(self, run: RegionRank) -> bool:
         """Return whether a stop can exceed the default grace period, as a replica's drain does."""
         if run.native or run.placement.usage_complete or run.placement.unkillable:
             return False
         notice_ms = stop_command(run, self._default_grace_ms).notice_ms
         return notice_ms > self._default_grace_ms or run.spec.service is not None
 
-    def _stop(self, run: RegionRun, used_ms: int) -> StopIntent | None:
+    def _stop(self, run: RegionRank, used_ms: int) -> StopIntent | None:
         """Return the stop of a rank that has reached a limit. A stopping one keeps its outcome."""
         reached = {reason for reason, limit_ms in self._limits(run).items() if used_ms >= limit_ms}
         if not reached:
@@ -119,20 +121,20 @@ class BudgetTimers:
             notice_ms=max(self._lead_ms(run), self._default_grace_ms),
         )
 
-    def _renewal(self, run: RegionRun, used_ms: int) -> GrantRequest:
+    def _renewal(self, run: RegionRank, used_ms: int) -> GrantRequest:
         needed_ms = used_ms + self._grace_ms(run)
         return GrantRequest(task=run.task, epoch=run.token.epoch, needed_ms=needed_ms)
 
-    def _grace_ms(self, run: RegionRun) -> int:
+    def _grace_ms(self, run: RegionRank) -> int:
         write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
         return grace_ms(write_ms, self._default_grace_ms)
 
-    def _lead_ms(self, run: RegionRun) -> int:
+    def _lead_ms(self, run: RegionRank) -> int:
         """How early SIGTERM is sent. Even the smallest budget spends half of itself on work."""
         return min(self._grace_ms(run), run.billing.budget_ms // 2)
 
 
-def _used_ms(run: RegionRun, now: Now) -> int:
+def _used_ms(run: RegionRank, now: Now) -> int:
     """Run time so far. Samples arrive only once a minute, so the region's clock fills the gap."""
     return run.billing.earlier_run_ms + max(
         run.placement.run_ms, placement_age_ms(run, now) - run.placement.staging_ms

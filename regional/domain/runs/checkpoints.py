@@ -13,7 +13,7 @@ from intertie.model.agent_session import CheckpointOffer
 from intertie.model.manifest import EMPTY_MANIFEST
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef, Snapshot
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 
 class SnapshotChoice(NamedTuple):
@@ -23,7 +23,7 @@ class SnapshotChoice(NamedTuple):
     last_disk: CheckpointRef | None = None
 
 
-def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[CheckpointOffer]:
+def complete_round(ranks: Sequence[RegionRank], *, final: bool) -> list[CheckpointOffer]:
     """Return one offer per rank, or nothing while a rank's offer is missing."""
     offers = []
     for rank in ranks:
@@ -42,7 +42,7 @@ def are_in_step(offers: Sequence[CheckpointOffer]) -> bool:
 
 
 def choose_snapshot(
-    run: RegionRun, offers: Sequence[CheckpointOffer], region: str, now_ms: int
+    run: RegionRank, offers: Sequence[CheckpointOffer], region: str, now_ms: int
 ) -> SnapshotChoice:
     """Combine one snapshot from each rank, and decide whether the task resumes from it.
 
@@ -93,7 +93,7 @@ def choose_snapshot(
 
 
 def _fallback(
-    run: RegionRun, old: CheckpointRef, new: CheckpointRef, *, logs_only: bool
+    run: RegionRank, old: CheckpointRef, new: CheckpointRef, *, logs_only: bool
 ) -> Snapshot | None:
     """Return the snapshot of `old` that stays as the previous one."""
     older = old.previous
@@ -112,7 +112,7 @@ def _fallback(
     return older if logs_only else old.snapshots[0]
 
 
-def may_drop_previous(ranks: Sequence[RegionRun]) -> bool:
+def may_drop_previous(ranks: Sequence[RegionRank]) -> bool:
     """Return whether a run has two snapshots, and no known reason to go back to the older one.
 
     The run must have written the newer one, or have restored it.
@@ -128,7 +128,7 @@ def may_drop_previous(ranks: Sequence[RegionRun]) -> bool:
     )
 
 
-def with_choice(rank: RegionRun, choice: SnapshotChoice) -> RegionRun:
+def with_choice(rank: RegionRank, choice: SnapshotChoice) -> RegionRank:
     """Return the next revision of a rank. A new checkpoint replaces a torn snapshot."""
     kept = None if choice.checkpoint else rank.last_disk
     return rank.revised(
@@ -136,12 +136,12 @@ def with_choice(rank: RegionRun, choice: SnapshotChoice) -> RegionRun:
     )
 
 
-def last_disk_of(ranks: Sequence[RegionRun]) -> CheckpointRef | None:
+def last_disk_of(ranks: Sequence[RegionRank]) -> CheckpointRef | None:
     """Return the run's last disk. The row of a rank that ended early is out of date."""
     return max(ranks, key=lambda rank: (rank.is_live, rank.result.ended_ms)).last_disk
 
 
-def has_saved_since(ranks: Sequence[RegionRun], since_ms: int) -> bool:
+def has_saved_since(ranks: Sequence[RegionRank], since_ms: int) -> bool:
     """Return whether a running run has committed files that it wrote after a UTC time."""
     written_ms = 0
     for rank in ranks:
@@ -156,7 +156,7 @@ def has_saved_since(ranks: Sequence[RegionRun], since_ms: int) -> bool:
     return written_ms >= since_ms
 
 
-def is_local_checkpoint(run: RegionRun, region: str) -> bool:
+def is_local_checkpoint(run: RegionRank, region: str) -> bool:
     """Return whether a run's checkpoint was committed in this region, so it can be trusted."""
     assert run.checkpoint is not None, "the run has no checkpoint"
     origin = run.request.checkpoint_origin
@@ -164,7 +164,7 @@ def is_local_checkpoint(run: RegionRun, region: str) -> bool:
     return is_own or (origin is not None and origin.region == region)
 
 
-def needs_import(ranks: Sequence[RegionRun], region: str) -> bool:
+def needs_import(ranks: Sequence[RegionRank], region: str) -> bool:
     """Return whether a run cannot start before its checkpoint is fetched from another region."""
     origin = ranks[0].request.checkpoint_origin
     if origin is None or origin.in_s3:
@@ -181,7 +181,7 @@ def _restored_snapshot(ref: CheckpointRef, resumed_step: int) -> Snapshot | None
     return matches[0] if resumed_step and len(matches) == 1 else None
 
 
-def newest_checkpoint(ranks: Sequence[RegionRun]) -> CheckpointRef | None:
+def newest_checkpoint(ranks: Sequence[RegionRank]) -> CheckpointRef | None:
     """Return the run's checkpoint. The row of a rank that ended early holds an older one."""
     refs = (rank.checkpoint for rank in ranks if rank.checkpoint is not None)
     return max(refs, key=lambda ref: (ref.token, ref.step, not ref.previous), default=None)

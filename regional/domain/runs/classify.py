@@ -17,7 +17,7 @@ from intertie.model.units import format_millis
 from intertie.rules.failure.diagnosis import LIMITS, Observations, diagnose
 from regional.domain.runs.commands import time_limit
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 
 MAX_EVIDENCE = 2_000
 """Evidence is truncated to this many characters. An oversized update would be retried forever."""
@@ -125,7 +125,7 @@ def _unforced_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) ->
     return _diagnosed_cause(update, evidence)
 
 
-def with_idle_time(cause: Cause, run: RegionRun) -> Cause:
+def with_idle_time(cause: Cause, run: RegionRank) -> Cause:
     """Add the duration to the cause of a workspace that has reached its idle timeout."""
     if cause != _EVIDENCE_CAUSES[Evidence.IDLE] or run.spec.workspace is None:
         return cause
@@ -133,7 +133,7 @@ def with_idle_time(cause: Cause, run: RegionRun) -> Cause:
     return changed(cause, summary=f"it was idle for {duration} (workspace.idle_timeout)")
 
 
-def with_deadline(cause: Cause, run: RegionRun) -> Cause:
+def with_deadline(cause: Cause, run: RegionRank) -> Cause:
     """Name the task's deadline if that, and not its timeout, was the node's time limit."""
     if cause != _EVIDENCE_CAUSES[Evidence.TIMEOUT] or time_limit(run) == run.spec.run.timeout:
         return cause

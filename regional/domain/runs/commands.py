@@ -22,13 +22,13 @@ from intertie.model.validate.defaults import (
 )
 from intertie.model.variants import VARIANT_VARIABLE, variant_name
 from intertie.rules.residency.cache_keys import cache_keys
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 ZonePaths = Callable[[tuple[str, ...]], tuple[str, ...]]
 
 
 def start_command(
-    run: RegionRun, lease_ms: int, paths: ZonePaths, ranks: Sequence[RegionRun]
+    run: RegionRank, lease_ms: int, paths: ZonePaths, ranks: Sequence[RegionRank]
 ) -> StartRun:
     """Return the start command for the current placement.
 
@@ -99,7 +99,7 @@ def start_command(
     )
 
 
-def _may_have_other_copy(run: RegionRun, spec: CheckpointSpec) -> bool:
+def _may_have_other_copy(run: RegionRank, spec: CheckpointSpec) -> bool:
     """Only the federation knows the copies of a snapshot that the run has written itself."""
     if run.checkpoint is None or run.checkpoint.token.epoch != run.token.epoch:
         return run.request.has_other_copy
@@ -107,7 +107,7 @@ def _may_have_other_copy(run: RegionRun, spec: CheckpointSpec) -> bool:
     return is_copied and spec.if_unavailable is not IfUnavailable.RESTART
 
 
-def _inputs(run: RegionRun, items: tuple[DataItem, ...]) -> tuple[DataItem, ...]:
+def _inputs(run: RegionRank, items: tuple[DataItem, ...]) -> tuple[DataItem, ...]:
     if not run.spec.allow_failed_members:
         return items
     task_id = TaskName.parse(run.task).id
@@ -115,7 +115,7 @@ def _inputs(run: RegionRun, items: tuple[DataItem, ...]) -> tuple[DataItem, ...]
     return tuple(with_consumer(item, consumer) for item in items)
 
 
-def execution_spec(run: RegionRun) -> RunSpec:
+def execution_spec(run: RegionRank) -> RunSpec:
     """Resolve the task's `run` section for this placement. Other fields pass through unchanged."""
     section = run.variant_spec.run
     command = section.command
@@ -133,7 +133,7 @@ def execution_spec(run: RegionRun) -> RunSpec:
     )
 
 
-def awaits_image_digest(run: RegionRun) -> bool:
+def awaits_image_digest(run: RegionRank) -> bool:
     """Return whether a rank must wait for rank 0, which resolves the image's tag for the gang."""
     if not run.rank or run.image_digest:
         return False
@@ -141,7 +141,7 @@ def awaits_image_digest(run: RegionRun) -> bool:
     return bool(image) and "@" not in image
 
 
-def stop_command(run: RegionRun, notice_ms: int) -> StopRun:
+def stop_command(run: RegionRank, notice_ms: int) -> StopRun:
     """Return the stop command for the current placement. `notice_ms` is the region's default.
 
     An evicted or preempted run continues later, so it gets enough time to write a checkpoint.
@@ -168,7 +168,7 @@ def grace_ms(write_ms: int, notice_ms: int) -> int:
     return max(notice_ms, min(write_ms, MAX_NOTICE_MS))
 
 
-def time_limit(run: RegionRun) -> int:
+def time_limit(run: RegionRank) -> int:
     """Return the shorter of the task's timeout and the time until its deadline, or 0 for none."""
     limit = run.spec.run.timeout
     if not run.request.deadline_ms:
@@ -178,7 +178,7 @@ def time_limit(run: RegionRun) -> int:
     return min(limit, left) if limit else left
 
 
-def environment(run: RegionRun) -> dict[str, str]:
+def environment(run: RegionRank) -> dict[str, str]:
     """Return the task's environment variables that do not depend on the node.
 
     Input paths are relative to the work directory, which only the node knows.
@@ -200,6 +200,6 @@ def environment(run: RegionRun) -> dict[str, str]:
     }
 
 
-def _member_variables(run: RegionRun) -> dict[str, str]:
+def _member_variables(run: RegionRank) -> dict[str, str]:
     index = run.request.index
     return {**parameters_of(run.spec, index), INDEX_VARIABLE: str(index)}

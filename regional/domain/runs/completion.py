@@ -48,7 +48,7 @@ from regional.domain.runs.credits import (
 )
 from regional.domain.runs.gangs import blame_unreachable_rank, excluded_nodes, require_outputs
 from regional.domain.runs.restarts import WENT_BACK, should_go_back
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
@@ -87,13 +87,13 @@ class RunCompletion:
     restore: RestoreStatus
     controller: RunController
     fencing: Fencing
-    on_placement_end: Callable[[RegionRun, Outcome, Failure | None], None]
+    on_placement_end: Callable[[RegionRank, Outcome, Failure | None], None]
     record_run_time: Callable[[int], None]
     start_delay_ms: float = 0.0
     """The moving average of how long a rank holds resources beyond its run time."""
     _delays: int = 0
 
-    def on_ended(self, run: RegionRun, update: AgentRunUpdate) -> None:
+    def on_ended(self, run: RegionRank, update: AgentRunUpdate) -> None:
         """Handle a node's report that a rank has ended."""
         if kill_failed(update) and not _may_abandon(run):
             self._mark_unkillable(run)
@@ -153,13 +153,13 @@ class RunCompletion:
             self.fencing.add_unfenced(run.with_placement(unkillable=True))
         self.pool.send(run.node, AckRun(task=run.task, token=run.token))
 
-    def _lacked_federation(self, run: RegionRun, at_ms: int) -> bool:
+    def _lacked_federation(self, run: RegionRank, at_ms: int) -> bool:
         """Return whether an outage of the federation can have ended a rank's lease at a time."""
         if run.has_home_lease and self.pool.nodes[run.node].hello.has_home_lease:
             return False
         return self.session.had_outage_at(at_ms)
 
-    def mark_lost(self, run: RegionRun, message: str, *, node_is_dead: bool = False) -> RegionRun:
+    def mark_lost(self, run: RegionRank, message: str, *, node_is_dead: bool = False) -> RegionRank:
         """Requeue a rank whose placement is lost, or end it as LOST if it cannot be retried.
 
         Args:
@@ -188,13 +188,13 @@ class RunCompletion:
         )
         return self._complete(run, run, cause, _failure(run, cause, None))
 
-    def abandon(self, run: RegionRun, message: str, *, node_is_dead: bool = False) -> RegionRun:
+    def abandon(self, run: RegionRank, message: str, *, node_is_dead: bool = False) -> RegionRank:
         """Like `mark_lost`, but keep the resources allocated until the node confirms the end."""
         after = self.mark_lost(run, message, node_is_dead=node_is_dead)
         self.fencing.add_unfenced(run)
         return after
 
-    def on_lease_expired(self, run: RegionRun) -> None:
+    def on_lease_expired(self, run: RegionRank) -> None:
         """Abandon a rank on an unreachable node. `reinstate` can undo this for a resumable task."""
         message = "its node was unreachable until the lease expired"
         if run.awaits_last_save and run.resources.nodes == 1:
@@ -220,8 +220,8 @@ class RunCompletion:
             self.controller.update(run, lifecycle.reinstate(run, abandoned))
 
     def _complete(
-        self, before: RegionRun, observed: RegionRun, cause: Cause, failure: Failure | None
-    ) -> RegionRun:
+        self, before: RegionRank, observed: RegionRank, cause: Cause, failure: Failure | None
+    ) -> RegionRank:
         if failure is not None:
             failure = self._with_context(observed, failure)
         retry = self._should_retry(observed, cause, failure)
@@ -248,7 +248,7 @@ class RunCompletion:
         self._stop_other_ranks(observed, cause, requeue=retry)
         return after
 
-    def _end(self, before: RegionRun, observed: RegionRun, cause: Cause) -> RegionRun:
+    def _end(self, before: RegionRank, observed: RegionRank, cause: Cause) -> RegionRank:
         if dropped := observed.result.dropped:
             cause = changed(cause, warning="; ".join(filter(None, (cause.warning, dropped))))
         after = lifecycle.end(
@@ -265,7 +265,7 @@ class RunCompletion:
         self.controller.finish(before, after)
         return after
 
-    def _with_context(self, run: RegionRun, failure: Failure) -> Failure:
+    def _with_context(self, run: RegionRank, failure: Failure) -> Failure:
         """Add what the federation needs to choose a recovery."""
         ranks = self.runs.ranks(run)
         node = self.pool.nodes.get(run.node)
@@ -287,13 +287,13 @@ class RunCompletion:
             is_only_node=must_move and not self._fits(run, _bad_nodes(failure)),
         )
 
-    def _fits(self, run: RegionRun, excluded: Collection[str] = ()) -> bool:
+    def _fits(self, run: RegionRank, excluded: Collection[str] = ()) -> bool:
         excluded = {*excluded, *excluded_nodes(self.runs.ranks(run))}
         return self.pool.capacity().fits(run.resources, excluded=excluded)
 
-    def _should_retry(self, run: RegionRun, cause: Cause, failure: Failure | None) -> bool:
+    def _should_retry(self, run: RegionRank, cause: Cause, failure: Failure | None) -> bool:
         """Retry after a node failure. A guest with no usable node returns to the federation."""
-        if self.restore.is_held(run):
+        if self.restore.is_unconfirmed(run):
             return False  # Only the federation knows whether the run is still wanted.
         if cause.outcome is Outcome.SUCCEEDED and run.resources.nodes == 1:
             return False  # It finished before the stop command reached it.
@@ -316,7 +316,7 @@ class RunCompletion:
         may_wait = run.is_autonomous and not self.session.id  # Nobody else could place it now.
         return run.native or (not failure.is_only_node and (may_wait or self._fits(run)))
 
-    def _stop_other_ranks(self, run: RegionRun, cause: Cause, *, requeue: bool) -> None:
+    def _stop_other_ranks(self, run: RegionRank, cause: Cause, *, requeue: bool) -> None:
         """Make the other ranks end or requeue like this one, unless it succeeded."""
         if run.resources.nodes == 1:
             return
@@ -341,20 +341,20 @@ class RunCompletion:
             if other.rank != run.rank and other.is_live and not is_requeued and not is_stopping:
                 self.controller.stop_rank(other, request)
 
-    def _end_with_rank0(self, head: RegionRun) -> None:
+    def _end_with_rank0(self, head: RegionRank) -> None:
         reason = "stopped because rank 0 has succeeded"
         request = StopIntent(outcome=Outcome.SUCCEEDED, reason=reason, cause=Party.TASK)
         for other in self.runs.ranks(head)[1:]:
             if other.is_live and other.stop is None:
                 self.controller.stop_rank(other, request)
 
-    def _mark_unkillable(self, run: RegionRun) -> None:
+    def _mark_unkillable(self, run: RegionRank) -> None:
         """Leave the rank on its node. The end is not acknowledged, so the node keeps its record."""
         after = run.with_condition(ConditionKind.UNKILLABLE, True, self.effects.now.utc_ms)
         self.controller.update_conditions(run, after.with_placement(unkillable=True))
 
 
-def _with_dropped_files(run: RegionRun, cause: Cause) -> RegionRun:
+def _with_dropped_files(run: RegionRank, cause: Cause) -> RegionRank:
     """Report the files that the rank's next placement neither restores nor keeps."""
     sizes = [tree.size for tree in run.result.outputs if not (tree.is_saved and run.checkpoint)]
     texts = [f"not kept: {format_size(sum(sizes))} of outputs" if sizes else "", cause.warning]
@@ -366,7 +366,7 @@ def _with_dropped_files(run: RegionRun, cause: Cause) -> RegionRun:
     return run.with_result(dropped=shortened(text, MAX_DETAIL_BYTES))
 
 
-def _may_abandon(run: RegionRun) -> bool:
+def _may_abandon(run: RegionRank) -> bool:
     """Return whether a run may end although its node could not kill all of its processes.
 
     This is allowed for `move` runs, which rely on their lease, and for tasks that will not be
@@ -375,7 +375,7 @@ def _may_abandon(run: RegionRun) -> bool:
     return run.is_move or (run.stop is not None and run.stop.outcome in _FINAL_OUTCOMES)
 
 
-def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Failure | None:
+def _failure(run: RegionRank, cause: Cause, update: AgentRunUpdate | None) -> Failure | None:
     """Describe a failed or lost placement. Only a signature of its output leaves the region."""
     assert run.node, "a queued run has no placement that could end"
     if cause.outcome not in (Outcome.FAILED, Outcome.LOST):

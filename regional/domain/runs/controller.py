@@ -19,7 +19,7 @@ from regional.domain.runs.commands import (
     stop_command,
 )
 from regional.domain.runs.lifecycle import transition
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
@@ -41,17 +41,17 @@ class RunController:
     def __post_init__(self) -> None:
         self._deferred_starts: dict[str, Token] = {}
 
-    def update(self, before: RegionRun, after: RegionRun) -> None:
+    def update(self, before: RegionRank, after: RegionRank) -> None:
         """Store a change of a rank and report it to the federation."""
         self.runs.save(before, after)
         self.session.report(after)
 
-    def update_conditions(self, before: RegionRun, after: RegionRun) -> None:
-        """Store and report the result of `RegionRun.with_condition`, if it is a change."""
+    def update_conditions(self, before: RegionRank, after: RegionRank) -> None:
+        """Store and report the result of `RegionRank.with_condition`, if it is a change."""
         if after.conditions != before.conditions:
             self.update(before, after.revised())
 
-    def finish(self, before: RegionRun | None, after: RegionRun) -> None:
+    def finish(self, before: RegionRank | None, after: RegionRank) -> None:
         """Store an ended rank together with its end record, and report it."""
         assert not after.is_live, "the run has not ended"
         self.runs.save(before, after, [usage.run_end_body(after, self.region)])
@@ -71,13 +71,13 @@ class RunController:
 
     # --- start -----------------------------------------------------------------------------------
 
-    def start(self, run: RegionRun) -> None:
+    def start(self, run: RegionRank) -> None:
         """Report a run that was just placed, and send a start command for each rank."""
         self.session.report(run)
         for rank in self.runs.ranks(run):
             self.send_start(rank)
 
-    def send_start(self, run: RegionRun) -> None:
+    def send_start(self, run: RegionRank) -> None:
         """Send the start command of a placed rank, unless `pin_image` will send it."""
         if awaits_image_digest(run):
             return
@@ -87,12 +87,12 @@ class RunController:
             command = changed(command, long_lease_ms=long_ms, save_ms=self.session.save_ms(run))
         self.pool.send(run.node, command)
 
-    def send_idle_timeout(self, run: RegionRun) -> None:
+    def send_idle_timeout(self, run: RegionRank) -> None:
         """Send a workspace's idle timeout to its node, if it was changed."""
         if run.node and run.idle_timeout_ms is not None:
             self.pool.send(run.node, SetIdleTimeout(run.task, run.token, run.idle_timeout_ms))
 
-    def pin_image(self, run: RegionRun, digest: str) -> None:
+    def pin_image(self, run: RegionRank, digest: str) -> None:
         """Store the first digest that a node reports, and start the ranks that waited for it."""
         for rank in self.runs.ranks(run):
             if rank.is_live:
@@ -101,7 +101,7 @@ class RunController:
                 if awaits_image_digest(rank) and rank.node and rank.stop is None:
                     self.resend_start(pinned)
 
-    def resend_start(self, run: RegionRun) -> None:
+    def resend_start(self, run: RegionRank) -> None:
         """Resend a start command that was lost, or defer it until the region has a lease."""
         if not self.session.may_start(run):
             self._deferred_starts[run.key] = run.token
@@ -123,14 +123,14 @@ class RunController:
 
     # --- stop ------------------------------------------------------------------------------------
 
-    def stop(self, run: RegionRun, request: StopIntent) -> RegionRun:
+    def stop(self, run: RegionRank, request: StopIntent) -> RegionRank:
         """Stop all ranks of a run. Return a rank that is still live, or else an ended one."""
         live = [rank for rank in self.runs.ranks(run) if rank.is_live]
         assert live, "an ended run cannot be stopped"
         stopped = [self.stop_rank(rank, request) for rank in live]
         return next((rank for rank in stopped if rank.is_live), stopped[0])
 
-    def stop_rank(self, run: RegionRun, request: StopIntent) -> RegionRun:
+    def stop_rank(self, run: RegionRank, request: StopIntent) -> RegionRank:
         """End a queued rank at once, or ask the node to stop a placed one.
 
         The first stop request decides the outcome, unless it allows a retry. A later
@@ -163,7 +163,7 @@ class RunController:
         self.send_stop(after)
         return after
 
-    def _within_delayed_stop(self, run: RegionRun) -> RegionRun:
+    def _within_delayed_stop(self, run: RegionRank) -> RegionRank:
         """Shorten the notice of a stopping rank, which has used a part of it for computing."""
         delayed = run.placement.delayed_stop
         if delayed is None or run.stop is None:
@@ -174,7 +174,7 @@ class RunController:
         run = changed(run, stop=changed(run.stop, notice_ms=notice_ms))
         return run.with_condition(ConditionKind.MOVING_SOON, False, now.utc_ms)
 
-    def send_stop(self, run: RegionRun) -> None:
+    def send_stop(self, run: RegionRank) -> None:
         """Send the stop command of a stopping rank."""
         self.pool.send(run.node, stop_command(run, self.timing.notice_ms))
 
@@ -184,7 +184,7 @@ class RunController:
             if run.stop is not None:
                 self.update_conditions(run, self._with_stop_condition(run))
 
-    def _with_stop_condition(self, run: RegionRun) -> RegionRun:
+    def _with_stop_condition(self, run: RegionRank) -> RegionRank:
         is_unreachable = self.pool.connected(run.node) is None
         now_ms = self.effects.now.utc_ms
         return run.with_condition(ConditionKind.STOP_UNCONFIRMED, is_unreachable, now_ms)

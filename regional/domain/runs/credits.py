@@ -5,7 +5,7 @@ elsewhere. Without limits, it would compute for free by waiting for a reclaim or
 """
 
 from intertie.model.units import HOUR_MS
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 MAX_CREDIT_MS = HOUR_MS
 """The most time that is credited to one rank of a run, over all of its placements."""
@@ -24,12 +24,12 @@ A task that has written a checkpoint in the second half of its run still gets al
 """
 
 
-def has_allowance(run: RegionRun) -> bool:
+def has_allowance(run: RegionRank) -> bool:
     """Return whether a run is among the first of its task, apart from those that owners ended."""
     return run.token.epoch.n - run.request.uncounted_runs <= RUNS_WITH_ALLOWANCE
 
 
-def with_fault_credit(run: RegionRun, percent: int) -> RegionRun:
+def with_fault_credit(run: RegionRank, percent: int) -> RegionRank:
     """Credit the time that a fault of the region cost the current placement."""
     billing = run.billing
     credit_ms = min(run.placement.unsaved_ms, _limit_ms(run, percent))
@@ -40,7 +40,7 @@ def with_fault_credit(run: RegionRun, percent: int) -> RegionRun:
     )
 
 
-def site_outage_percent(run: RegionRun, build_ms: str, process_ms: int) -> int:
+def site_outage_percent(run: RegionRank, build_ms: str, process_ms: int) -> int:
     """Return how much of a placement's billed time is credited after an outage of its site.
 
     `build_ms` is the node's evidence. Builds are never credited, because they run a tenant's code.
@@ -56,7 +56,7 @@ def site_outage_percent(run: RegionRun, build_ms: str, process_ms: int) -> int:
     return 100 * max(0, billed_ms - int(build_ms)) // billed_ms
 
 
-def with_mismatch_credit(run: RegionRun) -> RegionRun:
+def with_mismatch_credit(run: RegionRank) -> RegionRank:
     """Credit the devices that an ended rank held until a node found that it cannot use them.
 
     The first mismatch sets the task's runtime, so retries do not renew the credit.
@@ -70,12 +70,12 @@ def with_mismatch_credit(run: RegionRun) -> RegionRun:
     return run.with_billing(mismatch_ms=credit_ms)
 
 
-def with_reclaim_limit(run: RegionRun, percent: int) -> RegionRun:
+def with_reclaim_limit(run: RegionRank, percent: int) -> RegionRank:
     """Mark the part of an ended rank's reclaimed time that is not credited."""
     excess_ms = run.billing.reclaimed_ms - _limit_ms(run, percent)
     return run.with_billing(uncredited_ms=excess_ms) if excess_ms > 0 else run
 
 
-def _limit_ms(run: RegionRun, percent: int) -> int:
+def _limit_ms(run: RegionRank, percent: int) -> int:
     left_ms = max(0, MAX_CREDIT_MS - run.billing.hardware_ms)
     return min(left_ms, run.placement.run_ms * percent // 100)

@@ -13,7 +13,7 @@ from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.model.states import Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.restore.status import RestoreStatus
-from regional.domain.runs.run import RegionRun, RunStopper, StopIntent
+from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
 from regional.domain.runs.store import RunStore
 
 _RECHECK_NS = NS_PER_S
@@ -37,7 +37,7 @@ class DeadlineTimers:
         """When the next timer fires (boot_ns)."""
         return self._heap[0][0] if self._heap else None
 
-    def watch(self, run: RegionRun) -> None:
+    def watch(self, run: RegionRank) -> None:
         """Set the timer of a run that was queued or loaded from the store."""
         if run.request.deadline_ms:
             now = self.effects.now
@@ -51,7 +51,7 @@ class DeadlineTimers:
             run = self.runs.get(heapq.heappop(self._heap)[1])
             if run is None or not _needs_stop(run):
                 continue
-            if self.restore.is_held(run):  # It may have ended since the backup.
+            if self.restore.is_unconfirmed(run):  # It may have ended since the backup.
                 heapq.heappush(self._heap, (now.boot_ns + _RECHECK_NS, run.key))
             elif now.utc_ms < run.request.deadline_ms:  # The wall clock was set back.
                 self.watch(run)
@@ -63,7 +63,7 @@ class DeadlineTimers:
                 self.stop_run(run, stop)
 
 
-def _needs_stop(run: RegionRun) -> bool:
+def _needs_stop(run: RegionRank) -> bool:
     """Return whether the node's own time limit would end the run too late."""
     if run.state is RunState.RUNNING:
         return run.placement.staging_ms + run.placement.overhead_ms > _SLOW_STAGING_MS

@@ -17,7 +17,7 @@ from intertie.model.states import Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.controller import RunController
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 
 HOLD_MS = 15_000
@@ -49,8 +49,8 @@ class FirstCause:
     _reports: dict[str, _Report] = field(default_factory=dict)
 
     def select_end(
-        self, run: RegionRun, update: AgentRunUpdate
-    ) -> tuple[RegionRun, AgentRunUpdate] | None:
+        self, run: RegionRank, update: AgentRunUpdate
+    ) -> tuple[RegionRank, AgentRunUpdate] | None:
         """Return the rank whose end to apply now, with its report, or None to keep waiting."""
         if update.diagnosis is None or run.stop is not None:
             return run, update
@@ -73,7 +73,7 @@ class FirstCause:
             return None
         return ended[0][0], ended[0][1].update
 
-    def on_running(self, run: RegionRun, update: AgentRunUpdate) -> None:
+    def on_running(self, run: RegionRank, update: AgentRunUpdate) -> None:
         """Record that a rank has stalled, or that it makes progress again."""
         # After a restart of the region, only the stored condition tells of an earlier stall.
         was_warned = find_condition(run.conditions, ConditionKind.POSSIBLE_HANG) is not None
@@ -81,12 +81,12 @@ class FirstCause:
             self._record(run, update)
             self._review(run)
 
-    def on_ended(self, run: RegionRun) -> None:
+    def on_ended(self, run: RegionRank) -> None:
         """Check the remaining ranks, which may have waited for this one."""
         if self._reports and self._sorted_reports(self._live_ranks(run), RunState.RUNNING):
             self._review(run)
 
-    def _review(self, run: RegionRun) -> None:
+    def _review(self, run: RegionRank) -> None:
         """Warn about a stall, stop the run after `tolerance.hang_timeout`, or clear the warning.
 
         A rank that only waits is not blamed while another rank makes progress.
@@ -112,7 +112,7 @@ class FirstCause:
             after = rank.with_condition(ConditionKind.POSSIBLE_HANG, bool(detail), now_ms, detail)
             self.controller.update_conditions(rank, after)
 
-    def _stop(self, rank: RegionRun, stall: Diagnosis) -> None:
+    def _stop(self, rank: RegionRank, stall: Diagnosis) -> None:
         """Kill without notice, which a hung process cannot use. Its end stops the other ranks."""
         request = StopIntent(
             outcome=Outcome.FAILED,
@@ -125,7 +125,7 @@ class FirstCause:
         )
         self.controller.stop_rank(rank, request)
 
-    def _record(self, run: RegionRun, update: AgentRunUpdate) -> None:
+    def _record(self, run: RegionRank, update: AgentRunUpdate) -> None:
         self._reports = {k: r for k, r in self._reports.items() if self._is_current(k, r)}
         previous = self._reports.pop(run.key, None)
         if previous is not None and previous.update.state is RunState.ENDED:
@@ -139,12 +139,12 @@ class FirstCause:
             return False
         return run.stop is None and run.token == report.update.token
 
-    def _live_ranks(self, run: RegionRun) -> list[RegionRun]:
+    def _live_ranks(self, run: RegionRank) -> list[RegionRank]:
         return [rank for rank in self.runs.ranks(run) if rank.is_live]
 
     def _sorted_reports(
-        self, ranks: list[RegionRun], state: RunState
-    ) -> list[tuple[RegionRun, _Report]]:
+        self, ranks: list[RegionRank], state: RunState
+    ) -> list[tuple[RegionRank, _Report]]:
         reports = [(rank, self._reports[rank.key]) for rank in ranks if rank.key in self._reports]
         current = [(rank, report) for rank, report in reports if self._is_current(rank.key, report)]
         in_state = [(rank, report) for rank, report in current if report.update.state is state]

@@ -15,7 +15,7 @@ from intertie.model.states import FailureClass, Outcome, Party, RunState
 from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 _PROGRAM_FAILURES = frozenset({FailureClass.USER, FailureClass.UNKNOWN, FailureClass.COMMUNICATION})
 """The failure classes of a program that exits or crashes because it lost a peer."""
@@ -23,7 +23,7 @@ _STATE_ORDER = (RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.R
 
 
 def blame_unreachable_rank(
-    ranks: Sequence[RegionRun], cause: Cause, unreachable: Container[str]
+    ranks: Sequence[RegionRank], cause: Cause, unreachable: Container[str]
 ) -> Cause:
     """Turn a program failure into LOST if the node of another rank is unreachable."""
     if len(ranks) == 1 or cause.failure_class not in _PROGRAM_FAILURES:
@@ -38,7 +38,7 @@ def blame_unreachable_rank(
     return changed(lost, detail=cause.detail)
 
 
-def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) -> Cause:
+def require_outputs(ranks: Sequence[RegionRank], run: RegionRank, cause: Cause) -> Cause:
     """Fail the last rank of a successful gang if no rank wrote one of the declared outputs.
 
     Each node matches the patterns against its own files. The core never evaluates them.
@@ -56,7 +56,7 @@ def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) ->
     return Cause(Outcome.FAILED, FailureClass.USER, Party.TASK, "", detail=missing_outputs(missing))
 
 
-def gang_state(ranks: Sequence[RegionRun]) -> RunState:
+def gang_state(ranks: Sequence[RegionRank]) -> RunState:
     """Return the state of the least advanced rank. A run ends when its last rank ends.
 
     A gang is STOPPING while some ranks are placed and others have failed or are requeued.
@@ -70,12 +70,12 @@ def gang_state(ranks: Sequence[RegionRun]) -> RunState:
     return min(live, key=_STATE_ORDER.index)
 
 
-def gang_revision(ranks: Sequence[RegionRun]) -> int:
+def gang_revision(ranks: Sequence[RegionRank]) -> int:
     """Return a number that increases with every change of any rank."""
     return sum(run.revision for run in ranks)
 
 
-def inventory_entry(ranks: Sequence[RegionRun]) -> InventoryEntry:
+def inventory_entry(ranks: Sequence[RegionRank]) -> InventoryEntry:
     """Return the run's entry in the run inventory."""
     return InventoryEntry(
         task=ranks[0].task,
@@ -85,7 +85,7 @@ def inventory_entry(ranks: Sequence[RegionRun]) -> InventoryEntry:
     )
 
 
-def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
+def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
     """Return the full state of a run. The first rank that failed by itself decides the result."""
     assert [run.rank for run in ranks] == list(range(len(ranks))), "all ranks, in order"
     head, state = ranks[0], gang_state(ranks)
@@ -145,14 +145,14 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
     )
 
 
-def excluded_nodes(ranks: Sequence[RegionRun]) -> tuple[str, ...]:
+def excluded_nodes(ranks: Sequence[RegionRank]) -> tuple[str, ...]:
     """Return the nodes that any rank of the run excludes."""
     if len(ranks) == 1:
         return ranks[0].attempts.excluded
     return tuple(sorted({node for run in ranks for node in run.attempts.excluded}))
 
 
-def _message(ranks: Sequence[RegionRun], first: RegionRun) -> str:
+def _message(ranks: Sequence[RegionRank], first: RegionRank) -> str:
     """Return the status message of a gang, prefixed with the rank that it comes from."""
     running = [run.rank for run in ranks if run.state is RunState.RUNNING]
     if running and ranks[0].result.outcome is Outcome.SUCCEEDED:
@@ -166,7 +166,7 @@ def _message(ranks: Sequence[RegionRun], first: RegionRun) -> str:
     return f"rank {source.rank} on {source.node}: {source.message}"
 
 
-def _conditions(ranks: Sequence[RegionRun]) -> tuple[RunCondition, ...]:
+def _conditions(ranks: Sequence[RegionRank]) -> tuple[RunCondition, ...]:
     """Return the conditions of all ranks of a gang, and name the first rank that delays it."""
     conditions = [changed(each, rank=run.rank) for run in ranks for each in run.conditions]
     saved = newest_checkpoint(ranks)
@@ -183,7 +183,7 @@ def _conditions(ranks: Sequence[RegionRun]) -> tuple[RunCondition, ...]:
     return tuple(conditions)
 
 
-def _progress(ranks: Sequence[RegionRun]) -> StagingProgress | None:
+def _progress(ranks: Sequence[RegionRank]) -> StagingProgress | None:
     """Return the progress of the first rank that has any. A queued gang shares its progress."""
     for run in ranks:
         if run.progress is not None:

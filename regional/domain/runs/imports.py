@@ -24,7 +24,7 @@ from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import RegionRun, StopIntent, key_of
+from regional.domain.runs.run import RegionRank, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 
 _SLOW_RESTORE_BYTES_PER_S = 100 << 20
@@ -59,7 +59,7 @@ class ImportingRuns:
         """When the next request is due (boot_ns)."""
         self._imports: dict[str, _Import] = {}
 
-    def on_run_change(self, run: RegionRun) -> None:
+    def on_run_change(self, run: RegionRank) -> None:
         """Start or stop tracking the run of a rank that was loaded or changed."""
         if run.checkpoint is None:
             return
@@ -147,18 +147,18 @@ class ImportingRuns:
         else:
             self._give_up(run, event.problem)
 
-    def _admit(self, run: RegionRun, **fields: object) -> None:
+    def _admit(self, run: RegionRank, **fields: object) -> None:
         if not run.is_import_ending:
             fields |= {"wait": None, "progress": None, "message": "", "redacted_message": ""}
         for rank in self.runs.ranks(run):
             self.runs.save(rank, rank.revised(**fields))
         self.controller.session.report(self.runs.by_key[run.key])
 
-    def _may_be_running(self, run: RegionRun) -> bool:
+    def _may_be_running(self, run: RegionRank) -> bool:
         """A run that is queued in a restored backup may have been placed afterwards."""
-        return self.restore.in_progress or self.restore.is_held(run)
+        return self.restore.in_progress or self.restore.is_unconfirmed(run)
 
-    def _give_up(self, run: RegionRun, problem: str) -> None:
+    def _give_up(self, run: RegionRank, problem: str) -> None:
         request = StopIntent(
             outcome=Outcome.EVICTED,
             reason=f"{self.region} could not fetch the checkpoint from {_source(run)}: {problem}",
@@ -168,7 +168,7 @@ class ImportingRuns:
         self.controller.stop(run, request)
 
 
-def may_import(rank: RegionRun) -> bool:
+def may_import(rank: RegionRank) -> bool:
     """Return whether a rank is in a state in which its checkpoint is still fetched."""
     return rank.state is RunState.QUEUED or (rank.is_import_ending and rank.is_live)
 
@@ -180,17 +180,17 @@ def _is_ending(event: ImportProgressed) -> bool:
     )
 
 
-def _source(run: RegionRun) -> str:
+def _source(run: RegionRank) -> str:
     origin = run.request.checkpoint_origin
     assert origin is not None, "only a checkpoint with an origin is imported"
     return origin.region
 
 
-def _fetching(run: RegionRun) -> str:
+def _fetching(run: RegionRank) -> str:
     return f"fetching the checkpoint from {_source(run)}"
 
 
-def _wait(run: RegionRun, problem: str) -> Wait:
+def _wait(run: RegionRank, problem: str) -> Wait:
     return Wait(
         reason=WaitReason.CHECKPOINT,
         detail=f"{_fetching(run)}, interrupted: {problem}" if problem else _fetching(run),

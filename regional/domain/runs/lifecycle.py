@@ -10,10 +10,10 @@ from intertie.model.run_conditions import FINAL_KINDS
 from intertie.model.states import RunState, check_run
 from intertie.model.token import Token
 from regional.domain.runs.classify import Cause
-from regional.domain.runs.run import PlacementHistory, RegionRun, RunPlacement
+from regional.domain.runs.run import PlacementHistory, RegionRank, RunPlacement
 
 
-def transition(run: RegionRun, state: RunState, **changes: object) -> RegionRun:
+def transition(run: RegionRank, state: RunState, **changes: object) -> RegionRank:
     """Return the next revision of a live run, in a new state or in the same one."""
     check_run(run.state, state)
     assert run.is_live, "an ended run has no transitions"
@@ -23,7 +23,7 @@ def transition(run: RegionRun, state: RunState, **changes: object) -> RegionRun:
 
 
 def place(
-    run: RegionRun,
+    run: RegionRank,
     node: str,
     incarnation: str,
     devices: tuple[int, ...],
@@ -32,7 +32,7 @@ def place(
     machine: str,
     metered_until_ms: int,
     rendezvous: str = "",
-) -> RegionRun:
+) -> RegionRank:
     """Return a queued rank placed on a node, with the next token.
 
     `metered_until_ms` is the end of the last interval of the runs that have left the node.
@@ -68,7 +68,7 @@ def place(
     )
 
 
-def requeue(run: RegionRun, cause: Cause, *, exclude: bool) -> RegionRun:
+def requeue(run: RegionRank, cause: Cause, *, exclude: bool) -> RegionRank:
     """Return a placed rank back in the queue. Its work since the last checkpoint counts as lost.
 
     With `exclude`, the run is never placed on the same node again.
@@ -115,7 +115,7 @@ def requeue(run: RegionRun, cause: Cause, *, exclude: bool) -> RegionRun:
     )
 
 
-def reinstate(queued: RegionRun, abandoned: RegionRun) -> RegionRun:
+def reinstate(queued: RegionRank, abandoned: RegionRank) -> RegionRank:
     """Undo the `requeue` of an abandoned placement, with its failure and its credit."""
     assert queued.token == abandoned.token, "a replaced placement never counts again (I4)"
     return transition(
@@ -133,8 +133,8 @@ def reinstate(queued: RegionRun, abandoned: RegionRun) -> RegionRun:
 
 
 def end(
-    run: RegionRun, cause: Cause, now_ms: int, *, exclude: bool = False, caused_by_rank: int = -1
-) -> RegionRun:
+    run: RegionRank, cause: Cause, now_ms: int, *, exclude: bool = False, caused_by_rank: int = -1
+) -> RegionRank:
     """Return the ended rank, with its run time split into useful and lost.
 
     With `exclude`, later runs of the task avoid this node too. See docs/billing/metering.md.
@@ -170,7 +170,7 @@ def end(
     )
 
 
-def placement_age_ms(run: RegionRun, now: Now) -> int:
+def placement_age_ms(run: RegionRank, now: Now) -> int:
     """Return the time since the current placement was made.
 
     This uses the boot clock, which is never adjusted. Only after a reboot of the region's host does
@@ -187,5 +187,5 @@ def _short_boot_id(now: Now) -> str:
     return now.boot_id[:8]
 
 
-def _exclude_node(run: RegionRun) -> PlacementHistory:
+def _exclude_node(run: RegionRank) -> PlacementHistory:
     return changed(run.attempts, excluded=tuple(sorted({*run.attempts.excluded, run.node})))

@@ -27,7 +27,7 @@ from regional.domain.runs.credits import (
     RUNS_WITH_RECLAIM_ALLOWANCE,
     has_allowance,
 )
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
@@ -62,7 +62,7 @@ class OverheadMeter:
     restore: RestoreStatus
     _timers: dict[str, _Timer] = field(default_factory=dict)
 
-    def on_run_change(self, run: RegionRun) -> None:
+    def on_run_change(self, run: RegionRank) -> None:
         """Start or stop the timer of a rank."""
         if not run.is_live or run.native:
             self._timers.pop(run.key, None)
@@ -82,7 +82,7 @@ class OverheadMeter:
                 self._record(run, timer, node)
                 timer.counted = self.effects.now
 
-    def on_heartbeat(self, node: PoolNode) -> list[tuple[RegionRun, int]]:
+    def on_heartbeat(self, node: PoolNode) -> list[tuple[RegionRank, int]]:
         """Count the node's ranks. Return those that are being billed, and their unrecorded ms."""
         billed = []
         for run in self.pool.runs_on(node.id):
@@ -104,18 +104,18 @@ class OverheadMeter:
             self._count(run, timer, node)
             self._record(self.runs.by_key[run.key], timer, node)
 
-    def _allowance_ms(self, run: RegionRun) -> int:
+    def _allowance_ms(self, run: RegionRank) -> int:
         if run.billing.overhead_intervals:
             return 0
         if not (has_allowance(run) or _has_renewed_allowance(run)):
             return min(_START_MS, self.timing.staging_allowance_ms)
         return self.timing.staging_allowance_ms
 
-    def _running_timer(self, run: RegionRun) -> _Timer | None:
+    def _running_timer(self, run: RegionRank) -> _Timer | None:
         timer = self._timers.get(run.key)
         return timer if timer is not None and timer.counted is not None else None
 
-    def _count(self, run: RegionRun, timer: _Timer, node: PoolNode) -> None:
+    def _count(self, run: RegionRank, timer: _Timer, node: PoolNode) -> None:
         assert timer.counted is not None, "the timer is running"
         now = self.effects.now
         elapsed_ms = (now.boot_ns - timer.counted.boot_ns) // NS_PER_MS
@@ -132,15 +132,15 @@ class OverheadMeter:
             timer.unrecorded_ms += elapsed_ms - free_ms
         timer.counted = now
 
-    def _is_restoring(self, run: RegionRun) -> bool:
+    def _is_restoring(self, run: RegionRank) -> bool:
         """Return whether a rank restores its snapshot, or is ready and waits for one that does."""
         ranks = self.runs.ranks(run) if run.placement.awaits_launch else (run,)
         fields = (rank.progress.field for rank in ranks if rank.progress)
         return not run.has_started and CHECKPOINT_FIELD in fields
 
-    def _waits_for_region(self, run: RegionRun) -> bool:
+    def _waits_for_region(self, run: RegionRank) -> bool:
         """Return whether the rank waits for a restore, lease, import, node or input."""
-        if self.restore.in_progress or self.restore.is_held(run):
+        if self.restore.in_progress or self.restore.is_unconfirmed(run):
             return True
         if run.has_started:
             return False
@@ -152,7 +152,7 @@ class OverheadMeter:
         is_peer_down = any(rank.node in self.pool.unreachable for rank in self.runs.ranks(run))
         return is_peer_down or not self.session.has_lease_for(run)
 
-    def _record(self, run: RegionRun, timer: _Timer, node: PoolNode) -> None:
+    def _record(self, run: RegionRank, timer: _Timer, node: PoolNode) -> None:
         """Write usage records under the token `EPOCH.0`, whose intervals no node numbers."""
         assert timer.counted is not None, "the timer is running"
         now, until_ms = self.effects.now, timer.counted.utc_ms
@@ -187,13 +187,13 @@ class OverheadMeter:
             run = after
 
 
-def _has_renewed_allowance(run: RegionRun) -> bool:
+def _has_renewed_allowance(run: RegionRank) -> bool:
     """Return whether a run has an allowance only because an owner made it stage again."""
     is_in_range = RUNS_WITH_ALLOWANCE < run.token.epoch.n <= RUNS_WITH_RECLAIM_ALLOWANCE
     return is_in_range and run.request.follows_reclaim
 
 
-def _restore_allowance_ms(run: RegionRun) -> int:
+def _restore_allowance_ms(run: RegionRank) -> int:
     """Return the free time for a restore that an owner has caused."""
     if run.checkpoint is None or run.token.epoch.n > RUNS_WITH_RECLAIM_ALLOWANCE:
         return 0
@@ -202,11 +202,11 @@ def _restore_allowance_ms(run: RegionRun) -> int:
     return size * _FREE_RESTORE_MS_PER_GIB // GIB if run.request.follows_reclaim else 0
 
 
-def _is_building(run: RegionRun) -> bool:
+def _is_building(run: RegionRank) -> bool:
     return run.progress is not None and run.progress.step is ProgressStep.BUILDING
 
 
-def _has_overhead(run: RegionRun) -> bool:
+def _has_overhead(run: RegionRank) -> bool:
     """Return whether a rank stages or uploads. A STARTING rank only waits for its node."""
     if not run.node or run.placement.unkillable or run.holds_only_disk:
         return False

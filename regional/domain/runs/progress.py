@@ -34,7 +34,7 @@ from regional.domain.runs.checkpoints import (
     with_choice,
 )
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
@@ -108,7 +108,7 @@ class RunProgress:
             self._send_verdict(event.node, event.report, rejection="INTERNAL")
 
     def _meter(
-        self, run: RegionRun, reported: UsageSample, node: PoolNode, grid: GridData | None
+        self, run: RegionRank, reported: UsageSample, node: PoolNode, grid: GridData | None
     ) -> None:
         now, placement = self.effects.now, run.placement
         sample = usage.clamp_sample(run, reported, now, self.timing, node.hello.capability)
@@ -174,7 +174,7 @@ class RunProgress:
         elif self._commit_checkpoint(run, final=latest.final):  # The missing rank has succeeded.
             self.session.report(run)
 
-    def _commit_checkpoint(self, run: RegionRun, *, final: bool) -> bool:
+    def _commit_checkpoint(self, run: RegionRank, *, final: bool) -> bool:
         """Commit the pending offers of all ranks. Return False if one is still missing."""
         now, ranks = self.effects.now, self.runs.ranks(run)
         offers = complete_round(ranks, final=final)
@@ -229,7 +229,7 @@ class RunProgress:
                     kept = changed(message, manifests=manifests, offered_step=offer.step)
                 self.pool.send(rank.node, kept)
 
-    def _ack_offer(self, run: RegionRun, offer: CheckpointOffer) -> None:
+    def _ack_offer(self, run: RegionRank, offer: CheckpointOffer) -> None:
         ref = run.checkpoint
         committed = ref is not None and (ref.token, ref.step) >= (offer.token, offer.step)
         self._send_verdict(run.node, offer, rejection="" if committed else UNCHANGED)

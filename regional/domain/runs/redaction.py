@@ -15,10 +15,10 @@ from intertie.model.listings import summarize
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from regional.domain.runs.gangs import build_update
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 
-def redacted_update(ranks: Sequence[RegionRun]) -> RunUpdate:
+def redacted_update(ranks: Sequence[RegionRank]) -> RunUpdate:
     """Return the update of a run that the federation receives."""
     complete = build_update(ranks)
     spec = ranks[0].spec
@@ -42,7 +42,7 @@ def redacted_update(ranks: Sequence[RegionRun]) -> RunUpdate:
     )
 
 
-def _without_details(run: RegionRun) -> RegionRun:
+def _without_details(run: RegionRank) -> RegionRank:
     return changed(
         run.with_attempts(failures=tuple(map(_redacted_failure, run.attempts.failures))),
         message=run.redacted_message,
@@ -67,7 +67,7 @@ def mask_image_digest(spec: TaskSpec, digest: str) -> str:
     return f"sha256:{int(digest.removeprefix('sha256:'), 16) ^ mask:064x}"
 
 
-def proof_salt(run: RegionRun) -> str:
+def proof_salt(run: RegionRank) -> str:
     """Return the secret that keeps the federation from guessing results from proofs and digests."""
     ref = run.spec.payload
     return "" if ref is None else _mac(ref.salt, "handover").hex()

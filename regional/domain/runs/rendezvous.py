@@ -10,7 +10,7 @@ from collections.abc import Container
 
 from intertie.model.egress import MASTER_PORTS
 from intertie.model.states import RunState
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 
 def is_loopback(address: str) -> bool:
@@ -18,7 +18,7 @@ def is_loopback(address: str) -> bool:
     return address.startswith("127.") or address in ("::1", "localhost", "")
 
 
-def rendezvous_address(run: RegionRun, address: str, in_use: Container[str]) -> str:
+def rendezvous_address(run: RegionRank, address: str, in_use: Container[str]) -> str:
     """Return host:port for a run that is about to be placed, or "" if it has a single rank.
 
     Args:

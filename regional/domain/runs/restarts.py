@@ -11,12 +11,12 @@ from intertie.model.snapshot_choice import PROGRAM_FAILURES, max_going_back_ms
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from regional.domain.runs.classify import Cause
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 WENT_BACK = "the program failed on a cut save, so the task went back to before that save"
 
 
-def reason_to_return(run: RegionRun, *, has_federation: bool) -> str:
+def reason_to_return(run: RegionRank, *, has_federation: bool) -> str:
     """Return why a requeued run must return to the federation instead of restarting, or ""."""
     saved = run.checkpoint
     if run.native or saved is None or saved.token.epoch != run.token.epoch:
@@ -29,7 +29,7 @@ def reason_to_return(run: RegionRun, *, has_federation: bool) -> str:
     return ""
 
 
-def should_go_back(rank: RegionRun, cause: Cause) -> bool:
+def should_go_back(rank: RegionRank, cause: Cause) -> bool:
     """Return whether a native rank has failed on a torn snapshot, and a whole one is recent."""
     ref = rank.checkpoint
     if not rank.native or ref is None or not rank.placement.resumed_step:
@@ -46,7 +46,7 @@ def should_go_back(rank: RegionRun, cause: Cause) -> bool:
     return is_on_trial and ref.going_back_ms <= max_going_back_ms(interval_ms)
 
 
-def with_snapshot_to_restore(rank: RegionRun, ranks: Sequence[RegionRun]) -> RegionRun:
+def with_snapshot_to_restore(rank: RegionRank, ranks: Sequence[RegionRank]) -> RegionRank:
     """Apply `should_go_back` when a run is placed, because all last snapshots have then arrived."""
     if not any(each.attempts.goes_back for each in ranks):
         return rank

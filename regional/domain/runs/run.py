@@ -1,6 +1,6 @@
 """The state that a region stores for a run.
 
-There is one `RegionRun` per rank, and most runs have a single rank. Ranks are placed, metered and
+There is one `RegionRank` per rank, and most runs have a single rank. Ranks are placed, metered and
 ended one by one; `gangs` combines them. A placement is one attempt to execute the run on its nodes.
 Each placement has a higher sub-epoch in its token, which fences the earlier placements.
 
@@ -323,7 +323,7 @@ class RestoreFlags(Value, frozen=True, kw_only=True):
     """The highest sub-epoch that a placement lost in the restore may have used."""
 
 
-class RegionRun(Value, frozen=True, kw_only=True):
+class RegionRank(Value, frozen=True, kw_only=True):
     """One rank of a guest or native run."""
 
     task: str
@@ -518,49 +518,49 @@ class RegionRun(Value, frozen=True, kw_only=True):
             staging_ms=billing.earlier_overhead_ms + self.placement.overhead_ms,
         )
 
-    def revised(self, **changes: object) -> "RegionRun":
+    def revised(self, **changes: object) -> "RegionRank":
         """Return the next revision, with the given fields changed."""
         return changed(self, revision=self.revision + 1, **changes)
 
     def with_condition(
         self, kind: ConditionKind, is_true: bool, now_ms: int, detail: str = "", port: int = 0
-    ) -> "RegionRun":
+    ) -> "RegionRank":
         """Return a copy at the same revision, with one condition set or cleared."""
         new = bounded_conditions([RunCondition(kind=kind, detail=detail)]) if is_true else ()
         conditions = with_conditions(self.conditions, {kind}, new, now_ms, port=port)
         return changed(self, conditions=conditions)
 
-    def with_node_conditions(self, reported: Sequence[RunCondition], now_ms: int) -> "RegionRun":
+    def with_node_conditions(self, reported: Sequence[RunCondition], now_ms: int) -> "RegionRank":
         """Return a copy at the same revision, with the kinds that its node owns replaced."""
         new = bounded_conditions(reported)
         return changed(self, conditions=with_conditions(self.conditions, NODE_KINDS, new, now_ms))
 
-    def with_placement(self, **changes: object) -> "RegionRun":
+    def with_placement(self, **changes: object) -> "RegionRank":
         """Return a copy at the same revision, with fields of `placement` changed."""
         return changed(self, placement=changed(self.placement, **changes))
 
-    def with_attempts(self, **changes: object) -> "RegionRun":
+    def with_attempts(self, **changes: object) -> "RegionRank":
         """Return a copy at the same revision, with fields of `attempts` changed."""
         return changed(self, attempts=changed(self.attempts, **changes))
 
-    def with_usage_closed(self) -> "RegionRun":
+    def with_usage_closed(self) -> "RegionRank":
         """Return a copy without an open interval. `RunStore.save` then writes its records."""
         return self.with_placement(usage=changed(self.placement.usage, is_open=False))
 
-    def with_billing(self, **changes: object) -> "RegionRun":
+    def with_billing(self, **changes: object) -> "RegionRank":
         """Return a copy at the same revision, with fields of `billing` changed."""
         return changed(self, billing=changed(self.billing, **changes))
 
-    def with_result(self, **changes: object) -> "RegionRun":
+    def with_result(self, **changes: object) -> "RegionRank":
         """Return a copy at the same revision, with fields of `result` changed."""
         return changed(self, result=changed(self.result, **changes))
 
-    def with_restore(self, **changes: object) -> "RegionRun":
+    def with_restore(self, **changes: object) -> "RegionRank":
         """Return a copy at the same revision, with fields of `restore` changed."""
         return changed(self, restore=changed(self.restore, **changes))
 
 
-RunStopper = Callable[[RegionRun, StopIntent], RegionRun]
+RunStopper = Callable[[RegionRank, StopIntent], RegionRank]
 """The signature of `RunController.stop`, for components that need nothing else from it."""
 
 
@@ -574,7 +574,7 @@ def placement_id(task: str, token: Token) -> str:
     return f"{task}@{token}"
 
 
-def ranks_of(run: RegionRun) -> Iterator[RegionRun]:
+def ranks_of(run: RegionRank) -> Iterator[RegionRank]:
     """Expand a new run into one row per rank."""
     nodes = run.resources.nodes
     assert run.state is RunState.QUEUED, "all ranks start in the queue"

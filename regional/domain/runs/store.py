@@ -15,15 +15,15 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.events import PurgeRuns
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import DONE, GRANT, LISTED, PREPARATION, PREPARED, RUN, SHARD
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from regional.domain.runs.usage import usage_bodies
 from serverlib.runtime.effects import Erase, Record, Reply, Write
 
 
-def staged_ranks(values: Callable[[str], Iterable[object]]) -> list[RegionRun]:
+def staged_ranks(values: Callable[[str], Iterable[object]]) -> list[RegionRank]:
     """Return the ranks of all open runs and preparations. `values` lists the rows of a kind."""
     return [
-        row for kind in (RUN, PREPARATION) for row in values(kind) if isinstance(row, RegionRun)
+        row for kind in (RUN, PREPARATION) for row in values(kind) if isinstance(row, RegionRank)
     ]
 
 
@@ -34,14 +34,14 @@ class RunStore:
     region: str
     effects: EffectBuffer
     pool: NodePool
-    on_change: Callable[[RegionRun], None]
+    on_change: Callable[[RegionRank], None]
     """Called after a rank is loaded or changed."""
     on_release: Callable[[], None]
     """Called after a rank has left its node."""
 
     def __post_init__(self) -> None:
-        self.by_key: dict[str, RegionRun] = {}
-        self.state_watchers: list[Callable[[RegionRun], None]] = []
+        self.by_key: dict[str, RegionRank] = {}
+        self.state_watchers: list[Callable[[RegionRank], None]] = []
         """Called when a rank has changed its state."""
         self._latest_keys: dict[str, str] = {}
         self.storage_refusals: Mapping[str, str] = {}
@@ -50,20 +50,20 @@ class RunStore:
         """Return why a project gets no new runs, or "" if it is below its limit on stored bytes."""
         return self.storage_refusals.get(project, "")
 
-    def get(self, key: str) -> RegionRun | None:
+    def get(self, key: str) -> RegionRank | None:
         """Return the rank with this key."""
         return self.by_key.get(key)
 
-    def values(self) -> Collection[RegionRun]:
+    def values(self) -> Collection[RegionRank]:
         """Return a live view of all ranks."""
         return self.by_key.values()
 
-    def latest(self, task: str) -> RegionRun | None:
+    def latest(self, task: str) -> RegionRank | None:
         """Return rank 0 of the newest open run of a task."""
         key = self._latest_keys.get(task)
         return self.by_key.get(key) if key is not None else None
 
-    def ranks(self, run: RegionRun) -> tuple[RegionRun, ...]:
+    def ranks(self, run: RegionRank) -> tuple[RegionRank, ...]:
         """Return the current state of all ranks of a run, in order."""
         nodes = run.resources.nodes
         if nodes == 1:
@@ -71,21 +71,23 @@ class RunStore:
         keys = (key_of(run.task, run.token.epoch, rank) for rank in range(nodes))
         return tuple(self.by_key[key] for key in keys if key in self.by_key)
 
-    def has_live_rank(self, run: RegionRun) -> bool:
+    def has_live_rank(self, run: RegionRank) -> bool:
         """Return whether any rank of a run has not ended."""
         return any(rank.is_live for rank in self.ranks(run))
 
-    def find_on_node(self, node_id: str, task: str, token: Token) -> RegionRun | None:
+    def find_on_node(self, node_id: str, task: str, token: Token) -> RegionRank | None:
         """Return the rank that is placed on a node, if `token` is its current token (I4)."""
         head = self.by_key.get(key_of(task, token.epoch))
         ranks = self.ranks(head) if head is not None else ()
         return next((run for run in ranks if run.node == node_id and run.token == token), None)
 
-    def load(self, run: RegionRun) -> None:
+    def load(self, run: RegionRank) -> None:
         """Add a stored rank at startup."""
         self._index(run)
 
-    def save(self, before: RegionRun | None, after: RegionRun, usage: Sequence[Body] = ()) -> None:
+    def save(
+        self, before: RegionRank | None, after: RegionRank, usage: Sequence[Body] = ()
+    ) -> None:
         """Store a change of a rank, in one commit with its audit record and its usage records.
 
         Args:
@@ -121,17 +123,17 @@ class RunStore:
         for body in usage:
             self.effects.add_usage(body)
 
-    def save_grant(self, run: RegionRun, signed: SignedGrant | None) -> None:
+    def save_grant(self, run: RegionRank, signed: SignedGrant | None) -> None:
         """Store the grant of a new run. It is purged together with the run."""
         if signed is not None:
             self.effects.emit(Write(SHARD, GRANT, run.key, signed))
 
-    def save_closed(self, run: RegionRun) -> None:
+    def save_closed(self, run: RegionRank) -> None:
         """Write the row of a closed rank."""
         assert run.key not in self.by_key, "the run is still open"
         self.effects.emit(Write(SHARD, DONE, run.key, run, LISTED, run.ord))
 
-    def close(self, run: RegionRun) -> None:
+    def close(self, run: RegionRank) -> None:
         """Remove an ended run from memory and store its ranks as closed."""
         if self._latest_keys.get(run.task) == key_of(run.task, run.token.epoch):
             del self._latest_keys[run.task]
@@ -141,7 +143,7 @@ class RunStore:
             self.effects.emit(Erase(SHARD, RUN, rank.key))
             self.save_closed(rank)
 
-    def close_if_native(self, run: RegionRun) -> None:
+    def close_if_native(self, run: RegionRank) -> None:
         """Close a native run if all of its ranks have ended."""
         if run.native and not self.has_live_rank(run):
             self.close(run)
@@ -157,7 +159,7 @@ class RunStore:
                 self.effects.emit(Erase(SHARD, GRANT, run.key))
         self.effects.emit(Reply(event.correlation_id, len(event.runs)))
 
-    def _index(self, run: RegionRun) -> None:
+    def _index(self, run: RegionRank) -> None:
         key = run.key
         self.by_key[key] = run
         latest = self.latest(run.task)
@@ -167,12 +169,12 @@ class RunStore:
             self.pool.allocate(run)
         self.on_change(run)
 
-    def _release(self, run: RegionRun) -> None:
+    def _release(self, run: RegionRank) -> None:
         self.pool.release(run)
         self.on_release()
 
 
-def _audit_fact(run: RegionRun) -> dict[str, str]:
+def _audit_fact(run: RegionRank) -> dict[str, str]:
     fact = {"task": run.task, "token": str(run.token), "state": run.state.value}
     if run.stop is not None:
         return fact | {"cause": run.stop.cause, "reason": run.stop.reason}

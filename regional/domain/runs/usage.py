@@ -31,7 +31,7 @@ from intertie.model.units import HOUR_MS, MIB, MINUTE_MS
 from intertie.rules.capability.simulated import is_simulated_model
 from intertie.rules.residency import ResidencyDecision
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import RegionRun, UsageInterval
+from regional.domain.runs.run import RegionRank, UsageInterval
 from regional.domain.settings import Timing
 
 MAX_SAMPLE_MS = 3_600_000
@@ -46,7 +46,7 @@ NEVER_PLACED = "none"
 """The node name in the records of a run that ended in the queue."""
 
 
-def _record_key(run: RegionRun, region: str) -> MeteredRunKey:
+def _record_key(run: RegionRank, region: str) -> MeteredRunKey:
     """Return the fields that all records of the current placement share."""
     return MeteredRunKey(
         region=region,
@@ -61,7 +61,7 @@ def _record_key(run: RegionRun, region: str) -> MeteredRunKey:
     )
 
 
-def max_run_ms(run: RegionRun, now: Now, timing: Timing) -> int:
+def max_run_ms(run: RegionRank, now: Now, timing: Timing) -> int:
     """Return the longest possible run time of the current placement, by the region's clock.
 
     This limits what a node with a fast clock or a dishonest node can report.
@@ -70,7 +70,7 @@ def max_run_ms(run: RegionRun, now: Now, timing: Timing) -> int:
 
 
 def clamp_sample(
-    run: RegionRun, reported: UsageSample, now: Now, timing: Timing, node: NodeCapability
+    run: RegionRank, reported: UsageSample, now: Now, timing: Timing, node: NodeCapability
 ) -> UsageSample:
     """Return the sample, limited to what is plausible.
 
@@ -94,7 +94,7 @@ def clamp_sample(
     )
 
 
-def clamp_start_ms(run: RegionRun, reported_ms: int, now: Now) -> int:
+def clamp_start_ms(run: RegionRank, reported_ms: int, now: Now) -> int:
     """Return a node's start time of a run, within `MAX_SKEW_MS` of the time since its placement."""
     return min(max(reported_ms, run.placement.created_ms - MAX_SKEW_MS), now.utc_ms + MAX_SKEW_MS)
 
@@ -112,7 +112,7 @@ def _within_hour(start_ms: int, boot_ms: int, floor_ms: int) -> int:
 
 
 def meter_sample(
-    run: RegionRun, sample: UsageSample, now_ms: int, grid: GridData | None = None
+    run: RegionRank, sample: UsageSample, now_ms: int, grid: GridData | None = None
 ) -> tuple[UsageInterval, Mapping[str, int]]:
     """Return a sample as the next interval, capped by the grant, and the new billed totals."""
     assert not sample_error(sample), "the server validates samples"
@@ -150,7 +150,7 @@ def merge_intervals(last: UsageInterval, new: UsageInterval) -> UsageInterval | 
     return changed(last, boot_ms=boot_ms, quantities=sums, grid_mg_per_kwh=factor)
 
 
-def is_record_due(run: RegionRun) -> bool:
+def is_record_due(run: RegionRank) -> bool:
     """Return whether a run's open interval must be closed after its latest sample."""
     interval = run.placement.usage
     minute = interval.start_ms % HOUR_MS // MINUTE_MS
@@ -166,7 +166,7 @@ def is_record_due(run: RegionRun) -> bool:
     )
 
 
-def usage_bodies(run: RegionRun, interval: UsageInterval, region: str) -> list[Body]:
+def usage_bodies(run: RegionRank, interval: UsageInterval, region: str) -> list[Body]:
     """Return one record per non-zero meter of the interval that ends with a run's latest sample."""
     key = _record_key(run, region)
     end_ms = interval.start_ms + interval.boot_ms
@@ -191,7 +191,7 @@ def usage_bodies(run: RegionRun, interval: UsageInterval, region: str) -> list[B
     ]
 
 
-def billing_limits(run: RegionRun, now_ms: int) -> dict[str, int]:
+def billing_limits(run: RegionRank, now_ms: int) -> dict[str, int]:
     """Return the largest net quantity of each meter that this rank may be billed.
 
     The time from acceptance to end lies within what the federation observes. Under a budget only
@@ -209,7 +209,7 @@ def billing_limits(run: RegionRun, now_ms: int) -> dict[str, int]:
     return _allocated_quantities(run, limit_ms) | caps
 
 
-def _allocated_quantities(run: RegionRun, duration_ms: int) -> dict[str, int]:
+def _allocated_quantities(run: RegionRank, duration_ms: int) -> dict[str, int]:
     request = run.resources
     if request.sharing and not request.fraction:
         # The grant allows a whole device, because only the placement decides the fraction.
@@ -219,7 +219,7 @@ def _allocated_quantities(run: RegionRun, duration_ms: int) -> dict[str, int]:
 
 
 def _within_limits(
-    run: RegionRun, sample: UsageSample, now_ms: int
+    run: RegionRank, sample: UsageSample, now_ms: int
 ) -> tuple[dict[str, int], Mapping[str, int]]:
     """Return the billable quantities of a sample, and the run's new billed totals."""
     allocated = _allocated_quantities(run, sample.boot_ms)
@@ -265,7 +265,7 @@ def device_model(node: NodeCapability, devices: Sequence[int]) -> str:
 
 
 def placement_body(
-    run: RegionRun, region: str, jurisdiction: str, policy_sha256: str, decision: ResidencyDecision
+    run: RegionRank, region: str, jurisdiction: str, policy_sha256: str, decision: ResidencyDecision
 ) -> Body:
     """Return the record of a placement: its location, and the policy and rule that allowed it."""
     assert decision.allowed, "the residency policy must allow the placement"
@@ -280,7 +280,7 @@ def placement_body(
     )
 
 
-def run_end_body(run: RegionRun, region: str) -> Body:
+def run_end_body(run: RegionRank, region: str) -> Body:
     """Return the record of a run's end, with its useful, lost and staging time."""
     assert run.result.outcome is not None, "the run has not ended"
     assert run.cause is not None, "an ended run has a cause"
@@ -300,7 +300,7 @@ def run_end_body(run: RegionRun, region: str) -> Body:
     )
 
 
-def _credit_fields(run: RegionRun) -> Body:
+def _credit_fields(run: RegionRank) -> Body:
     """Return what `intertie.billing.pricing.skus.credits_of` needs, if any time may be credited."""
     billing, placement = run.billing, run.placement
     last_ms = billing.reclaimed_ms + billing.mismatch_ms

@@ -17,7 +17,7 @@ from regional.domain.runs.controller import RunController
 from regional.domain.runs.endpoints import choose_endpoints
 from regional.domain.runs.rendezvous import rendezvous_address
 from regional.domain.runs.restarts import reason_to_return, with_snapshot_to_restore
-from regional.domain.runs.run import RegionRun, StopIntent
+from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
 from regional.domain.scheduler.jobs import occupied_rate
@@ -50,7 +50,7 @@ class PlanApplier:
                 case _:
                     assert_never(decision)
 
-    def _place(self, run: RegionRun, placement: PlaceRun) -> None:
+    def _place(self, run: RegionRank, placement: PlaceRun) -> None:
         """Place all ranks in one commit, or reject the run if residency forbids a node."""
         ranks, targets = self.runs.ranks(run), placement.ranks
         assert len(ranks) == len(targets) == run.resources.nodes, "each rank needs one node"
@@ -103,7 +103,7 @@ class PlanApplier:
             self.runs.save(rank, after, [body])
         self.controller.start(run)
 
-    def _endpoints(self, run: RegionRun, nodes: list[PoolNode]) -> list[RankEndpoint]:
+    def _endpoints(self, run: RegionRank, nodes: list[PoolNode]) -> list[RankEndpoint]:
         """Return the endpoint of each rank, or nothing if the ranks use the host's network."""
         # RDMA needs the host's network. A node is in a fabric only if its operator allows that.
         if len(nodes) == 1 or run.resources.rdma:
@@ -114,7 +114,7 @@ class PlanApplier:
         ]
         return choose_endpoints(addresses, run.resources.devices, self.pool.endpoints)
 
-    def _preempt(self, run: RegionRun, decision: PreemptRun) -> None:
+    def _preempt(self, run: RegionRank, decision: PreemptRun) -> None:
         """Stop a run. The reason names no task of another project."""
         assert not run.native, "native runs are never preempted"
         priority, lending = PRIORITY_NAMES[decision.by.priority], self.lender.policy

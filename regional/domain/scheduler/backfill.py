@@ -237,8 +237,8 @@ class _Pass:
         self._decisions.append(placement)
         if (passed := self._first_blocked.get((job.priority, job.project))) is not None:
             self._bypassed.setdefault(passed, self._now_ms)
-        holders = (r for r in self._reservations.all if r.job.key in placement.backfill_for)
-        self._timers += (r.start_by_ms - job.grace_ms for r in holders)
+        waiters = (r for r in self._reservations.all if r.job.key in placement.backfill_for)
+        self._timers += (r.start_by_ms - job.grace_ms for r in waiters)
         return True
 
     # --- preempt ---------------------------------------------------------------------------------

@@ -25,7 +25,7 @@ from intertie.rules.scheduling.order import (
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import excluded_nodes
 from regional.domain.runs.lifecycle import placement_age_ms
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.resources import Claim
 
 OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
@@ -97,7 +97,7 @@ class Job(Value, frozen=True, kw_only=True):
 
     @property
     def may_use_reservations(self) -> bool:
-        """Whether it may use reserved resources until their holder preempts it."""
+        """Whether it may use reserved resources until their waiter preempts it."""
         return self.is_preemptible and self.info.preemptions < PREEMPTIONS_BEFORE_BACKOFF
 
     @property
@@ -182,7 +182,7 @@ def occupied_rate(
     return round(rate, 6)
 
 
-def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
+def job_of(ranks: Sequence[RegionRank], notice_ms: int) -> Job:
     """Return the job of a run. `notice_ms` is the region's default grace period."""
     run = ranks[0]
     spec = run.variant_spec
@@ -209,7 +209,7 @@ def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
 
 
 def running_job_of(
-    ranks: Sequence[RegionRun], notice_ms: int, before: RunningJob | None, now: Now
+    ranks: Sequence[RegionRank], notice_ms: int, before: RunningJob | None, now: Now
 ) -> RunningJob | None:
     """Return what a run holds, or None if no rank is on a node. `before` is the last result."""
     placed = [rank for rank in ranks if rank.node and rank.is_live]
@@ -241,7 +241,7 @@ def running_job_of(
     )
 
 
-def _placed_ms(run: RegionRun, now: Now) -> int:
+def _placed_ms(run: RegionRank, now: Now) -> int:
     """Return the UTC time of a placement, corrected for later steps of the wall clock."""
     recorded_ms = run.placement.created_ms
     corrected_ms = now.utc_ms - placement_age_ms(run, now)

@@ -136,7 +136,7 @@ class SchedulingLoop:
         needs_lease = run.is_move and not run.is_autonomous
         if needs_lease and session.lease_left_ms() <= self.timing.kill_ms + session.save_ms(run):
             return False
-        return not self.restore.is_held(run) and session.may_start(run)
+        return not self.restore.is_unconfirmed(run) and session.may_start(run)
 
 
 _NO_PLAN = SchedulingPlan()

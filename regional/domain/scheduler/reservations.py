@@ -3,9 +3,9 @@
 This is EASY backfill (Lifka, JSSPP 1995) with enforced limits instead of estimates. A job may use
 a reserved node, or reserved lending quota, in three cases:
 
-- It uses only what the holder will not need.
+- It uses only what the waiter, the job with the reservation, will not need.
 - Its timeout ends before the reservation starts.
-- It is preemptible, so the holder can stop it in time, and it has not been preempted often.
+- It is preemptible, so the waiter can stop it in time, and it has not been preempted often.
 """
 
 from collections import Counter
@@ -68,15 +68,15 @@ class Reservations:
         """Return the jobs that will have ended when these reservations start, by key."""
         running, found = self._state.running, dict[str, RunningJob]()
         for reservation in reservations:
-            holder, keys = reservation.job.key, list(reservation.blockers)
+            waiter, keys = reservation.job.key, list(reservation.blockers)
             if not reservation.is_preempting:  # Otherwise the backfill that is not a victim stays.
-                keys += (key for _, key in running.backfill(holder))
-                found |= {run.job.key: run for run in self._backfilled.get(holder, ())}
+                keys += (key for _, key in running.backfill(waiter))
+                found |= {run.job.key: run for run in self._backfilled.get(waiter, ())}
             found |= {key: running.by_key[key] for key in keys if key in running.by_key}
         return found
 
     def shadow(self, node_id: str) -> NodeResources | None:
-        """Return what a reserved node has left once its holders have started."""
+        """Return what a reserved node has left once its waiters have started."""
         if node_id not in self._shadows:
             self._shadows[node_id] = self.after(node_id, self.by_node[node_id])
         return self._shadows[node_id]
@@ -97,11 +97,11 @@ class Reservations:
             node = node.plus(claim)
         return node
 
-    def quota_after(self, leaving: Iterable[RunningJob], holders: Iterable[Reservation]) -> Quota:
-        """Return the lending quota once these jobs have ended and these holders have started."""
+    def quota_after(self, leaving: Iterable[RunningJob], waiters: Iterable[Reservation]) -> Quota:
+        """Return the lending quota once these jobs have ended and these waiters have started."""
         quota = self.quota
         assert quota is not None, "lending is unrestricted"
-        changes = [(run.job, -1) for run in leaving] + [(each.job, 1) for each in holders]
+        changes = [(run.job, -1) for run in leaving] + [(each.job, 1) for each in waiters]
         for job, runs in changes:
             if job.is_guest:
                 quota = quota.charge(job.project, job.resources, runs)
@@ -111,8 +111,8 @@ class Reservations:
         self, job: Job, request: ResourceRequest, excluded: Collection[str]
     ) -> PlaceRun | None:
         """Return the best placement that delays no reservation. Reserved nodes are used last."""
-        nodes, holders = self._state.nodes, self._quota_holders(job)
-        if holders is None or not all(self._may_backfill(job, each) for each in holders):
+        nodes, waiters = self._state.nodes, self._quota_waiters(job)
+        if waiters is None or not all(self._may_backfill(job, each) for each in waiters):
             return None
         if self.by_node and not nodes.fits(request, job.project):
             return None
@@ -136,15 +136,15 @@ class Reservations:
             for rank in ranks:
                 held = self.by_node.get(rank.node, [])
                 claim = Claim(request, job.project, rank.devices, rank.share)
-                # An earlier holder must not depend on the victims of a later one.
+                # An earlier waiter must not depend on the victims of a later one.
                 if not all(self.after(rank.node, held[: n + 1], claim) for n in range(len(held))):
-                    holders += held
+                    waiters += held
             # Rarely, a node has spare devices but the placer has chosen others.
-            if not all(self._may_backfill(job, each) for each in holders):
+            if not all(self._may_backfill(job, each) for each in waiters):
                 return None
         if not ranks:
             return None
-        return PlaceRun(job.key, ranks, tuple(sorted({each.job.key for each in holders})))
+        return PlaceRun(job.key, ranks, tuple(sorted({each.job.key for each in waiters})))
 
     def allocate(self, job: Job, request: ResourceRequest, placement: PlaceRun) -> None:
         """Subtract a placement that `find` has returned."""
@@ -158,13 +158,13 @@ class Reservations:
             self._shadows.pop(rank.node, None)
             if (pilot := self._pilots.get(rank.node)) is not None and not pilot.is_sandboxed:
                 self._pilots[rank.node] = changed(pilot, project=job.project)
-        for holder in placement.backfill_for:
+        for waiter in placement.backfill_for:
             ranks = tuple(
                 (rank.node, Claim(request, job.project, rank.devices, rank.share))
                 for rank in placement.ranks
             )
             run = RunningJob(job=job, ranks=ranks, started_ms=state.now_ms, saved_ms=state.now_ms)
-            self._backfilled.setdefault(holder, []).append(run)
+            self._backfilled.setdefault(waiter, []).append(run)
 
     def _replicas_by_node(self, job: Job) -> Counter[str]:
         """Count the replicas of a job's revision, including those that this pass has placed."""
@@ -172,17 +172,17 @@ class Reservations:
             self._replicas[job.revision] = Counter(self._state.running.replica_nodes(job.revision))
         return self._replicas[job.revision]
 
-    def _quota_holders(self, job: Job) -> list[Reservation] | None:
+    def _quota_waiters(self, job: Job) -> list[Reservation] | None:
         """Return the reservations whose quota a job would use, or None if no quota is left."""
         if self.quota is None or not job.is_guest:
             return []
         if not self.quota.units(job.project, job.resources, 1):
             return None
         guests = [each for each in self.all if each.job.is_guest]
-        # An earlier holder must not depend on the quota that the blockers of a later one free.
+        # An earlier waiter must not depend on the quota that the blockers of a later one free.
         for count in range(1, len(guests) + 1):
-            holders = guests[:count]
-            later = self.quota_after(self.leaving(holders).values(), holders)
+            waiters = guests[:count]
+            later = self.quota_after(self.leaving(waiters).values(), waiters)
             if not later.units(job.project, job.resources, 1):
                 return guests
         return []

@@ -18,7 +18,7 @@ from intertie.rules.capability.matching import (
     vendor_matches,
 )
 from intertie.rules.capability.software import satisfies_software
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.device_topology import Reach, reach_of
 from regional.domain.scheduler.signals import NodeSignals
 
@@ -70,7 +70,7 @@ class Claim(Value, frozen=True):
     share: int = WHOLE
 
     @classmethod
-    def of(cls, run: RegionRun) -> "Claim":
+    def of(cls, run: RegionRank) -> "Claim":
         """Return the claim of a placed rank."""
         return cls(run.held_resources, run.project, run.held_devices, run.placement.share)
 

@@ -81,9 +81,9 @@ class RunningJobs:
         entries = self._lists.get(("replicas", revision), ())
         return [node for _, key in entries for node, _ in self.by_key[key].ranks]
 
-    def backfill(self, holder: str) -> Entries:
-        """Return the jobs that use resources which are reserved for `holder`."""
-        return self._lists.get(("backfill", holder), ())
+    def backfill(self, waiter: str) -> Entries:
+        """Return the jobs that use resources which are reserved for `waiter`."""
+        return self._lists.get(("backfill", waiter), ())
 
     def of_priority(self, priority: int, *, preemptible: bool) -> Entries:
         """Return the jobs of a priority below the owner's, with the least unsaved work first."""
@@ -154,8 +154,8 @@ class RunningJobs:
         yield ("end",), run.end_by_ms or no_end_ms - run.started_ms
         if job.revision and not run.stop_by_ms:
             yield ("replicas", job.revision), 0
-        for holder in run.backfill_for:
-            yield ("backfill", holder), 0
+        for waiter in run.backfill_for:
+            yield ("backfill", waiter), 0
         if run.stop_by_ms:
             yield ("stopping",), run.stop_by_ms
         elif not job.is_native:

@@ -58,7 +58,7 @@ class StartEstimator:
         min_run_ms = 0
         stalled = [each for each in plan.reservations if self._is_stalled(state, each)]
         is_behind_stalled = cache(partial(_is_behind, state, stalled))
-        for group, job in _holders_first(state, plan, cursor):
+        for group, job in _waiters_first(state, plan, cursor):
             if not (slots := self._count_slots(state, job.resources)):
                 cursor.skip(group)
                 continue
@@ -136,17 +136,17 @@ class StartEstimator:
         return self._slots[request]
 
 
-def _holders_first(
+def _waiters_first(
     state: ClusterState, plan: SchedulingPlan, cursor: QueueCursor
 ) -> Iterator[tuple[JobClass, Job]]:
     """Yield the queue as a pass visits it: each priority begins with its first reservation."""
     jobs = (each.job for each in reversed(plan.reservations) if each.job.key in state.queue.jobs)
-    holders, priority = {job.priority: job for job in jobs}, -1
+    waiters, priority = {job.priority: job for job in jobs}, -1
     for group, job in cursor:
-        holder = holders.get(job.priority)
-        if holder is not None and job.priority != priority:
-            yield state.queue.class_of(holder), holder
-        if holder is None or holder.key != job.key:
+        waiter = waiters.get(job.priority)
+        if waiter is not None and job.priority != priority:
+            yield state.queue.class_of(waiter), waiter
+        if waiter is None or waiter.key != job.key:
             yield group, job
         priority = job.priority
 

@@ -9,7 +9,7 @@ from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.rows import SHARD, USAGE
 from regional.domain.runs.checkpoints import needs_import
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.jobs import MIN_CLOCK_STEP_MS, job_of, running_job_of
@@ -59,7 +59,7 @@ class JobTracker:
         shares.allocate(row.project, rate, self.effects.now.utc_ms)
         self.queue.restore_run_times(row.project, row.run_times)
 
-    def on_run_change(self, run: RegionRun) -> None:
+    def on_run_change(self, run: RegionRank) -> None:
         """Handle a rank that was loaded or changed."""
         key, ranks = key_of(run.task, run.token.epoch), self.runs.ranks(run)
         if ranks[0].key == key:  # At startup, rank 0 may be loaded last.
@@ -76,7 +76,7 @@ class JobTracker:
             if run := self.runs.get(key):
                 self._update_running(key, self.runs.ranks(run))
 
-    def _update_queue(self, key: str, ranks: Sequence[RegionRun]) -> None:
+    def _update_queue(self, key: str, ranks: Sequence[RegionRank]) -> None:
         # A run that is in doubt after a restore stays out: it would block the rest of its class.
         is_ready = len(ranks) == ranks[0].resources.nodes and all(
             rank.state is RunState.QUEUED and not rank.restore.in_doubt for rank in ranks
@@ -92,7 +92,7 @@ class JobTracker:
             if not ranks[0].node:
                 self.loop.request_pass(_REMOVAL_DELAY_MS)
 
-    def _update_running(self, key: str, ranks: Sequence[RegionRun]) -> None:
+    def _update_running(self, key: str, ranks: Sequence[RegionRank]) -> None:
         now_ms, before = self.effects.now.utc_ms, self.running.by_key.get(key)
         after = running_job_of(ranks, self.notice_ms, before, self.effects.now)
         if before is not None:

@@ -24,7 +24,7 @@ from intertie.model.states import Outcome, Party
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
-from regional.domain.runs.run import RegionRun, RunStopper, StopIntent
+from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import Outlook
 from regional.domain.scheduler.jobs import Job
@@ -78,7 +78,7 @@ class UnschedulableRuns:
                 if group in classes:
                     self._since_ns[group] = self.effects.now.boot_ns
 
-    def _awaits_node(self, run: RegionRun) -> bool:
+    def _awaits_node(self, run: RegionRank) -> bool:
         node_id = run.attempts.awaited_node
         if not node_id or self.pool.connected(node_id) is not None:
             return False

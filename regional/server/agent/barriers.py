@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
 from serverlib.runtime.view import CommittedView
 
@@ -48,13 +48,13 @@ class GangBarriers:
                 del self._waiting[own.key]
         return waiter.instant_ms.result() if waiter.instant_ms.done() else 0
 
-    def _ranks(self, request: pb.AwaitRanksRequest) -> list[RegionRun]:
+    def _ranks(self, request: pb.AwaitRanksRequest) -> list[RegionRank]:
         ranks = (rank for rank in staged_ranks(self._view().values) if rank.task == request.task)
         return [
             rank for rank in ranks if rank.token.epoch.n == request.run and not rank.preparation
         ]
 
-    def _release(self, ranks: list[RegionRun]) -> None:
+    def _release(self, ranks: list[RegionRank]) -> None:
         requests = {r.key: self._waiting[r.key].request for r in ranks if r.key in self._waiting}
         # A rank that waits for a verdict cannot come. The others' offers will be out of step.
         running = (rank for rank in ranks if rank.is_live and not rank.placement.exited)

@@ -18,7 +18,7 @@ from intertie.model.links import declares
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome
 from regional.domain.events import LinkChanged
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.server.links.routes import LinkRoutes
 from regional.server.links.traffic import LinkTraffic
 from serverlib.rpc.layers.authorization import denied
@@ -41,10 +41,10 @@ class LinkForwarder:
     """
 
     region: str
-    ranks_of: Callable[[str], Iterable[RegionRun]]
-    current: Callable[[str], RegionRun | None]
-    closed: Callable[[str], Awaitable[RegionRun | None]]
-    check_residency: Callable[[RegionRun, str, str | None], None]
+    ranks_of: Callable[[str], Iterable[RegionRank]]
+    current: Callable[[str], RegionRank | None]
+    closed: Callable[[str], Awaitable[RegionRank | None]]
+    check_residency: Callable[[RegionRank, str, str | None], None]
     tunnels: Tunnels
     routes: LinkRoutes
     traffic: LinkTraffic
@@ -80,7 +80,7 @@ class LinkForwarder:
         """Serve a connection that the federation relays."""
         return self._arrive(start, requests, start.reader, start.relay)
 
-    def _source(self, node: str, start: DebugStart) -> RegionRun:
+    def _source(self, node: str, start: DebugStart) -> RegionRank:
         target = TaskName.parse(start.task, "task")
         source = start.link.source
         for rank in self.ranks_of(source.task):
@@ -91,12 +91,12 @@ class LinkForwarder:
                 break
         raise denied(f"Node {node} has no live run with this link.")
 
-    def _target(self, start: DebugStart) -> RegionRun | None:
+    def _target(self, start: DebugStart) -> RegionRank | None:
         ranks = (rank for rank in self.ranks_of(start.task) if rank.rank == 0 and not rank.native)
         placed = (rank for rank in ranks if rank.is_live and rank.node)
         return max(placed, key=lambda rank: rank.token, default=None)
 
-    async def _leave(self, source: RegionRun, start: DebugStart, requests: Requests) -> Responses:
+    async def _leave(self, source: RegionRank, start: DebugStart, requests: Requests) -> Responses:
         _check_lending(source)
         target = self._target(start)
         # A rank with a `wait` is on an unreachable node, and may have been replaced elsewhere.
@@ -111,7 +111,7 @@ class LinkForwarder:
                 yield response
 
     async def _send_abroad(
-        self, source: RegionRun, start: DebugStart, requests: Requests
+        self, source: RegionRank, start: DebugStart, requests: Requests
     ) -> Responses:
         route = await self.routes.get(start)
         if route is None:
@@ -157,7 +157,7 @@ class LinkForwarder:
 
     async def _deliver(
         self,
-        target: RegionRun,
+        target: RegionRank,
         start: DebugStart,
         requests: Requests,
         check: Callable[[], None],
@@ -179,13 +179,15 @@ class LinkForwarder:
                     raise denied("A link carries only data.")
                 yield response
 
-    async def _counted(self, source: RegionRun, requests: Requests, *, is_remote: bool) -> Requests:
+    async def _counted(
+        self, source: RegionRank, requests: Requests, *, is_remote: bool
+    ) -> Requests:
         async for request in requests:
             if request.HasField("stdin"):
                 await self._on_sent(source, len(request.stdin), is_remote=is_remote)
                 yield request
 
-    async def _on_sent(self, sender: RegionRun, size: int, *, is_remote: bool) -> None:
+    async def _on_sent(self, sender: RegionRank, size: int, *, is_remote: bool) -> None:
         """Count data. For the end of the data, raise IntertieError if a stop has caused it.
 
         The kernel closes the sockets of a killed process as if it had finished its message.
@@ -200,14 +202,14 @@ class LinkForwarder:
         if rank is None or _was_interrupted(sender, rank):
             raise not_running_error(sender.task, "stopped")
 
-    def _remote_check(self, local: RegionRun, start: DebugStart, run: int) -> Callable[[], None]:
+    def _remote_check(self, local: RegionRank, start: DebugStart, run: int) -> Callable[[], None]:
         def check() -> None:
             self._check_placed(local)
             self.routes.check(start, run)
 
         return _after_drain(check)
 
-    def _check_placed(self, *ranks: RegionRun) -> None:
+    def _check_placed(self, *ranks: RegionRank) -> None:
         for rank in ranks:
             now = self.current(rank.key)
             if now is None or not now.is_live or (now.node, now.token) != (rank.node, rank.token):
@@ -227,7 +229,7 @@ class LinkForwarder:
                 del self._open[project]
 
 
-def _was_interrupted(before: RegionRun, now: RegionRun) -> bool:
+def _was_interrupted(before: RegionRank, now: RegionRank) -> bool:
     """Return whether the process of a rank is gone, and has not exited by itself."""
     if not now.is_live:
         return now.result.outcome not in (Outcome.SUCCEEDED, Outcome.FAILED)
@@ -235,7 +237,7 @@ def _was_interrupted(before: RegionRun, now: RegionRun) -> bool:
     return has_moved or (now.stop is not None and now.placement.exited)
 
 
-def _check_lending(rank: RegionRun) -> None:
+def _check_lending(rank: RegionRank) -> None:
     if rank.request.offline:
         raise denied(f"The region of {rank.task} gives guests no network.")
 

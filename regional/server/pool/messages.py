@@ -16,7 +16,7 @@ from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
 from intertie.wire.tasks import OUTPUT_TREE
 from regional.domain.core import RegionCore
 from regional.domain.nodes.pool import OWNER_USE, PoolNode
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 _HEALTH = mapper(Health, pb.Health)
 _WAIT = mapper(Wait, task_pb2.Wait)
@@ -43,7 +43,7 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
         unfenced_runs=len(node.allocation.unfenced),
         device_users=[
             pb.DeviceUser(index=index, task=run.task, share_millis=run.placement.share)
-            for run in node.allocation.holders()
+            for run in node.allocation.occupants()
             for index in run.held_devices
         ],
         topology_error=node.topology_error,
@@ -75,7 +75,7 @@ def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
     )
 
 
-def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
+def run_to_pb(core: RegionCore, run: RegionRank) -> pb.PoolRun:
     """Convert a run. For a queued run, include why it is waiting."""
     message = pb.PoolRun(
         task=run.task,
@@ -111,7 +111,7 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
     return message
 
 
-def _why_queued(core: RegionCore, run: RegionRun) -> Wait:
+def _why_queued(core: RegionCore, run: RegionRank) -> Wait:
     reason, detail = WaitReason.QUEUED_IN_REGION, "waiting for a node"
     if not core.pool.capacity().fits(run.resources):
         reason, detail = WaitReason.NO_CAPACITY, "it fits on no available node, even an idle one"

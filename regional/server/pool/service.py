@@ -34,7 +34,7 @@ from regional.domain.core import RegionCore
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
 from regional.domain.nodes.pool import node_not_found_error
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
@@ -53,7 +53,7 @@ from serverlib.wire.tokens import Tokens
 MAX_ADJUSTMENTS = 10_000
 MAX_QUANTITY = 1 << 53
 
-_decode = decoder(RegionRun)
+_decode = decoder(RegionRank)
 
 
 class Log(Protocol):
@@ -169,7 +169,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         bound = (str(request.live_only),)
         before = self._tokens.open_page("runs", bound, request.page_token)
         kinds = (RUN,) if request.live_only else (RUN, DONE)
-        by_order: dict[str, RegionRun] = {}
+        by_order: dict[str, RegionRank] = {}
         for kind in kinds:
             rows = await self._store.list_rows(
                 kind, LISTED, before=before, limit=size + 1, descending=True
@@ -260,10 +260,10 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     async def _run(self, reply: object) -> pb.PoolRun:
         if isinstance(reply, Replayed):
             return run_to_pb(self._core(), await self._load_run(reply.result))
-        assert isinstance(reply, RegionRun), f"expected a RegionRun, got {type(reply).__name__}"
+        assert isinstance(reply, RegionRank), f"expected a RegionRank, got {type(reply).__name__}"
         return run_to_pb(self._core(), reply)
 
-    async def _load_run(self, key: str) -> RegionRun:
+    async def _load_run(self, key: str) -> RegionRank:
         """Load the run that the original request returned, live or finished."""
         for kind in (RUN, DONE):
             body = await self._store.get(0, kind, key)

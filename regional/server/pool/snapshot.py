@@ -15,14 +15,14 @@ from intertie.rules.scheduling.snapshot import RegionSnapshot, TwinSnapshot
 from regional.domain.admission.lending_rules import rank_quantity
 from regional.domain.core import RegionCore
 from regional.domain.rows import DONE, LISTED
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.rpc.snapshots import paced, read_recent
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 from serverlib.scheduling.capacity import with_region
 from serverlib.scheduling.capture import DEFAULT_SINCE_MS, RunRecord, TaskRecord, Workload
 
-_decode_run = decoder(RegionRun)
+_decode_run = decoder(RegionRank)
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ class RegionSnapshots:
         live, classes = sorted(core.runs.values(), key=lambda r: not r.node), core.classes()
         held = [rank_quantity(run.counted_resources) for run in live if run.node and run.is_live]
 
-        def add(run: RegionRun) -> bool:
+        def add(run: RegionRank) -> bool:
             if not run.rank and (not run.is_live or workload.reserve()):
                 workload.add(_record(run, site.region, now_ms), _spec(run, site.region))
                 if not run.native:  # A project must not have the name of a region.
@@ -76,7 +76,7 @@ class RegionSnapshots:
         return with_region(snapshot, region, classes, reduce(Quantity.plus, held, Quantity()))
 
 
-def _spec(run: RegionRun, region: str) -> TaskSpec:
+def _spec(run: RegionRank, region: str) -> TaskSpec:
     """The run has been routed here already, and the twin has no other region to refer to."""
     spec, queue = run.spec, run.request.queue
     data = tuple(changed(item, at=(), size=0, uri=payload.ANY_BUCKET) for item in spec.data)
@@ -86,7 +86,7 @@ def _spec(run: RegionRun, region: str) -> TaskSpec:
     return changed(spec, placement=Placement(only=only), priority=priority)
 
 
-def _record(run: RegionRun, region: str, now_ms: int) -> TaskRecord:
+def _record(run: RegionRank, region: str, now_ms: int) -> TaskRecord:
     start_ms, ended_ms = min(run.placement.started_ms or now_ms, now_ms), run.result.ended_ms
     runs = []
     if run.is_live and run.node:

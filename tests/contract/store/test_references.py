@@ -278,7 +278,7 @@ async def test_a_source_must_send_what_only_another_task_has(tmp_path: Path) -> 
     with pytest.raises(IntertieError) as refused:
         await Puller(StoreSpace(table)).pull(stolen, PullSource(read=read, tasks=["thief"]))
     assert refused.value.reason is Reason.DIGEST_MISMATCH
-    assert not await table.held_by(await table.below("ada", "thief/"), [digest(b"private")])
+    assert not await table.referenced_by(await table.below("ada", "thief/"), [digest(b"private")])
 
 
 async def test_ranks_that_reserve_at_once_stay_within_the_projects_share(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ BUGS = {
     "edge_agent.staging.stager.mark_staged": ("staging", "true"),
     "edge_agent.drivers.start_spec.task_argv": ("start", "true"),
     "edge_agent.supervisor.spec.StartSpec.to_body": ("start", "true"),
-    "edge_agent.run_files.disk.TaskDisk.has_checkpoint": ("snapshot", "sleep 1000"),
+    "edge_agent.snapshots.disk.TaskDisk.has_checkpoint": ("snapshot", "sleep 1000"),
     "edge_agent.staging.checkpoints.Snapshotter._upload": ("snapshot", "sleep 1000"),
     "edge_agent.staging.collector.read_outputs": ("outputs", "true"),
     "edge_agent.staging.collector.log_pieces": ("logs", "true"),

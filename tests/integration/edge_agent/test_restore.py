@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from edge_agent.staging.disk_swap import DiskSwap
+from edge_agent.snapshots.disk_swap import DiskSwap
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence

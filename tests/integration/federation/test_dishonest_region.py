@@ -58,7 +58,7 @@ from intertie.sdk.contexts import Context
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.channels import Channels
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.server.task_inputs import InputServicer
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller, PullSource
@@ -522,7 +522,7 @@ class Downstream:
 
     def __init__(self, scene: Scene, path: Path) -> None:
         self.scene, self.path = scene, path
-        self.run = cast(RegionRun, None)
+        self.run = cast(RegionRank, None)
 
     async def start(self) -> None:
         scene, pki, clock = self.scene, self.scene.harness.pki, SystemClock()
@@ -548,7 +548,7 @@ class Downstream:
         task = await self.scene.submit("us", **fields)
         spec = (await self.region.run_of(task)).spec
         run = SimpleNamespace(task=task, project="demo", node="n1", spec=spec, resources=SMALL)
-        self.run = cast(RegionRun, run)
+        self.run = cast(RegionRank, run)
         return task
 
     async def list_inputs(self, *outputs: OutputTree) -> Any:

@@ -6,7 +6,7 @@ import pytest
 
 from intertie.model.task import TaskEvent
 from intertie.rules.failure.recovery import Action
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.engine.history import Committed, Entry
 from tests.simulator.swarm.generate import generate_plan
 from tests.simulator.swarm.run import simulate
@@ -27,7 +27,7 @@ def test_runs_are_preempted_under_faults() -> None:
 
     def watch(entry: Entry) -> None:
         for _, _, row in entry.rows if isinstance(entry, Committed) else ():
-            if isinstance(row, RegionRun) and row.message.startswith("preempted"):
+            if isinstance(row, RegionRank) and row.message.startswith("preempted"):
                 causes.add(row.message)
 
     for seed in range(40):

@@ -15,7 +15,7 @@ from typing import Any
 
 from intertie.model.agent_session import AgentLease, ExtendHomeLease
 from intertie.model.federation_session import LeaseGrant, LeaseRenew
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import (
     Committed,
@@ -30,14 +30,14 @@ class LeaseChecker(Checker):
     """Checks lease grants against shard ownership, abandoned runs and process deadlines."""
 
     invariants = ("I2b", "I13")
-    row_types = frozenset({RegionRun, NoneType})
+    row_types = frozenset({RegionRank, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
         self._lease_end_ms: dict[str, int] = {}
         self._requested_ms: dict[tuple[str, int], int] = {}
         self._last_owned_ms: dict[str, int] = {}
-        self._abandoned: dict[tuple[str, str], RegionRun] = {}
+        self._abandoned: dict[tuple[str, str], RegionRank] = {}
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -67,7 +67,7 @@ class LeaseChecker(Checker):
         for kind, key, value in entry.rows:
             if kind == "unfenced":
                 self._abandoned.pop((entry.store, key), None)
-                if isinstance(value, RegionRun):
+                if isinstance(value, RegionRank):
                     self._abandoned[entry.store, key] = value
 
     def _on_grant(self, entry: MessageSent) -> None:

@@ -33,7 +33,7 @@ from intertie.model.validate.limits import MAX_GANG
 from intertie.model.variants import required_variant
 from intertie.rules.residency.paths import check_path_bounds
 from regional.domain.runs.gangs import gang_state
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import (
     BreakerEvent,
@@ -64,7 +64,7 @@ class LivenessChecker(Checker):
         self._federation = federation
         self._tasks: dict[str, Task] = {}
         self._specs: dict[str, TaskSpec] = {}
-        self._runs: dict[tuple[str, str], RegionRun] = {}
+        self._runs: dict[tuple[str, str], RegionRank] = {}
         self._reservations: dict[str, RunTimeReservation] = {}
         self._regions: dict[str, RegionState] = {}
         self._policies: dict[str, Lending] = {}
@@ -144,7 +144,7 @@ class LivenessChecker(Checker):
             self._policies[region] = value
         elif kind == "run" and region not in self._nodes:
             self._runs.pop((region, key), None)
-            if isinstance(value, RegionRun):
+            if isinstance(value, RegionRank):
                 self._runs[region, key] = value
 
     # --- Final checks ----------------------------------------------------------------------------
@@ -284,12 +284,12 @@ class LivenessChecker(Checker):
             if required in (None, variant)
         )
 
-    def _waits_for_failed_node(self, region: str, run: RegionRun, healed: ClusterHealed) -> bool:
+    def _waits_for_failed_node(self, region: str, run: RegionRank, healed: ClusterHealed) -> bool:
         """Return whether a rank of the run is waiting to stop on a permanently failed node."""
         ranks = self._ranks(region, run.task, run.token.epoch)
         return any(rank.stop and rank.node not in {"", *healed.nodes} for rank in ranks)
 
-    def _check_agreement(self, at_ms: int, region: str, run: RegionRun) -> None:
+    def _check_agreement(self, at_ms: int, region: str, run: RegionRank) -> None:
         """Check that the federation and the region agree on a guest run."""
         if run.native or self._regions.get(region) is RegionState.LEFT:
             return
@@ -301,11 +301,11 @@ class LivenessChecker(Checker):
             text = f"{run.key} is {run.state} at {region}, {federation_run.state} at the federation"
             self.fail("L3", at_ms, text)
 
-    def _state(self, region: str, run: RegionRun) -> RunState:
+    def _state(self, region: str, run: RegionRank) -> RunState:
         """Return the combined state of all ranks of the run."""
         return gang_state(self._ranks(region, run.task, run.token.epoch))
 
-    def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRun]:
+    def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRank]:
         keys = (key_of(task, epoch, rank) for rank in range(MAX_GANG))
         return [self._runs[region, key] for key in keys if (region, key) in self._runs]
 

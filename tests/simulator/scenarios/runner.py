@@ -59,7 +59,7 @@ from intertie.model.spec import (
 from intertie.model.states import OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Token
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
 from tests.simulator.checkers.transitions import TransitionCoverage
@@ -378,7 +378,7 @@ class ScenarioRunner:
                         self._on_task(value)
             case Committed(rows=rows) if self._waiting:
                 for _, _, run in rows:
-                    if isinstance(run, RegionRun) and run.native and not run.has_started:
+                    if isinstance(run, RegionRank) and run.native and not run.has_started:
                         self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
                         return
             case MessageSent(message=PrepareRun(command=command, awaits_checkpoint=False)):

@@ -1,4 +1,4 @@
-"""A simulated holder of copies. It replaces `regional.adapters.copies.holder`.
+"""A simulated holder of copies. It replaces `regional.adapters.copies.receiver`.
 
 A copy takes time, and succeeds only if its source can be read and has the item.
 """

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Snapshot
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.engine.disk import Rows
 from tests.simulator.engine.history import FilesChanged, ItemLost, ItemName
 from tests.simulator.engine.recorder import Recorder
@@ -61,7 +61,7 @@ class SimulatedFiles:
     def on_commit(self, rows: Rows) -> None:
         """Keep what the committed ranks have uploaded or imported."""
         for _, _, rank in rows:
-            if isinstance(rank, RegionRun) and not rank.native:
+            if isinstance(rank, RegionRank) and not rank.native:
                 self.put(rank.task, rank.key, _items_of_rank(rank))
 
     def on_restore(self) -> None:
@@ -103,7 +103,7 @@ class SimulatedFiles:
         return loss
 
 
-def _items_of_rank(rank: RegionRun) -> list[ItemName]:
+def _items_of_rank(rank: RegionRank) -> list[ItemName]:
     epoch = rank.token.epoch
     items = [results_item(epoch.n)]
     if rank.spec.checkpoint is not None and rank.spec.checkpoint.uri:

@@ -72,7 +72,7 @@ from regional.domain.rows import (
     SHARD,
 )
 from regional.domain.runs.gangs import build_update
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import BreakerEvent, MessageSent
@@ -369,7 +369,7 @@ class RegionService:
     def _resync_page(self, page: str) -> ResyncPage:
         """Return a page of open and closed guest runs. `page` is the previous page's last key."""
         disk = self.host.disk
-        stored = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRun)}
+        stored = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRank)}
         grants = [row for row in disk.load((GRANT,)) if row.key > page][:RESYNC_PAGE_SIZE]
         runs = []
         for row in grants:
@@ -486,7 +486,7 @@ class RegionService:
         can_read = source.host.is_up and self._network.is_reachable(self.region, region)
         return source.files if can_read else None
 
-    def _import(self, run: RegionRun) -> None:
+    def _import(self, run: RegionRank) -> None:
         """Fetch a checkpoint if its region is up and reachable. The core repeats its request."""
         origin = run.request.checkpoint_origin
         assert origin is not None, "the checkpoint has an origin"

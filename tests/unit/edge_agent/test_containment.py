@@ -12,12 +12,13 @@ import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.translate import to_start_rejected
-from edge_agent.run_files import cpu_allowance, disk_scan
-from edge_agent.run_files.disk import TaskDisk
+from edge_agent.run_files import cpu_allowance
 from edge_agent.run_files.outputs import Outputs, select_outputs
 from edge_agent.run_files.privileges import strip_privileges
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.sandbox.image import ImageError, find_user
+from edge_agent.snapshots import disk_scan
+from edge_agent.snapshots.disk import TaskDisk
 from edge_agent.staging.crashes import CrashRecords, RepeatedCrashError
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, ProtocolError
 from intertie.base.clock import SystemClock

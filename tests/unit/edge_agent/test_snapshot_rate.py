@@ -15,9 +15,10 @@ from edge_agent.domain.events import (
     TakeSnapshot,
 )
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.disk import TaskDisk
 from edge_agent.run_files.results import WorkDirectory
-from edge_agent.staging import checkpoints, snapshot_upload
+from edge_agent.snapshots import snapshot_upload
+from edge_agent.snapshots.disk import TaskDisk
+from edge_agent.staging import checkpoints
 from edge_agent.staging.checkpoints import Snapshotter
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
@@ -120,7 +121,7 @@ async def test_a_directory_with_too_many_files_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reasons: list[str] = []
-    monkeypatch.setattr("edge_agent.run_files.disk.MAX_SNAPSHOT_FILES", 2)
+    monkeypatch.setattr("edge_agent.snapshots.disk.MAX_SNAPSHOT_FILES", 2)
     monkeypatch.setattr(checkpoints, "POLL_S", 0.001)
     monkeypatch.setattr(checkpoints, "report_blocked", reasons.append)
     directories = RunDirectories(str(tmp_path))

@@ -13,7 +13,7 @@ from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch, Token
 from regional.domain.effects import ToNode
 from regional.domain.events import EvictRun, FederationDisconnected, RemoveNode
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.domain.runs.usage import billing_limits
 from serverlib.runtime.effects import Tick
 from tests.support.properties import examples
@@ -271,21 +271,21 @@ class History:
         devices = [index for start in live for index in start.devices]
         assert len(devices) == len(set(devices)), "a device is allocated twice"
 
-    def max_run_ms(self, run: RegionRun) -> float:
+    def max_run_ms(self, run: RegionRank) -> float:
         """Return the upper bound on run time: the time since the run was queued, plus margins."""
         timing = self.region.core.timing
         passed_ms = self.region.now.utc_ms - run.request.queued_ms
         longest: float = passed_ms * (1 + 2 * timing.drift) + run.attempts.count * timing.delta_ms
         return longest
 
-    def runs(self) -> list[RegionRun]:
-        return self.region.rows_of(RegionRun, "run", "done")
+    def runs(self) -> list[RegionRank]:
+        return self.region.rows_of(RegionRank, "run", "done")
 
     def check_allocations(self) -> None:
         for node in self.region.core.pool.nodes.values():
             live = [r for r in self.region.live() if r.node == node.id and r.is_live]
             assert {r.key for r in live} == set(node.allocation.runs)
-            unfenced = [r for r in self.region.rows_of(RegionRun, "unfenced") if r.node == node.id]
+            unfenced = [r for r in self.region.rows_of(RegionRank, "unfenced") if r.node == node.id]
             assert {r.placement_id for r in unfenced} == set(node.allocation.unfenced)
             live += unfenced
             capability = node.hello.capability

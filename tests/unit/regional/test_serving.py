@@ -113,7 +113,7 @@ async def test_a_drain_is_part_of_the_grace_period_of_a_reclaim(outcome: Outcome
     for notice_ms in (600_000, 40):  # The second request shortens the first.
         token = Token(Epoch(1, 1), 1)
         stop = StopRun(task="t", token=token, outcome=outcome, reason="", notice_ms=notice_ms)
-        drains.hold("r", ToNode(node="n", session_id=1, message=stop), stop, 300_000)
+        drains.defer("r", ToNode(node="n", session_id=1, message=stop), stop, 300_000)
     assert sent.empty()
 
     message = (await sent.get()).message

@@ -15,6 +15,11 @@ from tests.unit.stored_formats.golden import round_trip, stored_types
 from tests.unit.stored_formats.test_stored_formats import field_paths
 
 RELEASE = Path(__file__).parents[2] / "data" / "stores-0.5"
+# Rows do not store the name of their class.
+RENAMED = {
+    "regional.domain.RegionRun": "regional.domain.RegionRank",
+    "edge_agent.staging.Restored": "edge_agent.snapshots.Restored",
+}
 
 
 def describe_schema(database: str) -> str:
@@ -34,7 +39,7 @@ def test_the_released_tables_are_unchanged(database: str) -> None:
 
 def test_released_rows_keep_all_their_fields() -> None:
     for label, row in json.loads((RELEASE / "rows.json").read_text())["rows"].items():
-        written = round_trip(stored_types()[label], row)
+        written = round_trip(stored_types()[RENAMED.get(label, label)], row)
         assert set(field_paths(row, label)) <= set(field_paths(written, label))
 
 

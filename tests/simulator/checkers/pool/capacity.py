@@ -13,7 +13,7 @@ from typing import Any
 
 from intertie.model.pool import WHOLE, NodeCapability
 from intertie.model.token import Token
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, NodeJoined, ProcessEvent, StoreRestored
 
@@ -25,7 +25,7 @@ class CapacityChecker(Checker):
     """Compares placements and running processes with the capacity of each node."""
 
     invariants = ("I6",)
-    row_types = frozenset({RegionRun, NoneType})
+    row_types = frozenset({RegionRank, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
@@ -70,7 +70,7 @@ class CapacityChecker(Checker):
             if node:
                 self._placed[node].pop(slot, None)
             if (
-                isinstance(value, RegionRun)
+                isinstance(value, RegionRank)
                 and value.node
                 and (value.is_live or kind == "unfenced")
             ):
@@ -80,11 +80,11 @@ class CapacityChecker(Checker):
                 self._placed.setdefault(value.node, {})[slot] = allocation
                 self._node_by_row[entry.store, slot] = value.node
 
-    def _new_placements(self, entry: Committed) -> Mapping[str, list[RegionRun]]:
+    def _new_placements(self, entry: Committed) -> Mapping[str, list[RegionRank]]:
         """Return the ranks that a commit newly places, excluding runs replayed after a restore."""
-        placed: dict[str, list[RegionRun]] = {}
+        placed: dict[str, list[RegionRank]] = {}
         for kind, key, value in entry.rows:
-            if kind == "run" and isinstance(value, RegionRun) and value.node:
+            if kind == "run" and isinstance(value, RegionRank) and value.node:
                 before = self._tokens.get((entry.store, key))
                 self._tokens[entry.store, key] = value.token
                 if before != value.token and not value.is_replayed:

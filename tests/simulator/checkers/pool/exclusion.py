@@ -11,7 +11,7 @@ from typing import Any
 
 from intertie.model.states import TaskState
 from intertie.model.task import Task, TaskEvent
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored
 
@@ -41,7 +41,7 @@ class ExclusionChecker(Checker):
         for kind, key, run in entry.rows:
             if kind in ("run", "done"):
                 self._excluded_nodes.pop((entry.host, key.partition("@")[0]), None)
-            if kind == "run" and isinstance(run, RegionRun):
+            if kind == "run" and isinstance(run, RegionRank):
                 self._tokens[key] = run.token
 
     def _keep_only_stored_exclusions(self, task: Task) -> None:
@@ -66,7 +66,7 @@ class ExclusionChecker(Checker):
         for kind, key, value in entry.rows:
             if kind == "task" and isinstance(value, Task):
                 self._check_task(entry.at_ms, value)
-            elif kind == "run" and isinstance(value, RegionRun):
+            elif kind == "run" and isinstance(value, RegionRank):
                 self._check_run(entry.at_ms, entry.store, key, value)
 
     def _clear_exclusions(self, task: str) -> None:
@@ -90,7 +90,7 @@ class ExclusionChecker(Checker):
             )
             self.fail("I10", at_ms, text)
 
-    def _check_run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
+    def _check_run(self, at_ms: int, region: str, key: str, run: RegionRank) -> None:
         is_new = self._tokens.get(key) != run.token
         self._tokens[key] = run.token
         excluded = self._excluded_nodes.setdefault((region, run.task), set())

@@ -14,7 +14,7 @@ from intertie.base.values import changed
 from intertie.model.states import RunState
 from intertie.model.units import HOUR_MS
 from regional.domain.runs.checkpoints import needs_import
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored
 
@@ -23,11 +23,11 @@ class PriorityChecker(Checker):
     """Detects priority inversions. Gangs are scheduled separately and are not checked."""
 
     invariants = ("I11",)
-    row_types = frozenset({RegionRun, NoneType})
+    row_types = frozenset({RegionRank, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
-        self._waiting: dict[str, dict[str, RegionRun]] = {}
+        self._waiting: dict[str, dict[str, RegionRank]] = {}
         self._tokens: dict[tuple[str, str], object] = {}
         self._failures: defaultdict[tuple[str, str], set[tuple[str, int]]] = defaultdict(set)
         """The failed placements by project and node. After two, the project avoids the node."""
@@ -40,7 +40,7 @@ class PriorityChecker(Checker):
         self._waiting.pop(entry.host, None)
         self._on_commit(entry.as_commit)
 
-    def _avoids_node(self, queued: RegionRun, placed: RegionRun) -> bool:
+    def _avoids_node(self, queued: RegionRank, placed: RegionRank) -> bool:
         """Return whether a run at home may leave a node that has failed it to another project."""
         if not queued.request.at_home or queued.project == placed.project:
             return False
@@ -54,10 +54,10 @@ class PriorityChecker(Checker):
         before, placed = dict(waiting), []
         for key, run in rows:
             waiting.pop(key, None)
-            if isinstance(run, RegionRun):
+            if isinstance(run, RegionRank):
                 for failure in run.attempts.failures:
                     self._failures[run.project, failure.node].add((key, failure.placement))
-            if not isinstance(run, RegionRun) or run.resources.nodes > 1:
+            if not isinstance(run, RegionRank) or run.resources.nodes > 1:
                 continue
             if run.state is RunState.QUEUED and not run.node and not run.restore.in_doubt:
                 if not needs_import([run], entry.store):
@@ -76,7 +76,7 @@ class PriorityChecker(Checker):
                     self.fail("I11", entry.at_ms, text)
 
 
-def _overtakes(run: RegionRun, other: RegionRun) -> bool:
+def _overtakes(run: RegionRank, other: RegionRank) -> bool:
     """Return whether `run` took resources that `other`, with higher priority, could have used."""
     if other.priority >= run.priority or run.node in other.attempts.excluded:
         return False

@@ -12,7 +12,7 @@ from typing import Any
 from intertie.model.agent_session import ScheduleStop
 from intertie.model.lending import Reclaim, ReclaimState
 from intertie.model.token import Token
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import (
     Committed,
@@ -93,7 +93,7 @@ class ReclaimChecker(Checker):
         for kind, key, value in entry.rows:
             if kind == "reclaim":
                 self._update_reclaim(entry, key, value)
-            elif isinstance(value, RegionRun) and value.request.at_home:
+            elif isinstance(value, RegionRank) and value.request.at_home:
                 self._at_home.add((value.task, value.token))
 
     def _check(self, at_ms: int, key: str, reclaim: _OpenReclaim) -> None:

@@ -15,7 +15,7 @@ from intertie.billing.metering.record_ids import unique_key
 from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from regional.domain.restore.status import RestoreMarker
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, NodeJoined, StoreRestored
 
@@ -28,7 +28,7 @@ class UsageChecker(Checker):
     """Checks the metering records that regions commit."""
 
     invariants = ("I8",)
-    row_types = frozenset({bytes, RegionRun, RestoreMarker})
+    row_types = frozenset({bytes, RegionRank, RestoreMarker})
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,7 +44,7 @@ class UsageChecker(Checker):
         self._intervals: set[str] = set()
         self._recorded_ms = Counter[tuple[str, str]]()
         self._sampled_ms: dict[str, dict[str, int]] = {}
-        self._closed: dict[str, RegionRun] = {}
+        self._closed: dict[str, RegionRank] = {}
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -77,9 +77,9 @@ class UsageChecker(Checker):
         for kind, key, value in entry.rows:
             if kind == "pending" and isinstance(value, bytes):
                 self._check_record(entry.at_ms, key, msgspec.json.decode(value))
-            elif kind == "run" and isinstance(value, RegionRun) and not value.is_live:
+            elif kind == "run" and isinstance(value, RegionRank) and not value.is_live:
                 self._closed[key] = value  # Each rank has its own row and end record.
-            elif kind == "run" and isinstance(value, RegionRun) and value.placement.usage.is_open:
+            elif kind == "run" and isinstance(value, RegionRank) and value.placement.usage.is_open:
                 sampled_ms = value.placement.run_ms - value.placement.overhead_ms
                 self._sampled_ms.setdefault(key, {})[str(value.token)] = sampled_ms
         for key in self._closed:

@@ -25,7 +25,7 @@ from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.model.token import Epoch
 from intertie.model.units import HOUR_MS
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import (
     Committed,
@@ -102,7 +102,7 @@ class BudgetChecker(Checker):
         for kind, key, row in entry.rows:
             if kind == "pending" and key.endswith(_CPU) and isinstance(row, bytes):
                 self._records[key] = row
-            elif isinstance(row, RegionRun) and row.billing.budget_ms and row.placement.run_ms:
+            elif isinstance(row, RegionRank) and row.billing.budget_ms and row.placement.run_ms:
                 overrun_ms = min(row.run_ms - row.billing.budget_ms, row.placement.run_ms)
                 if overrun_ms > _MAX_OVERRUN_MS and not self._faulty & {entry.store, row.node}:
                     self.fail("I17", entry.at_ms, f"{key} ran {overrun_ms} ms beyond its grant")

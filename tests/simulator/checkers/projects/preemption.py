@@ -18,7 +18,7 @@ from intertie.model.spec import Priority
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.task import Run, Task
 from intertie.rules.scheduling.order import service_rate
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, FaultEvent, StoreRestored
 from tests.simulator.services.region import QUEUE
@@ -31,11 +31,11 @@ class PreemptionChecker(Checker):
     """Compares each preemption with the runs of its region before and after the commit."""
 
     invariants = ("I18",)
-    row_types = frozenset({RegionRun, Task, Project, NoneType})
+    row_types = frozenset({RegionRank, Task, Project, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
-        self._runs: defaultdict[str, dict[str, RegionRun]] = defaultdict(dict)
+        self._runs: defaultdict[str, dict[str, RegionRank]] = defaultdict(dict)
         self._placed_ms: dict[str, int] = {}
         self._weights: defaultdict[str, set[int]] = defaultdict(set)
         """Each weight that a project has had. A region may not know the newest."""
@@ -58,7 +58,7 @@ class PreemptionChecker(Checker):
         for kind, key, row in entry.rows:
             if isinstance(row, Project):
                 self._weights[key].add(row.weight)
-            elif kind == "run" and isinstance(row, RegionRun):
+            elif kind == "run" and isinstance(row, RegionRank):
                 self._runs[entry.store][key] = row
                 if row.node:
                     self._placed_ms.setdefault(row.placement_id, entry.at_ms)
@@ -71,7 +71,7 @@ class PreemptionChecker(Checker):
         for kind, key, row in entry.rows:
             if isinstance(row, Task):
                 self._check_attempts(entry.at_ms, row)
-            elif kind == "run" and isinstance(row, RegionRun) and _is_preempted(row):
+            elif kind == "run" and isinstance(row, RegionRank) and _is_preempted(row):
                 was_stopping = key in before and before[key].stop is not None
                 if not was_stopping:
                     self._check_victim(entry, row, before)
@@ -83,7 +83,7 @@ class PreemptionChecker(Checker):
             self.fail("I18", at_ms, f"{task.id} has {task.attempts} attempts, but used {used}")
 
     def _check_victim(
-        self, entry: Committed, victim: RegionRun, before: Mapping[str, RegionRun]
+        self, entry: Committed, victim: RegionRank, before: Mapping[str, RegionRank]
     ) -> None:
         def fail(problem: str) -> None:
             self.fail("I18", entry.at_ms, f"{victim.key} was preempted, but {problem}")
@@ -128,8 +128,8 @@ class PreemptionChecker(Checker):
         self,
         project: str,
         rivals: set[str],
-        peers: Sequence[RegionRun],
-        after: Mapping[str, RegionRun],
+        peers: Sequence[RegionRank],
+        after: Mapping[str, RegionRank],
     ) -> bool:
         """Return whether a project held no more than any other throughout a commit."""
         own = _held(project, peers) / min(self._weights[project])
@@ -143,7 +143,7 @@ def _may_run_again(task: Task) -> bool:
     return not task.cancel_reason and not (task.is_workspace and task.held) and not task.is_final
 
 
-def _is_preempted(run: RegionRun) -> bool:
+def _is_preempted(run: RegionRank) -> bool:
     """Return whether this is the first rank of a run that is stopped for another run."""
     if run.stop is None or run.rank or not run.node:
         return False
@@ -154,7 +154,7 @@ def _is_preempted(run: RegionRun) -> bool:
     return run.stop.outcome is Outcome.PREEMPTED and is_scheduled
 
 
-def _held(project: str, ranks: Iterable[RegionRun]) -> float:
+def _held(project: str, ranks: Iterable[RegionRank]) -> float:
     """Return what the runs of a project occupy and are not giving up, in devices."""
     rates = {
         rank.placement_id: rank.placement.occupied_rate or service_rate(rank.resources)

@@ -5,7 +5,7 @@ from typing import Any
 
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task, TaskEvent
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored
 
@@ -29,7 +29,7 @@ class AuditChecker(Checker):
             del self._audited_states[name]
         self._audited_states.update((str(task.name), task.state) for task in entry.tasks)
         for kind, key, run in entry.rows:
-            if kind == "run" and isinstance(run, RegionRun):
+            if kind == "run" and isinstance(run, RegionRank):
                 self._runs[entry.host, key] = run.state
 
     def _on_commit(self, entry: Committed) -> None:
@@ -45,7 +45,7 @@ class AuditChecker(Checker):
                 if audited is not value.state:
                     text = f"{value.name} is {value.state}, but its last event has state {audited}"
                     self.fail("I14", entry.at_ms, text)
-            elif isinstance(value, RegionRun) and kind == "run":
+            elif isinstance(value, RegionRank) and kind == "run":
                 before = self._runs.get((entry.store, key))
                 self._runs[entry.store, key] = value.state
                 if before is not value.state and (value.task, value.state.value) not in facts:

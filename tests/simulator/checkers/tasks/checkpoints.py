@@ -11,7 +11,7 @@ from typing import Any
 from intertie.model.spec import IfUnavailable, TaskSpec
 from intertie.model.task import Task, TaskEvent
 from intertie.model.token import Epoch, Token
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, ProcessEvent, StoreRestored
 
@@ -58,7 +58,7 @@ class CheckpointChecker(Checker):
         for _, _, row in entry.rows:
             if isinstance(row, Task):
                 self._on_task(row)
-            elif isinstance(row, RegionRun) and row.checkpoint is not None:
+            elif isinstance(row, RegionRank) and row.checkpoint is not None:
                 key = (entry.store, row.task, row.token.epoch)
                 if row.checkpoint.token.epoch == row.token.epoch:
                     self._saved_in_region.setdefault(key, row.checkpoint.token)

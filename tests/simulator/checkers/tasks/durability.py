@@ -15,7 +15,7 @@ from intertie.model.federation_session import AssignAck, LeaseGrant, RunClosed, 
 from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRank, key_of
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, StoreRestored
 from tests.simulator.services.messages import VerifiedAssignment
@@ -139,18 +139,18 @@ class DurabilityChecker(Checker):
         row = row or self._rows.get((self._federation, "task", id_))
         return row if isinstance(row, Task) else None
 
-    def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRun]:
+    def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRank]:
         """Return the rows of all ranks of a run."""
         head = self._run(region, key_of(task, epoch))
         keys = [key_of(task, epoch, rank) for rank in range(head.resources.nodes if head else 0)]
         return [run for key in keys if (run := self._run(region, key)) is not None]
 
-    def _run(self, region: str, key: str) -> RegionRun | None:
+    def _run(self, region: str, key: str) -> RegionRank | None:
         row = self._rows.get((region, "run", key)) or self._rows.get((region, "done", key))
-        return row if isinstance(row, RegionRun) else None
+        return row if isinstance(row, RegionRank) else None
 
 
-def _missing_from_row(run: RegionRun, ack: AckUsage | AckRun | CheckpointVerdict) -> str:
+def _missing_from_row(run: RegionRank, ack: AckUsage | AckRun | CheckpointVerdict) -> str:
     """Describe the acknowledged state that is missing from an active run's row, or return ""."""
     match ack:
         case AckUsage(interval=interval):

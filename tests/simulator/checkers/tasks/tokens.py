@@ -10,7 +10,7 @@ from typing import Any
 
 from intertie.model.task import CheckpointRef, Task, TaskEvent
 from intertie.model.token import Epoch, Token
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, ProcessEvent, StoreRestored
 
@@ -21,7 +21,7 @@ class TokenChecker(Checker):
     """Checks that epochs, tokens and checkpoints never go back."""
 
     invariants = ("I4", "I5")
-    row_types = frozenset({Task, RegionRun})
+    row_types = frozenset({Task, RegionRank})
 
     def __init__(self, federation: str) -> None:
         super().__init__()
@@ -59,7 +59,7 @@ class TokenChecker(Checker):
         for kind, key, value in entry.rows:
             if isinstance(value, Task) and kind in ("task", "done"):
                 self._check_task(entry.at_ms, value)
-            elif isinstance(value, RegionRun) and kind == "run":
+            elif isinstance(value, RegionRank) and kind == "run":
                 self._check_run(entry.at_ms, entry.store, key, value)
 
     def _check_task(self, at_ms: int, task: Task) -> None:
@@ -72,7 +72,7 @@ class TokenChecker(Checker):
             self._check_single_region(at_ms, name, task.run.token.epoch, task.region)
         self._check_checkpoint(at_ms, self._federation, name, task.checkpoint)
 
-    def _check_run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
+    def _check_run(self, at_ms: int, region: str, key: str, run: RegionRank) -> None:
         before = self._placed.get((region, key))
         if before is not None and run.token < before:
             self.fail("I4", at_ms, f"{region}: {key} has token {run.token} after {before}")

@@ -12,7 +12,7 @@ from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.events import CreateNative, EvictRun, FenceRun
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.runtime.effects import Fail, Reply
 from tests.support.regional import (
     Region,
@@ -61,7 +61,7 @@ def test_fenced_run_starts_elsewhere_and_keeps_the_attestation(
     assert (attestation.by, attestation.reason) == ("olga", "I pulled the plug")
     assert sent(out, RunUpdate)[-1].attestation == attestation
     assert any(fact.get("by") == "olga" for fact in region.facts)
-    decode = decoder(RegionRun)
+    decode = decoder(RegionRank)
     assert decode(encode(region.run(task))) == region.run(task)
 
 

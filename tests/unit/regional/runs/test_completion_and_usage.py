@@ -27,7 +27,7 @@ from intertie.model.task import CheckpointOrigin, CheckpointRef, KeepSnapshots, 
 from intertie.model.token import Epoch, Token
 from regional.domain.effects import UsagePending
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, ImportEnded
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from serverlib.runtime.effects import Fail, Reply
 from serverlib.scheduling.blame import repeated_signature
 from tests.support.regional import (
@@ -360,7 +360,7 @@ def test_eviction_of_an_unknown_task_is_not_found(connected: Region) -> None:
 
 
 def adjust(
-    region: Region, body: dict[str, Any], quantity: int, closed: RegionRun | None = None
+    region: Region, body: dict[str, Any], quantity: int, closed: RegionRank | None = None
 ) -> tuple[object, IntertieError | None]:
     """Adjust a usage record. Return the new record ID, or the error."""
     leaf = records.seal(body, seq=17, recorded_ms=1, salt="0" * 32)
@@ -446,7 +446,7 @@ def test_adjustment_updates_the_row_of_a_closed_run(running: tuple[Region, str, 
     assert present(adjust(region, body, -1)[1]).reason is Reason.NOT_FOUND
     assert adjust(region, body, -7, closed=run)[0]
     assert (
-        region.row(RegionRun, "done", run.key).billing.billed["cpu.held_core_ms"]
+        region.row(RegionRank, "done", run.key).billing.billed["cpu.held_core_ms"]
         == body["quantity"] - 7
     )
 

@@ -20,7 +20,7 @@ from intertie.model.states import FailureClass, RunState
 from regional.domain.events import LinkChanged
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.redaction import redacted_update
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from regional.server.agent.validation import check_message
 from serverlib.wire.agent import agent_message_from_pb, agent_message_to_pb
 from tests.support.regional import new_region, sent
@@ -51,7 +51,7 @@ class PlacedRun:
         self.start = sent(self.region.assign(spec, retries=0)[1], StartRun)[0]
 
     @property
-    def ranks(self) -> list[RegionRun]:
+    def ranks(self) -> list[RegionRank]:
         return sorted(self.region.core.runs.values(), key=lambda run: run.rank)
 
     def message(self, state: RunState = RunState.RUNNING, **fields: Any) -> AgentRunUpdate:

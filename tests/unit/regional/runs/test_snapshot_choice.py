@@ -10,7 +10,7 @@ from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import OutputTree
 from regional.domain.events import CreateNative
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.support.regional import Region, present, sent
 
 FULL = "f" * 64
@@ -54,7 +54,7 @@ class Job:
             out += self.region.report_ended(node, start, **fields)
         self.start(out)
 
-    def offer(self, rank_0: dict[str, Any] | None = None, **all_ranks: Any) -> RegionRun:
+    def offer(self, rank_0: dict[str, Any] | None = None, **all_ranks: Any) -> RegionRank:
         self.step += 1
         for node, start in self.starts.items():
             fields = {"manifest": f"{self.step:064x}", "size": 10, **all_ranks}

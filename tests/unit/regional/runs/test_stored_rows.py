@@ -8,7 +8,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.support.regional import (
     Region,
     move_spec,
@@ -17,7 +17,7 @@ from tests.support.regional import (
 
 
 def test_run_round_trips_at_every_stage(connected: Region, spec: TaskSpec) -> None:
-    decode = decoder(RegionRun)
+    decode = decoder(RegionRank)
     task, out = connected.assign(spec)
     (start,) = sent(out, StartRun)
     stages = [connected.run(task)]
@@ -37,7 +37,7 @@ def test_fields_of_a_newer_version_are_ignored(connected: Region, spec: TaskSpec
     body = json.loads(encode(connected.run(task)))
     body["of_a_later_version"] = 1
     assert "restore" not in body, "default values are omitted"
-    assert decoder(RegionRun)(json.dumps(body).encode()) == connected.run(task)
+    assert decoder(RegionRank)(json.dumps(body).encode()) == connected.run(task)
 
 
 def test_runs_of_one_task_are_listed_in_the_order_of_their_epochs(connected: Region) -> None:

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import RunClosed
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 from tests.support.properties import examples
 from tests.support.regional import (
     Region,
@@ -50,7 +50,7 @@ class Pool:
         self.deliver(self.region.from_federation(RunClosed(task=start.task, token=start.token)))
 
     def check(self) -> None:
-        placed: dict[str, list[RegionRun]] = {}
+        placed: dict[str, list[RegionRank]] = {}
         taken = dict.fromkeys(NODES, 0)
         for run in self.region.live():
             if run.node and run.is_live:

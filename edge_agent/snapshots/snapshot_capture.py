@@ -14,10 +14,10 @@ from typing import ParamSpec, TypeVar
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.snapshot import SnapshotStep, quoted
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.disk_scan import DiskScan, DiskScanner
-from edge_agent.run_files.pins import PinnedFiles
 from edge_agent.run_files.shared import drain_writes, shared_entries
-from edge_agent.run_files.writers import FileWriters
+from edge_agent.snapshots.disk_scan import DiskScan, DiskScanner
+from edge_agent.snapshots.pins import PinnedFiles
+from edge_agent.snapshots.writers import FileWriters
 from edge_agent.supervisor.machine.freezes import MAX_FREEZE_NS
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.model.agent_session import StartRun

@@ -15,12 +15,12 @@ import msgspec
 
 from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.run_files.directories import INSIDE, PRIVATE
-from edge_agent.run_files.disk import DiskEntry, TaskDisk
-from edge_agent.run_files.disk_rules import started_ns
 from edge_agent.run_files.results import WorkDirectory, mark_staged, mark_time
 from edge_agent.run_files.shared import shared_entries, snapshot_prefix
 from edge_agent.run_files.trees import remove_tree
-from edge_agent.staging.snapshot_restore import Restored, RestorePlan, is_within, store
+from edge_agent.snapshots.disk import DiskEntry, TaskDisk
+from edge_agent.snapshots.disk_rules import started_ns
+from edge_agent.snapshots.snapshot_restore import Restored, RestorePlan, is_within, store
 from edge_agent.supervisor.container.layers import status_of
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from intertie.base.values import changed

@@ -68,7 +68,7 @@ _PROBLEMS: Mapping[Reason, str] = {
 _log = logger(__name__)
 
 
-class CopyHolder:
+class CopyReceiver:
     """Serves CopyRequest and ReleaseCopy.
 
     Args:
@@ -116,7 +116,7 @@ class CopyHolder:
         key = f"{request.task}/{_name_of(request).replace('/', ' ')}"
         progress = self._puller.progress(self._reference(request))
         if isinstance(request, CopyRequest) and request.proof_only:
-            key += f" for {request.proof_for}"  # Several holders may wait for their proofs.
+            key += f" for {request.proof_for}"  # Several receivers may wait for their proofs.
             progress = TransferProgress()
         work = asyncio.create_task(self._work(request, progress, self._running.get(key)))
         self._running[key] = work
@@ -178,7 +178,7 @@ class CopyHolder:
         """Raise NOT_FOUND for a snapshot without a reference. A proof would report damage."""
         await self._data.sync(request.task, request.source.run)
         stored = await self._data.snapshots(request.task)
-        if not await self._references.held_by(stored, request.snapshots[0].manifests):
+        if not await self._references.referenced_by(stored, request.snapshots[0].manifests):
             raise error(Reason.NOT_FOUND, "The snapshot has expired.")
 
     def _reference(self, request: CopyRequest | ReleaseCopy) -> Reference:

@@ -16,10 +16,10 @@ import msgspec
 from edge_agent.domain.frameworks import END_MARKERS
 from edge_agent.domain.snapshot import ChangedFile
 from edge_agent.run_files.cpu_allowance import CpuAllowance
-from edge_agent.run_files.disk import DiskEntry, TaskDisk
-from edge_agent.run_files.file_times import TICK_MS, has_reliable_times
-from edge_agent.run_files.tool_credentials import has_tool_credential
-from edge_agent.run_files.writers import FileWriters
+from edge_agent.snapshots.disk import DiskEntry, TaskDisk
+from edge_agent.snapshots.file_times import TICK_MS, has_reliable_times
+from edge_agent.snapshots.tool_credentials import has_tool_credential
+from edge_agent.snapshots.writers import FileWriters
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from edge_agent.domain.snapshot import ChangedFile, quoted
 from edge_agent.run_files.snapshot_tree import SnapshotReader
-from edge_agent.run_files.writers import FileWriters
+from edge_agent.snapshots.writers import FileWriters
 from edge_agent.supervisor.machine import linux
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import FileRef

@@ -13,9 +13,9 @@ from typing import NamedTuple
 from edge_agent.domain.snapshot import quoted
 from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.run_files.directories import has_entries
-from edge_agent.run_files.disk_rules import exceptions, recorded_upload
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.snapshot_tree import SnapshotReader, snapshot_places
+from edge_agent.snapshots.disk_rules import exceptions, recorded_upload
 from edge_agent.supervisor.container.layers import follow, is_whiteout, names_in, status_of
 from edge_agent.supervisor.machine import linux
 from intertie.model.agent_session import StartRun

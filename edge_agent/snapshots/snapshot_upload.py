@@ -8,13 +8,13 @@ from functools import partial
 
 import msgspec
 
-from edge_agent.data.checkpoints import prune_job, snapshot_location, upload_snapshot
 from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.blobs import RegionBlobs, SendChunk, fail_if_full
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
-from edge_agent.run_files.disk_scan import DiskScan
 from edge_agent.run_files.progress import TransferMeter, report_uploading
 from edge_agent.run_files.snapshot_tree import SnapshotReader
+from edge_agent.snapshots.bucket import prune_job, snapshot_location, upload_snapshot
+from edge_agent.snapshots.disk_scan import DiskScan
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint_rates import measured_rate

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 
-from edge_agent.run_files.disk import DiskEntry
+from edge_agent.snapshots.disk import DiskEntry
 from intertie.model.spec import FileRef
 from intertie.tree.reader import TreeReader
 

@@ -11,9 +11,9 @@ from edge_agent.domain import compatibility
 from edge_agent.domain.snapshot import quoted
 from edge_agent.domain.snapshot_paths import moved, prefix_of
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.disk_rules import exceptions, fingerprint
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.shared import is_shared, shared_entries, snapshot_prefix
+from edge_agent.snapshots.disk_rules import exceptions, fingerprint
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error
