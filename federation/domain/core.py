@@ -888,13 +888,19 @@ class FederationCore:
         self.queue.wake(self.effects.now.boot_ns)
         self.effects.reply(event.correlation_id, reply)
 
+    def _on_run_update(self, region: str, update: protocol.RunUpdate) -> None:
+        is_stale = update.checkpoint is not None and not self._runs.is_current(region, update)
+        self._runs.on_update(region, update)
+        if is_stale:
+            self.copies.on_stale_update(region, update)
+
     def _dispatch_message(self, event: events.MessageReceived) -> None:  # noqa: C901 - one case per type
         if not self._sessions.accept_message(event):
             return
         region, message = event.region, event.message
         match message:
             case protocol.RunUpdate():
-                self._runs.on_update(region, message)
+                self._on_run_update(region, message)
             case protocol.AssignAck():
                 self._runs.on_assign_ack(region, message)
             case protocol.Offer():

@@ -32,6 +32,10 @@ PAGE = 100
 _RECENT_NS = 120 * NS_PER_S
 """Longer than a request takes from reading a task until it reaches the core."""
 
+_MAX_READS = 10_000
+"""A faulty region can name any number of tasks."""
+_EMPTY_SCOPE = "/nothing"
+
 OnPage = Callable[[CatalogRead], None]
 
 
@@ -141,6 +145,11 @@ class DataCatalog:
         request = changed(request, id=next(self._read_ids), limit=PAGE)
         self._reads[request.id] = self._effects.now.boot_ns, on_page
         self._effects.emit(request)
+
+    def read_task(self, task_id: str, on_page: OnPage) -> None:
+        """Load one final task for a region's report, unless too many reads are open."""
+        if len(self._reads) < _MAX_READS:
+            self.read(ReadCatalog(kind=INDEX, scope=_EMPTY_SCOPE, task=task_id), on_page)
 
     def on_read(self, page: CatalogRead) -> None:
         """Take the result of a read."""

@@ -16,7 +16,7 @@ from federation.domain.copies.fallback import CopyFallback
 from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.item_copies import ItemCopies
 from federation.domain.copies.items import with_item
-from federation.domain.copies.losses import record_loss
+from federation.domain.copies.losses import record_loss, record_replacement
 from federation.domain.copies.queues import DAY_MS, CopyQueues
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfer, CopyTransfers
@@ -31,6 +31,8 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.base.values import changed
 from intertie.model.copies import CopyRequest, CopyStatus
+from intertie.model.federation_session import RunUpdate
+from intertie.model.names import SHARDS, TaskName
 from intertie.model.pool import Summary
 from intertie.model.states import FailureClass
 from intertie.model.task import Task
@@ -185,6 +187,21 @@ class CopyController:
         if task is not None:
             record_loss(self.catalog, self.regions, task, loss, self._effects.now.utc_ms)
         self._effects.reply(loss.correlation_id, task is not None)
+
+    def on_stale_update(self, region: str, update: RunUpdate) -> None:
+        """Check which snapshots a region still has of a run that its task has given up."""
+        newest, name = update.checkpoint, TaskName.parse(update.task)
+        if newest is None or newest.token.epoch != update.token.epoch or name.shard >= SHARDS:
+            return
+
+        def check(_: CatalogRead | None = None) -> None:
+            if (task := self.catalog.get(name.id)) is not None:
+                record_replacement(self.catalog, self.regions, task, region, newest)
+
+        if self.catalog.get(name.id) is None:
+            self.catalog.read_task(name.id, check)
+        else:
+            check()
 
     def on_status(self, region: str, status: CopyStatus) -> None:
         """Apply the progress or result of a transfer."""

@@ -1,4 +1,4 @@
-"""Apply a region's report that it has dropped an item for space, or found it damaged.
+"""Apply a region's report that it has dropped or replaced an item, or found it damaged.
 
 A region can only change its own location, so a false report costs at most one more copy.
 """
@@ -10,8 +10,9 @@ from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
 from federation.domain.events import DataLost
 from intertie.base.values import changed
+from intertie.model.snapshot_choice import written_by
 from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
-from intertie.model.task import CheckpointCopy, Task
+from intertie.model.task import CheckpointCopy, CheckpointRef, Task
 
 
 def record_loss(
@@ -44,6 +45,31 @@ def record_loss(
     if is_checkpoint:
         after = without_lost_snapshots(after, regions)
     catalog.save(task, after, reason, message)
+
+
+def record_replacement(
+    catalog: DataCatalog, regions: CopyRegions, task: Task, region: str, newest: CheckpointRef
+) -> None:
+    """Stop counting a snapshot that its run has replaced after the task gave that run up.
+
+    The task does not accept `newest`, and the run's region keeps only the snapshots in it.
+    """
+    epoch = newest.token.epoch
+    run = next((r for r in task.runs if (r.region, r.token.epoch) == (region, epoch)), None)
+    known = written_by(run) if run is not None else None
+    if known is None or known.snapshots[0] in newest.snapshots:
+        return
+    if (newest.token, newest.step) <= (known.token, known.step):
+        return
+    item = find_item(task, ItemKind.EARLIER_CHECKPOINT, epoch.n)
+    if item is None and not any(c.region == region and c.has(known) for c in task.copies):
+        item = find_item(task, ItemKind.CHECKPOINT)
+    if item is None or item.sha256 != known.manifest or region not in item.intact_regions:
+        return
+    message = f"run {epoch.n} went on saving in {region} after it was given up"
+    message += f", which replaced snapshot {known.step} there"
+    item = changed(item.with_location(region, LocationState.LOST), problem=message)
+    catalog.save(task, without_lost_snapshots(with_item(task, item), regions), "COPY_LOST", message)
 
 
 def _reported_item(task: Task, loss: DataLost) -> StoredItem | None:

@@ -124,6 +124,10 @@ class RunTracker:
         now_ns = self._effects.now.boot_ns
         self._router.refusals.record(scheduling_class, region, reason, task.backoff, now_ns)
 
+    def is_current(self, region: str, update: RunUpdate) -> bool:
+        """Return whether an update is about the run that its task has now."""
+        return self._current_run(region, update.task, update.token.epoch) is not None
+
     def on_update(self, region: str, update: RunUpdate) -> None:
         """Apply an update, which holds the full state of a run."""
         update = within_limits(update)

@@ -10,7 +10,7 @@ from intertie.base.values import changed
 from intertie.model.federation_session import DeleteData
 from intertie.model.secrets import Secret, StoredSecret
 from intertie.model.spec import CheckpointSpec, PayloadRef, Placement, Residency
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, OnDisconnect, Outcome
 from intertie.model.stored_items import ItemKind
 from serverlib.runtime.effects import Fail
 from tests.support.federation import make_spec, messages, one, present
@@ -205,3 +205,20 @@ def test_copy_that_ends_after_the_damage_of_its_source_repairs_it() -> None:
     assert present(scene.shown.checkpoint_origin).region == "us"
     assert scene.answer().source.region == "us"
     assert set(scene.shown.items[0].intact_regions) == {"eu", "us"}
+
+
+def test_snapshot_that_a_lost_run_has_replaced_is_read_from_its_copy() -> None:
+    scene = Scene("us", on_disconnect=OnDisconnect.MOVE)
+    scene.save(1)
+    scene.answer()
+    scene.harness.disconnect("eu")
+    scene.harness.cancel(scene.task)
+    scene.harness.advance(30)
+    assert scene.current.is_final
+    scene.harness.connect("eu")
+    scene.save(2)
+    assert scene.requests() == []
+    scene.save(3)
+    assert scene.answer().source.region == "us"
+    assert present(scene.shown.checkpoint_origin).region == "us"
+    assert len(scene.events("COPY_LOST")) == 1
