@@ -11,8 +11,10 @@ import ssl
 import subprocess
 import threading
 import time
+from contextlib import suppress
 
 from edge_agent.sharing import relay
+from edge_agent.sharing.open_files import MAX_WRITE_BYTES
 from edge_agent.sharing.settings import SharingSettings
 from edge_agent.supervisor.machine.linux import boot_ns
 
@@ -23,7 +25,7 @@ _SAVE_GAP_NS = 10**9
 _MAX_SAVE_NS = 120 * 10**9
 """A file that stays open for longer is a log."""
 _NO_CACHES = "dir_cache=no,attr_timeout=0,entry_timeout=0,negative_timeout=0"
-_LARGEST_WRITES = "max_write=65536"
+_LARGEST_WRITES = f"max_write={MAX_WRITE_BYTES}"
 _ANY_LINK = "no_contain_symlinks"
 """A link is resolved in the task's own sandbox. Only newer versions have and need this option."""
 
@@ -37,7 +39,8 @@ class MountedDirectory(relay.SftpObserver):
         self.is_connected = False
         self._settings = settings
         self._index = index
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        self._secured: ssl.SSLSocket | None = None
         self._written_ns = 0
         self._waiting: set[bytes] = set()
         self._local, theirs = relay.local_pair()
@@ -59,9 +62,9 @@ class MountedDirectory(relay.SftpObserver):
     def run(self, connection: socket.socket, address: tuple[str, int]) -> None:
         """Connect, and carry packets until the connection is closed."""
         try:
-            secured = self._connect(connection, address)
+            self._secured = self._connect(connection, address)
             self.is_connected = True
-            relay.relay(self._local, secured, self, self._lock)
+            relay.relay(self._local, self._secured, self, self._lock)
         except (OSError, EOFError) as error:
             self.error = f"{address[0]} port {address[1]}: {error}"
 
@@ -81,6 +84,16 @@ class MountedDirectory(relay.SftpObserver):
         if secured.recv(1) != relay.WELCOME:
             raise EOFError("it has refused this rank")
         return secured
+
+    def report_success(self) -> None:
+        """Tell rank 0 that the command has succeeded, as soon as no request is in flight."""
+        while self._secured is not None and not self.error:
+            with self._lock:
+                if self.is_drained():
+                    with suppress(OSError):  # Rank 0 may have ended first.
+                        self._secured.sendall(relay.SUCCEEDED)
+                    return
+            time.sleep(_RETRY_S)
 
     def on_rewrite(self, path: bytes) -> None:  # noqa: ARG002 - any file counts
         """See `SftpObserver`."""

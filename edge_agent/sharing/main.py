@@ -18,10 +18,15 @@ from edge_agent.sharing.settings import (
     SharingSettings,
     SharingStatus,
 )
-from edge_agent.supervisor.container.sharing import COMMAND_ENDED, HEARTBEAT, STOPPING
+from edge_agent.supervisor.container.sharing import (
+    COMMAND_ENDED,
+    COMMAND_SUCCEEDED,
+    HEARTBEAT,
+    STOPPING,
+)
 from edge_agent.supervisor.machine import linux
 
-_SIGNALS = (COMMAND_ENDED, STOPPING, HEARTBEAT)
+_SIGNALS = (COMMAND_ENDED, COMMAND_SUCCEEDED, STOPPING, HEARTBEAT)
 _TICK_S = 0.1
 _DRAIN_POLL_S = 0.005
 _LOST_TICKS = 600
@@ -35,6 +40,7 @@ class _Node:
 
     def __init__(self, status_fd: int) -> None:
         self.has_command_ended = False
+        self.has_succeeded = False
         self.is_stopping = False
         self.ticks_since_heartbeat = 0
         self._has_supervisor = False
@@ -49,12 +55,14 @@ class _Node:
         else:
             self._has_supervisor = True
             self.ticks_since_heartbeat = 0
-            self.has_command_ended |= received.si_signo == COMMAND_ENDED
+            self.has_command_ended |= received.si_signo in (COMMAND_ENDED, COMMAND_SUCCEEDED)
+            self.has_succeeded |= received.si_signo == COMMAND_SUCCEEDED
             self.is_stopping |= received.si_signo == STOPPING
 
     def report(self, status: SharingStatus) -> None:
         if status.overwritten != self._status.overwritten:
-            sys.stderr.write(f"warning: {status.overwritten}\n")
+            added = status.overwritten.removeprefix(f"{self._status.overwritten}; ")
+            sys.stderr.write(f"warning: {added}\n")
         if status != self._status:
             self._status = status
             with suppress(OSError):  # A full disk must not also end the mounts.
@@ -105,6 +113,9 @@ def _mount(
     threading.Thread(target=_confirm_drains, args=(agent, mounts)).start()
     if problem := _follow(node, mounts):
         return problem
+    if node.has_succeeded:
+        for mount in mounts:
+            mount.report_success()
     # The sandbox's network ends with this process, so rank 0 must first confirm the end.
     for connection in connections:
         with suppress(OSError):

@@ -12,11 +12,14 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 
+from edge_agent.sharing.open_files import EDGE_BYTES, OpenFiles, WriteRequest
 from edge_agent.supervisor.machine.linux import memory_file
 
 HELLO = struct.Struct("!BB")
 """A client first sends its rank and the index of a directory."""
 WELCOME = b"\0"
+SUCCEEDED = bytes(4)
+"""A client ends with this empty packet if its command has succeeded."""
 HANDSHAKE_TIMEOUT_S = 30
 _LINK_TIMEOUT_S = 900
 _PROBES = 30
@@ -27,11 +30,15 @@ _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _INIT = 1
 _OPEN = 3
 _CLOSE = 4
+_READ = 5
+_WRITE = 6
 _LSTAT = 7
 _SETSTAT = 9
+_REMOVE = 13
 _STATUS = 101
 _HANDLE = 102
 _EXTENDED = 200
+_RENAME = b"posix-rename@openssh.com"
 _OK = 0
 _FLAG_WRITE = 2
 _FLAG_APPEND = 4
@@ -58,12 +65,14 @@ class SftpObserver:
         pending: The IDs of the requests that have no reply yet.
         rewritten: The paths of the files that are being written from their start, by handle.
         on_lookup: Called before a path is looked up. The session waits until it returns.
+        has_succeeded: Whether the session has ended with `SUCCEEDED`.
     """
 
     def __init__(self) -> None:
         self.pending: set[bytes] = set()
         self.rewritten: dict[bytes, bytes] = {}
         self.on_lookup: Callable[[bytes], None] = lambda _path: None
+        self.has_succeeded = False
         self._writable: dict[bytes, bytes] = {}
         self._opening: dict[bytes, tuple[bytes, bool]] = {}
         self._completing: dict[bytes, bytes] = {}
@@ -75,6 +84,9 @@ class SftpObserver:
     def on_rewrite(self, path: bytes) -> None:
         """Called before a file is emptied, or another is renamed to its path."""
 
+    def on_remove(self, path: bytes) -> None:
+        """Called before a file is deleted, or renamed to another path."""
+
     def on_completing(self, path: bytes) -> None:
         """Called before a writable file is closed, or another is renamed to its path."""
 
@@ -82,7 +94,10 @@ class SftpObserver:
         """Called after that."""
 
     def on_request(self, packet: bytes) -> None:
-        """Take the start of a packet, without its length, before the server gets all of it."""
+        """Take a packet before the server does. It lacks its length, and a long one its middle."""
+        if not packet:
+            self.has_succeeded = True
+            raise EOFError("the rank has succeeded")
         kind = int.from_bytes(packet[:1])
         request_id = packet[1:5]
         if kind != _INIT:
@@ -100,12 +115,15 @@ class SftpObserver:
                 self.on_open(first)
         elif kind == _LSTAT:
             self.on_lookup(first)
+        elif kind == _REMOVE:
+            self.on_remove(first)
         elif kind == _CLOSE:
             self.rewritten.pop(first, None)
             completed = self._writable.pop(first, None)
-        elif kind == _EXTENDED and first == b"posix-rename@openssh.com":
+        elif kind == _EXTENDED and first == _RENAME:
             self._rename_sources[request_id], rest = _split_string(rest)
             completed, _ = _split_string(rest)
+            self.on_remove(self._rename_sources[request_id])
             self.on_rewrite(completed)
         if completed is not None:
             self._completing[request_id] = completed
@@ -129,6 +147,56 @@ class SftpObserver:
                 renamed = [handle for handle, name in self._writable.items() if name == source]
                 self._writable |= dict.fromkeys(renamed, path)
             self.on_completed(path)
+
+    def on_end(self) -> None:
+        """Note that the server is about to close the files that a killed rank has left open."""
+        for path in self._writable.values():
+            self.on_completing(path)
+
+
+class OpenFileObserver(SftpObserver):
+    """Also passes the use of each handle to `files`."""
+
+    def __init__(self, files: OpenFiles) -> None:
+        super().__init__()
+        self._files = files
+        self._opens: dict[bytes, tuple[bytes, bool]] = {}
+        self._renames: dict[bytes, tuple[bytes, bytes]] = {}
+
+    def on_request(self, packet: bytes) -> None:
+        """See `SftpObserver`."""
+        super().on_request(packet)
+        kind = int.from_bytes(packet[:1])
+        request_id = packet[1:5]
+        first, rest = _split_string(packet[5:])
+        if kind == _OPEN:
+            self._opens[request_id] = (first, bool(int.from_bytes(rest[:4]) & _FLAG_APPEND))
+        elif kind == _READ:
+            self._files.on_read(first)
+        elif kind == _WRITE:
+            write = WriteRequest(
+                first, int.from_bytes(rest[:8]), int.from_bytes(rest[8:12]), rest[12:]
+            )
+            self._files.on_write(request_id, write)
+        elif kind == _CLOSE:
+            self._files.on_close(first)
+        elif kind == _EXTENDED and first == _RENAME:
+            source, rest = _split_string(rest)
+            self._renames[request_id] = (source, _split_string(rest)[0])
+
+    def on_reply(self, packet: bytes) -> None:
+        """See `SftpObserver`."""
+        super().on_reply(packet)
+        kind = int.from_bytes(packet[:1])
+        request_id = packet[1:5]
+        if (opened := self._opens.pop(request_id, None)) and kind == _HANDLE:
+            path, is_appending = opened
+            self._files.on_opened(_split_string(packet[5:])[0], path, is_appending=is_appending)
+        elif kind == _STATUS:
+            is_ok = int.from_bytes(packet[5:9]) == _OK
+            self._files.on_status(request_id, is_ok=is_ok)
+            if (renamed := self._renames.pop(request_id, None)) and is_ok:
+                self._files.on_renamed(*renamed)
 
 
 def _split_string(data: bytes) -> tuple[bytes, bytes]:
@@ -224,7 +292,7 @@ class _Direction:
             if end > self._received:
                 break
             head = bytes(buffer[start : min(end, start + _HEAD_BYTES)])
-            self._observe(head)
+            self._observe(head + buffer[max(start + len(head), end - EDGE_BYTES) : end])
             if self._replace and (replacement := self._replace(head)):
                 self._unsent.append(buffer[queued : self._observed])
                 self._unsent.append(memoryview(_with_length(replacement)))

@@ -28,7 +28,8 @@ class DirectoryServer:
         self._gate_fd = gate_fd
         self._is_restored = threading.Event()
         self._ranks_after_setup: set[int] = set()
-        self._detector = OverwriteDetector() if settings.reports_overwrites else None
+        self._detector = OverwriteDetector(reports_overwrites=settings.reports_overwrites)
+        self._has_unfinished_rank = False
         self._lock = threading.Lock()
         self._strangers: list[socket.socket] = []
         self._arrived: dict[tuple[int, int], socket.socket] = {}
@@ -40,11 +41,12 @@ class DirectoryServer:
         """Return the current status. The caller polls it."""
         self._check_restored()
         have_setups_ended = len(self._ranks_after_setup) == self._settings.nodes - 1
-        status = SharingStatus(have_setups_ended=have_setups_ended)
-        if self._detector is None:
-            return status
         self._detector.poll()
-        return status._replace(overwritten=self._detector.warning)
+        return SharingStatus(
+            overwritten=self._detector.warning,
+            have_setups_ended=have_setups_ended,
+            has_unfinished_rank=self._has_unfinished_rank,
+        )
 
     def is_done(self, *, is_stopping: bool) -> bool:
         """Return whether all ranks have left. A stop does not wait for those that never came."""
@@ -62,8 +64,7 @@ class DirectoryServer:
     def _check_restored(self) -> None:
         if self._is_restored.is_set() or os.fstat(self._gate_fd).st_nlink:
             return
-        if self._detector is not None:
-            self._detector.start(os.fstat(self._gate_fd).st_ctime_ns)
+        self._detector.start(os.fstat(self._gate_fd).st_ctime_ns)
         self._is_restored.set()
 
     def _on_lookup(self, rank: int, path: bytes) -> None:
@@ -115,7 +116,7 @@ class DirectoryServer:
         return rank, index
 
     def _run_sftp_server(self, connection: socket.socket, rank: int) -> None:
-        observer = RankObserver(rank, self._detector) if self._detector else relay.SftpObserver()
+        observer = RankObserver(rank, self._detector)
         observer.on_lookup = partial(self._on_lookup, rank)
         ours, theirs = relay.local_pair()
         with theirs:
@@ -128,4 +129,9 @@ class DirectoryServer:
                 restore_signals=False,
             )
         with process, ours:
-            relay.relay(connection, ours, observer, nullcontext(), relay.without_following_link)
+            try:
+                relay.relay(connection, ours, observer, nullcontext(), relay.without_following_link)
+            finally:
+                observer.on_end()
+                if not observer.has_succeeded:
+                    self._has_unfinished_rank = True

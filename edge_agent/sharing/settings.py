@@ -36,8 +36,10 @@ class SharingStatus(NamedTuple):
     """Whether this rank is writing a shared file, other than by appending to it."""
     outlives_command: bool = False
     overwritten: str = ""
-    """A warning about a file that two ranks have written."""
+    """The warnings about files whose data two ranks have overwritten or mixed."""
     is_cut_off: bool = False
     """Whether a request to rank 0 is lost, or has had no reply since the previous report."""
     have_setups_ended: bool = False
     """On rank 0: whether all other ranks have looked up `SETUP_ENDED`."""
+    has_unfinished_rank: bool = False
+    """On rank 0: whether another rank has left without having succeeded."""

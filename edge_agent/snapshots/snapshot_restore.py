@@ -46,6 +46,8 @@ class Restored(Value, frozen=True, kw_only=True):
     cut: tuple[str, ...] = ()
     """The restored files whose end is missing."""
     warnings: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
+    """See `DiskNotes`."""
     home_bytes: int = 0
     """The disk usage of a workspace's home, as the supervisor counts it."""
     bytes_per_s: int = 0
@@ -181,7 +183,9 @@ def plan_restore(
     )
     own_versions = set(map(fingerprint, (*own, *own_disk, *upload)))
     borrowed = tuple(entry for entry in files if fingerprint(entry) not in own_versions)
-    return plan, Restored(borrowed=borrowed, cut=cut, warnings=tuple(warnings))
+    doubts = tuple(doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
+    warnings += [f"in an earlier run, {doubt}" for doubt in doubts]
+    return plan, Restored(borrowed=borrowed, cut=cut, warnings=tuple(warnings), doubts=doubts)
 
 
 def _without_removed(rank: Manifest) -> Manifest:

@@ -79,6 +79,8 @@ _REPORT_AFTER = 3
 _MIN_REPORTED_MS = 30_000
 _EARLY_SNAPSHOTS = 3
 _MAX_LEFT_OUT = 8
+_CUT_OFF = "it could not reach the shared directory, so a save may lack its part"
+_MAX_DOUBTS = 3
 _SOON_MS = 300_000
 _HOME_RETRIES_S = (0, 5, 15, 45, 120)
 _ERRORS = (RefusedError, IntertieError, OSError)
@@ -533,7 +535,7 @@ class Snapshotter:
             # saved, so going back counts as losing the whole run.
             run_ms = max(0, int(end.at_ms - self._created_ms))
             saved = changed(saved, has_cut_save=True, going_back_ms=saved.going_back_ms + run_ms)
-            warnings.append("it could not reach the shared directory, so a save may lack its part")
+            warnings.append(_CUT_OFF)
         if self._delete_error:
             warnings.append(f"old snapshots were not deleted: {self._delete_error}")
         if saved is not None:
@@ -566,8 +568,12 @@ class Snapshotter:
             in_gang or has_written or (is_restorable and self._is_not_as_started(scan, request))
         ):
             return None, warnings
-        if is_evicted and end.is_success and shared_entries(self._command) and self.policy.cut:
-            # Rank 0 may have finished while another rank was stopped within a save on this disk.
+        sharing = sharing_status(self._disk.directories)
+        if is_evicted and sharing.is_cut_off:
+            scan.notes = changed(scan.notes, doubts=(_CUT_OFF,))
+        is_unfinished = is_evicted or sharing.has_unfinished_rank
+        if is_unfinished and end.is_success and shared_entries(self._command) and self.policy.cut:
+            # Rank 0 may have finished before another rank ended within a save on this disk.
             end = changed(end, stopped_ms=end.at_ms)
         saved = self._describe_last(request, scan, end, is_restorable=is_restorable)
         may_be_torn = saved.has_cut_save or in_gang
@@ -686,6 +692,7 @@ class Snapshotter:
         may_be_torn: bool = False,
     ) -> SavedCheckpoint:
         started_ns = self._clock.now().boot_ns
+        scan.notes = changed(scan.notes, doubts=await asyncio.to_thread(self._doubts, scan))
         tree = await self._uploader.upload(scan, files, replace=replace)
         # After a torn snapshot, which may be another rank's, the next run restores the one before.
         if not may_be_torn:
@@ -697,6 +704,13 @@ class Snapshotter:
         upload_ms = 1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS
         saved = changed(saved, upload_ms=upload_ms, upload_bytes_per_s=self._uploader.bytes_per_s)
         return changed(saved, manifest=tree.manifest.sha256)
+
+    def _doubts(self, scan: DiskScan) -> tuple[str, ...]:
+        """Return `DiskNotes.doubts`. Later saves build on doubtful ones, so they stay. Blocks."""
+        directories = self._disk.directories
+        found = (*scan.notes.doubts, sharing_status(directories).overwritten)
+        doubts = dict.fromkeys(filter(None, (*Restored.read(directories).doubts, *found)))
+        return tuple(doubts)[:_MAX_DOUBTS]
 
     def _with_remedy(self, error: Exception) -> str:
         if isinstance(error, RefusedError) and not self._disk.is_home:

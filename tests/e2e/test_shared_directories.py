@@ -135,6 +135,8 @@ async def test_a_shared_directory_is_restored_between_all_setups_and_all_command
         "[ $rank = 0 ] || meet a; echo $rank > state.pt; [ $rank = 1 ] || meet a",
         "[ $rank = 1 ] || meet a; echo $rank > $rank; mv $rank state.pt; [ $rank = 0 ] || meet a",
         "[ $rank = 1 ] || await state.pt; { meet a; echo $rank; } > state.pt",
+        "[ $rank = 0 ] || meet a; rm -f state.pt; echo $rank > state.pt; [ $rank = 1 ] || meet a",
+        "[ $rank = 1 ] || meet a; rm -f state.pt; echo $rank > state.pt; [ $rank = 0 ] || meet a",
     ],
 )
 async def test_ranks_that_overwrite_one_file_are_warned(user: User, script: str) -> None:
@@ -146,12 +148,55 @@ async def test_ranks_that_overwrite_one_file_are_warned(user: User, script: str)
 @pytest.mark.heavy
 async def test_a_rank_that_replaces_its_own_files_is_not_warned(user: User) -> None:
     script = """
-    cd $shared; echo row >> log; meet a; echo row >> log; [ $rank = 1 ] || exit 0
+    cd $shared; echo row >> log; meet a; echo row >> log
+    exec 3>> log
+    for turn in 0 1; do
+        mkdir -p last; echo save > last/shard$rank; meet saved$turn
+        [ $rank = 1 ] || { rm last/*; echo $turn > new; mv new best; }
+        [ $rank != $turn ] || { seq 30000 >&3; echo $rank > mutex; rm mutex; }
+        meet rotated$turn; cat best
+    done
+    [ $rank = 1 ] || exit 0
+    echo 1 > own; exec 4< own; echo 2 > next; mv next own; cat own; rm own; echo 3 > own
+    printf 'PK\\003\\004' > only-looks-cut.pt
     { echo save; mv partial renamed-while-open; } > partial
     echo save > $(mktemp -p .)
     """
     ended = await user.wait(await user.submit(PRELUDE + script, gang=PAIR))
     assert (ended.state, ended.message) == (TaskState.SUCCEEDED, "")
+
+
+@pytest.mark.heavy
+async def test_mixed_data_is_reported_at_once_and_after_two_moves(
+    cluster: RealCluster, user: User
+) -> None:
+    script = """
+    cd $shared; [ $run != 3 ] || exit 0
+    [ $run = 1 ] || { meet a; echo ready2; exec sleep 600; }
+    [ $rank = 1 ] || echo old > weights
+    meet a; exec 3< weights; meet b
+    [ $rank = 1 ] || { echo new > partial; mv partial weights; }
+    meet c; cat weights
+    python3 -c "if True:
+        import itertools, os, time
+        rows = open('rows', 'ab', buffering=0)
+        for n in itertools.count():
+            rows.write(b'<' + os.urandom(1500 if $rank else 4).hex().encode() + b'>' + bytes([10]))
+            time.sleep(0.02 if $rank else 0.0001)
+            if n % 10 == 0 and os.path.exists('torn'):
+                break" &
+    [ $rank = 1 ] || { until grep -qs '.<' rows; do sleep 0.2; done; touch torn; }
+    wait; meet d; echo ready1; sleep 600
+    """
+    gang = Gang(nodes=2, shared=("$INTERTIE_CHECKPOINT_DIR",))
+    task = await user.submit(PRELUDE + script, gang=gang)
+    await wait_for_condition(user, task, ConditionKind.SHARED_OVERWRITE)
+    for run in (1, 2):
+        await user.wait_for_log(task, b"ready%d" % run)
+        await evict(cluster, task)
+    ended = await user.wait(task)
+    assert ended.state is TaskState.SUCCEEDED, ended.message
+    assert re.search(r"rank 1 has read a new \S+weights.*appended to \S+rows", ended.message)
 
 
 @pytest.mark.heavy
@@ -224,8 +269,9 @@ async def test_a_write_after_the_gang_has_ended_with_rank_0_is_reported(user: Us
 
 
 @pytest.mark.heavy
+@pytest.mark.parametrize("is_evicted", [True, False])
 async def test_a_save_that_is_cut_after_rank_0_has_succeeded_is_torn(
-    cluster: RealCluster, user: User
+    cluster: RealCluster, user: User, is_evicted: bool
 ) -> None:
     script = r"""
     cd $shared; [ $run = 1 ] || exec stat -c %s last.pt
@@ -240,7 +286,11 @@ async def test_a_save_that_is_cut_after_rank_0_has_succeeded_is_torn(
     ):
         pass
     await wait_for_condition(user, task, ConditionKind.ONLY_SERVING)
-    await evict(cluster, task)
+    if is_evicted:
+        await evict(cluster, task)
+    else:
+        (sleep,) = programs(cluster, await node_of(user, task, 1), "sleep")
+        procfs.send(sleep, signal.SIGKILL)
     assert await outputs(user, task) == ["8", "8"]
 
 
@@ -303,7 +353,7 @@ async def test_a_last_save_that_a_rank_could_not_reach_is_torn(
     cluster: RealCluster, user: User
 ) -> None:
     script = """
-    [ $run = 1 ] || exec sleep 600
+    [ $run = 1 ] || { echo resumed; await $shared/go; exit; }
     [ ! -e $shared/shard$rank ] || exec cat $shared/shard*
     trap 'echo new > $shared/shard$rank; exit 143' TERM
     echo old > $shared/shard$rank; meet a; meet b; echo ready; sleep 600 & wait
@@ -319,6 +369,15 @@ async def test_a_last_save_that_a_rank_could_not_reach_is_torn(
     (whole,) = re.findall(r"--resume-from (.*)`", notice)
     again = await user.submit(PRELUDE + script, gang=PAIR, resume_from=whole)
     assert await outputs(user, again) == ["old old"] * 2
+    assert not (await user.wait(again)).message
+    await user.wait_for_log(task, b"resumed")
+    await user.wait_running(task)
+    go = ["sh", "-c", "mkdir $INTERTIE_CHECKPOINT_DIR/go"]
+    async for _ in user.client.exec(str(task.name), go):
+        pass
+    ended = await user.wait(task)
+    assert ended.state is TaskState.SUCCEEDED, ended.message
+    assert "a save may lack its part" in ended.message
 
 
 @pytest.mark.heavy

@@ -67,6 +67,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
         shared: What its gang shared (`GangSharing`). None for a single node or a merged gang.
         cut: Files whose end is missing.
         removed: Cut outputs of a successful run. A retry does not get them back.
+        doubts: Why its shared files may be wrong. Each run that descends from it repeats them.
     """
 
     deleted: tuple[str, ...] = ()
@@ -77,6 +78,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
     shared: tuple[str, ...] | None = None
     cut: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
 
 
 class Manifest(Value, frozen=True, kw_only=True):

@@ -28,6 +28,7 @@ STATUS_FILE: Final = "sharing-status"
 DRAIN_SOCKET: Final = "sharing.sock"
 """Both are in the state directory of the rank's container."""
 COMMAND_ENDED: Final = signal.SIGUSR1
+COMMAND_SUCCEEDED: Final = signal.SIGURG
 STOPPING: Final = signal.SIGUSR2
 HEARTBEAT: Final = signal.SIGWINCH
 """The supervisor's signals to the helper."""

@@ -7,7 +7,7 @@ write to rank 0. A rank whose helper fails is killed, and never counts as a succ
 import os
 import signal
 
-from edge_agent.supervisor.container.sharing import COMMAND_ENDED, STOPPING
+from edge_agent.supervisor.container.sharing import COMMAND_ENDED, COMMAND_SUCCEEDED, STOPPING
 from edge_agent.supervisor.domain.events import Exited
 from edge_agent.supervisor.machine import procfs
 
@@ -20,6 +20,7 @@ class SharingHelper:
         self.has_failed = False
         self._outlives_command = outlives_command
         self._is_stopping = False
+        self._has_succeeded = False
         self._held: Exited | None = None
 
     def send(self, number: int) -> None:
@@ -49,6 +50,7 @@ class SharingHelper:
             return exited
         if self.has_failed:
             return exited._replace(code=None, signal=signal.SIGKILL)
+        self._has_succeeded = True
         if self.pid is None or not self._outlives_command:
             return exited
         self._held = exited
@@ -56,7 +58,7 @@ class SharingHelper:
 
     def on_idle(self) -> None:
         """Note that the task has no processes left."""
-        self.send(COMMAND_ENDED)
+        self.send(COMMAND_SUCCEEDED if self._has_succeeded else COMMAND_ENDED)
 
     def on_exit(self, status: int) -> Exited | None:
         """Take the helper's wait status, and return the command's exit if that has waited."""
