@@ -62,7 +62,10 @@ async def test_a_training_has_the_same_weights_after_two_evictions_and_a_killed_
     cluster.crash(node)
     cluster.crash_supervisor(node)
     await asyncio.to_thread(cluster.heal)
-    assert "gang.shared" not in (await training.finish()).message
+    message = (await training.finish()).message
+    assert not any(text in message for text in ("gang.shared", "a mix of both", "appended to")), (
+        message
+    )
     for rank in (0, 1):
         assert f"from step 12, {expected}" in (await user.logs(task, rank=rank)).decode()
 

@@ -19,11 +19,11 @@ from federation.domain.copies.items import stored_items
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.effects import EffectBuffer, ReadCatalog
 from federation.domain.events import CatalogRead
-from federation.domain.rows import CATALOG, INDEX
+from federation.domain.rows import CATALOG, DONE, INDEX, scope_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
-from intertie.model.names import order_of_id
+from intertie.model.names import TaskName, order_of_id
 from intertie.model.stored_items import StoredItem
 from intertie.model.task import Task
 
@@ -34,7 +34,6 @@ _RECENT_NS = 120 * NS_PER_S
 
 _MAX_READS = 10_000
 """A faulty region can name any number of tasks."""
-_EMPTY_SCOPE = "/nothing"
 
 OnPage = Callable[[CatalogRead], None]
 
@@ -146,10 +145,11 @@ class DataCatalog:
         self._reads[request.id] = self._effects.now.boot_ns, on_page
         self._effects.emit(request)
 
-    def read_task(self, task_id: str, on_page: OnPage) -> None:
+    def read_task(self, name: TaskName, on_page: OnPage) -> None:
         """Load one final task for a region's report, unless too many reads are open."""
         if len(self._reads) < _MAX_READS:
-            self.read(ReadCatalog(kind=INDEX, scope=_EMPTY_SCOPE, task=task_id), on_page)
+            members = scope_of(name.project, name.id)
+            self.read(ReadCatalog(kind=DONE, scope=members, task=name.id), on_page)
 
     def on_read(self, page: CatalogRead) -> None:
         """Take the result of a read."""

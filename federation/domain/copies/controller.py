@@ -199,7 +199,7 @@ class CopyController:
                 record_replacement(self.catalog, self.regions, task, region, newest)
 
         if self.catalog.get(name.id) is None:
-            self.catalog.read_task(name.id, check)
+            self.catalog.read_task(name, check)
         else:
             check()
 

@@ -85,6 +85,7 @@ class FakeRun:
     state: RunState = RunState.QUEUED
     outcome: Outcome | None = None
     checkpoint: CheckpointRef | None = None
+    last_disk: CheckpointRef | None = None
     outputs: tuple[OutputTree, ...] = ()
     placements: int = 1
 
@@ -402,6 +403,7 @@ class FakeRegion(Peer[FromFederation]):
                 failure_class=failure,
                 exit_code=0 if run.outcome is Outcome.SUCCEEDED else None,
                 checkpoint=run.checkpoint,
+                last_disk=run.last_disk,
                 outputs=run.outputs,
             )
         )
