@@ -88,6 +88,7 @@ from serverlib.blobs.archive import Archive
 from serverlib.blobs.references import References
 from serverlib.blobs.scrub import Scrubber
 from serverlib.blobs.store import BlobStore
+from serverlib.config import SCRUB_BYTES_PER_S, SCRUB_INTERVAL_MS
 from serverlib.console.sessions import ConsoleSessions
 from serverlib.enrollment.ca_directory import CaDirectory
 from serverlib.enrollment.listener import JoinListener
@@ -235,7 +236,7 @@ class Application(BaseApplication):
         self, references: References, tasks: TaskReader, egress: FederationEgress
     ) -> FederationBlobAccess:
         settings = self.config.blob
-        scrubber = Scrubber(references, settings.scrub_interval, settings.scrub_rate)
+        scrubber = Scrubber(references, SCRUB_INTERVAL_MS, SCRUB_BYTES_PER_S)
         await references.load()
         await scrubber.load()
         return FederationBlobAccess(

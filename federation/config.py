@@ -33,7 +33,6 @@ from serverlib.config import (
     EtcdSection,
     ListenAddress,
     Millis,
-    ScrubSettings,
     Section,
     ServiceSettings,
     TrustDomain,
@@ -241,7 +240,7 @@ class RouterSection(Section):
         return RouterWeights(risk_penalty=self.risk_penalty)
 
 
-class BlobSection(ScrubSettings):
+class BlobSection(Section):
     """Limits and retention of blobs that clients upload."""
 
     max_size: Bytes = Field(

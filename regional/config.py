@@ -40,6 +40,8 @@ from serverlib.blobs.space import PROJECT_SHARE
 from serverlib.config import (
     DEFAULT_MAX_OUTAGE_MS,
     RECONNECT_MS,
+    SCRUB_BYTES_PER_S,
+    SCRUB_INTERVAL_MS,
     Address,
     Bytes,
     ConsoleSection,
@@ -48,7 +50,6 @@ from serverlib.config import (
     Millis,
     RegionId,
     RegionNetworkSection,
-    ScrubSettings,
     Section,
     ServiceSettings,
     TrustDomain,
@@ -391,9 +392,19 @@ class LogSection(Section):
     )
 
 
-class BlobSection(ScrubSettings):
+class BlobSection(Section):
     """Retention of blobs that nodes and operators upload."""
 
+    scrub_interval: Millis = Field(
+        default=SCRUB_INTERVAL_MS,
+        gt=0,
+        description="Pause between two passes of the scrub, which reads all blobs to find damage.",
+    )
+    scrub_rate: Bytes = Field(
+        default=SCRUB_BYTES_PER_S,
+        ge=0,
+        description="How much the scrub reads in a second. 0 turns it off.",
+    )
     retention: Millis = Field(
         default=millis("14d"),
         ge=millis("1d"),

@@ -659,16 +659,6 @@ def check_covers_outage(
             )
 
 
-class ScrubSettings(Section):
-    """The settings of a `blob` section for the search for damaged blobs."""
-
-    scrub_interval: Millis = Field(
-        default=7 * 86_400_000,
-        gt=0,
-        description="Pause between two passes of the scrub, which reads all blobs to find damage.",
-    )
-    scrub_rate: Bytes = Field(
-        default=8 << 20,
-        ge=0,
-        description="How much the scrub reads in a second. 0 turns it off.",
-    )
+SCRUB_INTERVAL_MS = 7 * 86_400_000
+SCRUB_BYTES_PER_S = 8 << 20
+"""The pace of the search for damaged blobs. A region can change it."""

@@ -71,7 +71,7 @@ async def federation(
     for name in ("west", "east", "abroad"):
         cluster.changes[name] = dict(cluster.changes["region"])
         if scrub_interval:
-            cluster.change(name, "blob", scrub_interval=scrub_interval)
+            cluster.change(name, "blob", scrub_interval=scrub_interval, scrub_rate="64MiB")
     if east_space:
         cluster.change("east", "retention", max_copy_bytes=east_space)
     separate_regions(cluster)

@@ -1,7 +1,7 @@
 """Purging deletes final tasks, but never live tasks or their shared specs."""
 
 from federation.domain.events import PurgeTasks
-from federation.domain.rows import DONE, GRANT, LIVE, SPEC
+from federation.domain.rows import CATALOG, DONE, GRANT, LIVE, SPEC
 from federation.domain.tasks.purge import created_ms_of
 from intertie.model.spec import RunSpec, TaskSpec
 from serverlib.runtime.effects import Erase, Reply
@@ -18,7 +18,7 @@ def test_purge_deletes_final_task_and_keeps_grant(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.end(task)
     effects = purge(harness, tasks=(task.id,))
-    assert one(effects, Erase).kind == DONE
+    assert [each.kind for each in effects if isinstance(each, Erase)] == [DONE, CATALOG]
     assert one(effects, Reply).value == 1
     assert [kind for kind, _ in harness.rows if kind == GRANT]
 
