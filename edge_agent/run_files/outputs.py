@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cpu_allowance import CpuAllowance
-from edge_agent.snapshots.tool_credentials import tool_credentials_among
+from edge_agent.run_files.tool_credentials import tool_credentials_among
 from intertie.base.values import changed
 from intertie.functions.protocol import RESULTS_FILE
 from intertie.model.agent_session import StartRun

@@ -16,9 +16,9 @@ import msgspec
 from edge_agent.domain.frameworks import END_MARKERS
 from edge_agent.domain.snapshot import ChangedFile
 from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.tool_credentials import has_tool_credential
 from edge_agent.snapshots.disk import DiskEntry, TaskDisk
 from edge_agent.snapshots.file_times import TICK_MS, has_reliable_times
-from edge_agent.snapshots.tool_credentials import has_tool_credential
 from edge_agent.snapshots.writers import FileWriters
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.interfaces import NS_PER_MS, Clock
@@ -155,7 +155,9 @@ class DiskScanner:
             entry, status = found.entry, found.status
             if status.st_ctime_ns < self._started_ns and entry.path in self._borrowed:
                 continue
-            if self._disk.withholds_credentials and has_tool_credential(found):
+            if self._disk.withholds_credentials and has_tool_credential(
+                found.entry, found.parent, found.name
+            ):
                 withheld.append(entry.path)
                 continue
             before = self._files.get(entry.path)

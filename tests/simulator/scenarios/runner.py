@@ -10,8 +10,9 @@
     submit a output=model              Submit a task with an output. `input=a` reads it.
     submit a prepare=8s prefer=suzhou  Submit a task whose preparation takes this long.
     submit b native=suzhou             Submit a native task to a region.
+    submit a cut=output                Submit a task that ends with a truncated output.
     cancel a                           Cancel a task.
-    retry a                            Retry a task manually.
+    retry a                            Retry a task manually. Also: accept=outputs.
     fence a                            Force-fence the run of a task. Also: by=user.
     reclaim suzhou within=5s           Reclaim resources for the pool's owner.
     give_back suzhou                   End the reclaims of a region.
@@ -172,6 +173,7 @@ class ScenarioRunner:
             exit_code=int(options.get("exit", "0")),
             term_ms=_ms(options.get("term", "0s")),
             evidence=options.get("evidence", ""),
+            has_cut_output=options.get("cut") == "output",
         )
         spec = TaskSpec(
             run=RunSpec(command=("true",)),
@@ -212,8 +214,9 @@ class ScenarioRunner:
     def _do_cancel(self, positional: list[str], _: Options) -> None:
         self._task_request(CancelTask, positional[0])
 
-    def _do_retry(self, positional: list[str], _: Options) -> None:
-        self._task_request(RetryTask, positional[0])
+    def _do_retry(self, positional: list[str], options: Options) -> None:
+        accepts = options.get("accept") == "outputs"
+        self._task_request(partial(RetryTask, accept_outputs=accepts), positional[0])
 
     def _do_fence(self, positional: list[str], options: Options) -> None:
         self._task_request(partial(FenceRun, by_user=options.get("by") == "user"), positional[0])

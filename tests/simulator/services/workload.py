@@ -37,6 +37,7 @@ class Behaviour:
         leaves_files: Whether it leaves a log, and a disk even if it saves no checkpoint.
         has_outputs: Whether it writes outputs even if its task declares none.
         tears_save: Whether a signal interrupts it within a save.
+        has_cut_output: Whether it ends with an output that an interruption has cut off.
     """
 
     duration_ms: int
@@ -51,6 +52,7 @@ class Behaviour:
     leaves_files: bool = False
     has_outputs: bool = False
     tears_save: bool = False
+    has_cut_output: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,7 +5,6 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 
-from edge_agent.snapshots.disk import DiskEntry
 from intertie.model.spec import FileRef
 from intertie.tree.reader import TreeReader
 
@@ -38,12 +37,12 @@ def tool_credentials_among(tree: TreeReader, entries: Iterable[FileRef]) -> list
     return found
 
 
-def has_tool_credential(found: DiskEntry) -> bool:
-    """Return whether an entry is such a file. Blocks, and raises OSError."""
-    if not (found.entry.is_file and _TOOL_FILE.search(found.entry.path)):
+def has_tool_credential(entry: FileRef, parent: int, name: str) -> bool:
+    """Return whether `name` in the open directory `parent` is such a file. Raises OSError."""
+    if not (entry.is_file and _TOOL_FILE.search(entry.path)):
         return False
     with suppress(FileNotFoundError):
-        fd = os.open(found.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=found.parent)
+        fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
         try:
             return _CREDENTIAL.search(os.pread(fd, _MAX_BYTES, 0)) is not None
         finally:
