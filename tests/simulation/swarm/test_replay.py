@@ -11,7 +11,7 @@ from edge_agent.domain.core import AgentCore
 from federation.domain.core import FederationCore
 from regional.domain.core import RegionCore
 from tests.simulator.swarm.generate import generate_plan
-from tests.simulator.swarm.run import simulate
+from tests.simulator.swarm.run import CATALOG_PAGE, simulate
 
 SEED = 113
 
@@ -47,6 +47,8 @@ def test_a_recorded_history_replays_to_the_same_decisions(monkeypatch: pytest.Mo
         recording = _recording(core, by_service[name])
         monkeypatch.setattr(f"tests.simulator.services.{name}.{core.__name__}", recording)
     assert not simulate(generate_plan(SEED)).violations
+    for module in ("catalog", "attempts"):  # The replay needs the settings of the recording.
+        monkeypatch.setattr(f"federation.domain.copies.{module}.PAGE", CATALOG_PAGE)
     for name, records in by_service.items():
         assert sum(len(history) for _, history in records) > 100, name
         for make_core, history in records:
