@@ -64,8 +64,13 @@ async def test_operator_can_force_fence_a_run_of_an_unreachable_node(
 
     node_state = await eventually(unknown_node, what="the node as UNKNOWN")
     assert "1 run waits" in node_state.next
-    (run,) = (await pool.ListRuns(pb.ListRunsRequest(live_only=True))).runs
-    assert "attests" in run.wait.next
+
+    async def run_names_the_remedy() -> bool:
+        (run,) = (await pool.ListRuns(pb.ListRunsRequest(live_only=True))).runs
+        return "attests" in run.wait.next
+
+    # A node's state comes from memory, but a run is listed as it was last committed.
+    await eventually(run_names_the_remedy, what="the run's reason to wait")
     fenced = await pool.FenceRun(attestation)
     assert fenced.attestation.reason == "I pulled the plug myself"
     assert [failure.node for failure in fenced.failures] == ["n1"]
