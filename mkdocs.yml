@@ -127,6 +127,7 @@ nav:
           - Supported hosts: operate/supported-hosts.md
           - Check a node: operate/check-a-node.md
           - Home first: operate/home.md
+          - See who uses the devices: operate/device-use.md
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md
           - Use PostgreSQL: operate/postgresql.md

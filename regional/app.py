@@ -337,9 +337,10 @@ class Application(BaseApplication):
             self._sweepers += (Sweeper("archived records", prune, config.blob.gc_interval / 1000),)
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
-        self._sweepers += data.collectors
-        for collector in data.collectors:
-            collector.start()
+        jobs = (*data.collectors, data.observer.sampler)
+        self._sweepers += jobs
+        for job in jobs:
+            job.start()
         self._backups.start()
         self._grid.start()
 
@@ -486,6 +487,7 @@ class Application(BaseApplication):
             data.space,
             data.scrubber,
             data.direct.server,
+            data.observer.overview,
         )
 
     def _count_bytes(self, metric: CounterMetric, direction: str, size: int) -> None:

@@ -26,6 +26,7 @@ from regional.adapters.copies.receiver import CopyReceiver
 from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
 from regional.adapters.loss_reports import LossReports
+from regional.adapters.overview import PoolObserver
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.retention import RunRetention
 from regional.adapters.run_reader import RunReader
@@ -126,7 +127,8 @@ class DataPlane:
             self.checkpoints.has_received,
             self._older,
         )
-        self.reader = RunReader(store, self.tasks, nodes.read, self._egress)
+        self.observer = PoolObserver(commit_loop, clock, config.timing.heartbeat)
+        self.reader = RunReader(store, self.tasks, nodes.read, self._egress, self.observer.answer)
         self.ciphertexts = CiphertextFiles(config.state_dir / "secrets")
         self.copies = self._make_copies()
         self._make_sweepers(clock)

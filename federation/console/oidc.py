@@ -40,7 +40,7 @@ from serverlib.console.application import local_path, set_cookie, start_session
 from serverlib.console.local import LocalConnection
 from serverlib.console.rendering import render
 from serverlib.console.security import cookie_name
-from serverlib.console.sessions import ConsoleSessions
+from serverlib.console.sessions import ConsoleSessions, SignIn
 from serverlib.console.visit import LoginPage, read_form
 from serverlib.rpc.server import Server
 
@@ -122,7 +122,7 @@ class OidcLogin:
         connection = LocalConnection(self._api.local_channel(ANONYMOUS), self._clock)
         issued = await exchange_id_token(connection, token, create_csr(self._key(cookie)), role)
         identity = read_leaf(issued.credentials.cert_pem, issued.federation.trust_domain)
-        response = await start_session(self._sessions, identity, _path_in(cookie))
+        response = await start_session(self._sessions, [SignIn(identity)], _path_in(cookie))
         set_cookie(response, self._sessions, self._cookie_name, "", 0)
         return response
 

@@ -189,7 +189,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     disputes = DisputeServicer(deps.billing, lambda: tasks.core.accounts, deps.commit_loop)
     add_DisputeServiceServicer_to_server(disputes, server)
     reconciler = Reconciler(deps.billing, deps.logs, deps.origins, tasks, deps.clock)
-    reports = ReportServicer(deps.billing, tasks, reconciler, deps.clock, deps.origins)
+    reports = ReportServicer(deps.billing, tasks, reconciler, deps.clock, deps.origins, deps.relay)
     add_ReportServiceServicer_to_server(reports, server)
     add_BlobServiceServicer_to_server(blobs, server)
     projects = ProjectServicer(

@@ -7,6 +7,7 @@ from functools import partial
 from federation.server.billing.metering.billing import Billing
 from federation.server.etcd_conditions import members
 from federation.server.region.conditions import RegionConditions
+from federation.server.region.overview import home_overview
 from federation.server.services import ServiceDeps
 from federation.server.storage import federation_storage
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
@@ -68,7 +69,8 @@ def add_status(
     metrics.on_scrape(partial(storage_samples, deps.blob_access.references))
     metrics.on_scrape(deps.blob_access.scrubber.samples)
     storage = partial(federation_storage, deps)
-    servicer = StatusServicer("federation", id_, deps.clock, all_sources, storage)
+    overview = partial(home_overview, deps.tasks, deps.relay)
+    servicer = StatusServicer("federation", id_, deps.clock, all_sources, storage, overview)
     add_StatusServiceServicer_to_server(servicer, server)
 
 

@@ -26,6 +26,10 @@ from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
 from intertie.model.names import project_of
+from intertie.model.pool_overview import (
+    DEVICE_USE_STREAM,
+    OVERVIEW_STREAM,
+)
 from intertie.model.states import RunState
 from intertie.model.storage import STORAGE_STREAM
 from intertie.model.task import StoredFile
@@ -74,6 +78,7 @@ class RunReader:
         data: The references of tasks. A blob is sent only if one of the task's has it.
         read_from_node: Reads a chunk of a live log from a node.
         egress: Checks residency.
+        describe_pool: Answers the requests for the overview and for the use of devices.
     """
 
     def __init__(
@@ -82,7 +87,9 @@ class RunReader:
         data: TaskData,
         read_from_node: ReadFromNode,
         egress: RegionEgress,
+        describe_pool: Callable[[ReadBytes], Awaitable[bytes]],
     ) -> None:
+        self._describe_pool = describe_pool
         self._store = store
         self._data = data
         self._references = data.references
@@ -97,6 +104,8 @@ class RunReader:
                 if request.stream == STORAGE_STREAM:
                     report = STORAGE.to_pb(await storage_report(self._references, request.task))
                     return _chunk(request, report.SerializeToString(), 0, final=True)
+                if request.stream in (OVERVIEW_STREAM, DEVICE_USE_STREAM):
+                    return _chunk(request, await self._describe_pool(request), 0, final=True)
                 return await self._read(request)
         except IntertieError as exc:
             return _error_chunk(request, exc.reason, exc.message)

@@ -32,6 +32,7 @@ REGION_METHODS: Mapping[str, frozenset[Role]] = {
     _AUDIT + "ExportLogs": frozenset({Role.OPERATOR}),
     "/intertie.api.federation.v1.SnapshotService/ReadSnapshot": frozenset({Role.OPERATOR}),
     "/intertie.api.federation.v1.StatusService/GetStorage": frozenset({Role.OPERATOR}),
+    "/intertie.api.federation.v1.StatusService/GetPoolOverview": frozenset({Role.OPERATOR}),
     "/intertie.api.federation.v1.ConsoleService/CreateConsoleLink": frozenset({Role.OPERATOR}),
     _AUDIT + "ExchangeHeads": frozenset(),
     **{method: frozenset() for method in METHODS if method.startswith((_SECRETS, _DEBUG))},

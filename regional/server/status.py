@@ -9,6 +9,9 @@ from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusService
 from intertie.base.interfaces import NS_PER_MS, Clock, Now
 from intertie.model.condition import Condition
 from intertie.model.inputs import VOLUME
+from intertie.model.pool_overview import (
+    PoolOverview,
+)
 from intertie.model.providers import ProviderStatus
 from intertie.model.states import Reachability
 from regional.config import Config
@@ -80,6 +83,7 @@ def add_status(
     space: StoreSpace,
     scrubber: Scrubber,
     data_server: DataServer,
+    overview: Callable[[], Awaitable[PoolOverview]],
 ) -> None:
     """Add StatusService to a server before it starts."""
     id_ = config.region
@@ -90,10 +94,8 @@ def add_status(
         return [*_sessions(id_, state.sessions), *_log(id_, state.publisher)]
 
     async def restored(_: Now) -> Iterable[Condition]:
-        awaited = sorted(core().restore.awaited_nodes)
-        return (
-            [_restored(id_, core().restore.marker, awaited)] if federation_state().sessions else []
-        )
+        condition = _restored(id_, core().restore.marker, sorted(core().restore.awaited_nodes))
+        return [condition] if federation_state().sessions else []
 
     async def nodes(now: Now) -> Iterable[Condition]:
         all_nodes = sorted(core().pool.nodes.values(), key=lambda node: node.id)
@@ -132,7 +134,7 @@ def add_status(
     metrics.on_scrape(partial(storage_samples, space.references))
     metrics.on_scrape(scrubber.samples)
     storage = partial(storage_report, space.references)
-    servicer = StatusServicer("regional", id_, clock, all_sources, storage)
+    servicer = StatusServicer("regional", id_, clock, all_sources, storage, overview)
     add_StatusServiceServicer_to_server(servicer, server)
 
 

@@ -1,6 +1,7 @@
 """The console's ASGI application: routes, signing in and out, and error pages."""
 
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from urllib.parse import urlencode, urlsplit
@@ -17,12 +18,12 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.identity import ANONYMOUS, Identity
+from intertie.identity.identity import ANONYMOUS
 from serverlib.console.local import LocalConnection
 from serverlib.console.pacing import POLL_HEADER, Pacer
 from serverlib.console.rendering import DIRECTORY, prepare_templates, render
 from serverlib.console.security import SecurityMiddleware, cookie_name
-from serverlib.console.sessions import ConsoleSessions
+from serverlib.console.sessions import ConsoleSessions, SignIn
 from serverlib.console.visit import (
     ConsoleSite,
     LoginPage,
@@ -35,6 +36,8 @@ from serverlib.rpc.server import Server
 from serverlib.rpc.shares import charge_bytes, wait_for_credit
 
 _SIGNED_OUT = (Reason.UNAUTHENTICATED, Reason.CERTIFICATE_EXPIRED, Reason.BANNED)
+_MAX_IDENTITIES = 3
+"""The owner of a lab is a user, an operator and an administrator."""
 _HTTP_STATUS = {
     "PERMISSION_DENIED": 403,
     "NOT_FOUND": 404,
@@ -55,9 +58,12 @@ def make_application(
     pacer = Pacer(clock)
 
     async def serve(section: NavigationSection | None, page: Page, request: Request) -> Response:
-        secret = request.cookies.get(cookie_name(sessions.url), "")
-        identity = request.state.identity = await sessions.identity_of(secret)
-        request.state.sections = [each for each in site.sections if identity.role in each.roles]
+        sign_ins = await _sign_ins(sessions, request)
+        roles = {each.identity.role for each in sign_ins}
+        suitable = (each for each in sign_ins if section and each.identity.role in section.roles)
+        identity = request.state.identity = next(suitable, sign_ins[0]).identity
+        request.state.sections = [each for each in site.sections if roles.intersection(each.roles)]
+        request.state.other_console = max(each.other_console for each in sign_ins)
         request.state.section = section
         await prepare_templates(request)
         connection = LocalConnection(api.local_channel(identity), clock)
@@ -97,15 +103,27 @@ def make_application(
     return application
 
 
+def _secrets(text: str) -> list[str]:
+    """Split a link's fragment or a cookie, which has one secret for each identity."""
+    return text.split(".", _MAX_IDENTITIES - 1)
+
+
+async def _sign_ins(sessions: ConsoleSessions, request: Request) -> list[SignIn]:
+    """Return the identities of a browser. It is signed out when any of its sessions ends."""
+    cookie = request.cookies.get(cookie_name(sessions.url))
+    if not cookie:
+        raise error(Reason.UNAUTHENTICATED, "You are not signed in.")
+    return [await sessions.sign_in_of(secret) for secret in _secrets(cookie)]
+
+
 def _charge_user(app: ASGIApp, sessions: ConsoleSessions, api: Server) -> ASGIApp:
     """Charge each request to the user's share of the server, or to that of its address."""
 
     async def charged(scope: Scope, receive: Receive, send: Send) -> None:
         host, _ = scope.get("client") or ("", 0)
         identity = ANONYMOUS
-        if secret := Request(scope).cookies.get(cookie_name(sessions.url)):
-            with suppress(IntertieError):
-                identity = await sessions.identity_of(secret)
+        with suppress(IntertieError):
+            identity = (await _sign_ins(sessions, Request(scope)))[0].identity
         await api.shares.charge_to(identity, host).wait_for_credit()
 
         async def send_charged(message: Message) -> None:
@@ -132,10 +150,13 @@ def set_cookie(
     response.set_cookie(name, value, ttl_s, secure=secure, httponly=True, samesite="lax")
 
 
-async def start_session(sessions: ConsoleSessions, identity: Identity, path: str) -> Response:
+async def start_session(
+    sessions: ConsoleSessions, sign_ins: Sequence[SignIn], path: str
+) -> Response:
     """Start a session, and return a redirect to `local_path(path)` that sets its cookie."""
     response = RedirectResponse(local_path(path), 303)
-    set_cookie(response, sessions, cookie_name(sessions.url), await sessions.start(identity))
+    secrets = [await sessions.start(each) for each in sign_ins]
+    set_cookie(response, sessions, cookie_name(sessions.url), ".".join(secrets))
     return response
 
 
@@ -160,13 +181,14 @@ async def _login_step(step: LoginPage, request: Request) -> Response:
 
 
 async def _redeem(sessions: ConsoleSessions, request: Request) -> Response:
-    identity = sessions.redeem((await read_form(request)).get("token", ""))
-    return await start_session(sessions, identity, "/")
+    secrets = _secrets((await read_form(request)).get("token", ""))
+    return await start_session(sessions, [sessions.redeem(each) for each in secrets], "/")
 
 
 async def _logout(sessions: ConsoleSessions, request: Request) -> Response:
     name = cookie_name(sessions.url)
-    await sessions.end(request.cookies.get(name, ""))
+    for secret in _secrets(request.cookies.get(name, "")):
+        await sessions.end(secret)
     response = RedirectResponse("/login", 303)
     set_cookie(response, sessions, name, "", 0)
     return response

@@ -12,7 +12,7 @@ from intertie.api.federation.v1.console_service_pb2_grpc import (
 )
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import Clock, IdSource
-from intertie.errors import Reason, error
+from intertie.errors import Reason, error, invalid
 from intertie.identity.check import PeerCheck
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import parse
@@ -30,6 +30,7 @@ MAX_PER_SUBJECT = 100
 The operators of a region share one limit, because a region can issue any number of identities.
 """
 _OPERATORS = re.compile(r"spiffe://[^/]+/operator/")
+_ORIGIN = re.compile(r"https?://[\w.:\[\]-]{1,260}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,15 @@ class Ticket:
     serial: str
     expires_ms: int
     location: str = ""
+    other_console: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SignIn:
+    """An identity in a browser, and the origin of that person's other console, if any."""
+
+    identity: Identity
+    other_console: str = ""
 
 
 class ConsoleSessions(ConsoleServiceServicer):
@@ -71,31 +81,33 @@ class ConsoleSessions(ConsoleServiceServicer):
         if not self.url:
             remedy = "Set console.listen in the server's configuration (docs/start/console.md)."
             raise error(Reason.CONFIG_INVALID, "The console is disabled.", remedy=remedy)
-        secret, link = self._new_ticket(caller(), LINK_TTL_MS)
+        if request.other_console and not _ORIGIN.fullmatch(request.other_console):
+            raise invalid("other_console", "must be an origin, such as https://head:8444")
+        secret, link = self._new_ticket(SignIn(caller(), request.other_console), LINK_TTL_MS)
         for old in self._obsolete([ticket for ticket, _ in self._links.values()], link.subject):
             del self._links[old.digest]
         self._links[link.digest] = link, caller()
         return pb.ConsoleLink(url=f"{self.url}/login#{secret}", subject=link.subject)
 
-    def redeem(self, secret: str) -> Identity:
+    def redeem(self, secret: str) -> SignIn:
         """Use up a link and return the identity that asked for it. Raises UNAUTHENTICATED."""
         link, identity = self._links.pop(_digest(secret), (None, None))
         if link is None or identity is None or self._clock.now().utc_ms >= link.expires_ms:
             raise error(Reason.UNAUTHENTICATED, "The link has expired or was already used.")
-        return identity
+        return SignIn(identity, link.other_console)
 
-    async def start(self, identity: Identity) -> str:
+    async def start(self, sign_in: SignIn) -> str:
         """Start a session for an authenticated identity, and return its secret."""
-        self._check.revalidate(identity, self._clock.now())
+        self._check.revalidate(sign_in.identity, self._clock.now())
         sessions = await self._load()
-        secret, session = self._new_ticket(identity, SESSION_TTL_MS)
+        secret, session = self._new_ticket(sign_in, SESSION_TTL_MS)
         for old in self._obsolete(list(sessions.values()), session.subject):
             await self._remove(old.digest)
         await self._registry.update(PREFIX + session.digest, lambda _: encode(session))
         sessions[session.digest] = session
         return secret
 
-    async def identity_of(self, secret: str) -> Identity:
+    async def sign_in_of(self, secret: str) -> SignIn:
         """Return a session's identity. Raises UNAUTHENTICATED, CERTIFICATE_EXPIRED or BANNED."""
         session = (await self._load()).get(_digest(secret))
         if session is None:
@@ -109,7 +121,7 @@ class ConsoleSessions(ConsoleServiceServicer):
             location=session.location,
         )
         self._check.revalidate(identity, self._clock.now())
-        return identity
+        return SignIn(identity, session.other_console)
 
     async def end(self, secret: str) -> None:
         """End a session."""
@@ -128,11 +140,17 @@ class ConsoleSessions(ConsoleServiceServicer):
                 self._sessions = {session.digest: session for session in stored}
         return self._sessions
 
-    def _new_ticket(self, identity: Identity, ttl_ms: int) -> tuple[str, Ticket]:
+    def _new_ticket(self, sign_in: SignIn, ttl_ms: int) -> tuple[str, Ticket]:
+        identity = sign_in.identity
         secret = self._ids.token_hex(32)
         expires_ms = min(identity.not_after_ms, self._clock.now().utc_ms + ttl_ms)
         ticket = Ticket(
-            _digest(secret), str(identity), identity.serial, expires_ms, identity.location
+            _digest(secret),
+            str(identity),
+            identity.serial,
+            expires_ms,
+            identity.location,
+            sign_in.other_console,
         )
         return secret, ticket
 

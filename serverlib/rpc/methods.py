@@ -79,6 +79,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "BlobService/ReserveSpace": frozenset({Role.NODE}),
     _FEDERATION + "StatusService/GetStatus": _PEOPLE | _OPERATOR,
     _FEDERATION + "StatusService/GetStorage": _PEOPLE,
+    _FEDERATION + "StatusService/GetPoolOverview": _PROJECT,
     _FEDERATION + "SnapshotService/ReadSnapshot": _PEOPLE,
     _FEDERATION + "RegionService/GetRegion": _PEOPLE | _OPERATOR | _SCHEDULER,
     _FEDERATION + "RegionService/ListRegions": _PEOPLE | _OPERATOR | _SCHEDULER,

@@ -20,16 +20,21 @@ MAX_VALUES = 120_000
 
 def check_value_count(envelope: Message) -> None:
     """Raise TOO_LARGE if the lists in a session message hold more than `MAX_VALUES` values."""
-    total = 0
     for field, member in envelope.ListFields():
-        for name, values in _lists(member):
-            total += values
-            if total > MAX_VALUES:
-                raise PeerError(
-                    Reason.TOO_LARGE,
-                    f"{field.name}: `{name}` has too many entries.",
-                    remedy=f"Send at most {MAX_VALUES} values in one message.",
-                )
+        check_list_sizes(member, field.name)
+
+
+def check_list_sizes(message: Message, what: str) -> None:
+    """Raise TOO_LARGE, naming `what`, if a message's lists hold more than `MAX_VALUES` values."""
+    total = 0
+    for name, values in _lists(message):
+        total += values
+        if total > MAX_VALUES:
+            raise PeerError(
+                Reason.TOO_LARGE,
+                f"{what}: `{name}` has too many entries.",
+                remedy=f"Send at most {MAX_VALUES} values in one message.",
+            )
 
 
 def _lists(message: Message) -> Iterator[tuple[str, int]]:

@@ -178,7 +178,7 @@ async def test_the_second_lab_sees_its_home_and_hours_in_the_console(
     wait_until_prints(east.head, REPORT, "east")
     async with open_browser(chromium_on(east.head, lab.head, tmp_path)) as browser:
         page = browser.page
-        await page.goto(east.head.run("intertie ui").strip())
+        await page.goto(east.head.run("intertie ui").split()[-1])
         await page.get_by_role("button", name="Sign in").click()
         await expect(page.get_by_role("group", name="Homes")).to_contain_text("Agreed")
         await browser.check("home")

@@ -124,7 +124,7 @@ RPCS = [
     *_rows("BlobService", "StatBlobs", ANYONE, sha256=[DIGEST]),
     *_rows("BlobService", "ReserveSpace", NOBODY),
     AccessRow("BlobService/ReadBlob", MEMBERS, {"sha256": "$uploaded"}, refusal="NOT_FOUND"),
-    *_rows("StatusService", "GetStatus", ANYONE),
+    *_rows("StatusService", "GetStatus GetPoolOverview", ANYONE),
     *_rows("StatusService", "GetStorage", MEMBERS, name=DEMO),
     *_rows("NotificationService", "GetNotificationTarget SetNotificationTarget", ANYONE),
     *_rows("SnapshotService", "ReadSnapshot", ANYONE),

@@ -39,7 +39,7 @@ async def test_in_a_region(monkeypatch: pytest.MonkeyPatch) -> None:
         return []
 
     reader = run_reader.RunReader(
-        Mock(list_rows=list_rows), Mock(references=Mock(get=list_rows)), Mock(), Mock()
+        Mock(list_rows=list_rows), Mock(references=Mock(get=list_rows)), Mock(), Mock(), Mock()
     )
 
     async def read(task: str) -> str:

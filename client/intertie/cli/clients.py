@@ -13,6 +13,7 @@ from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError
 from intertie.model.units import parse_millis
 from intertie.sdk.connection import OnRetry, Timeouts
+from intertie.sdk.contexts import Context
 from intertie.sdk.current_context import select_context
 
 if TYPE_CHECKING:  # a command imports only the client that it opens
@@ -75,6 +76,11 @@ def open_pool(ctx: typer.Context) -> "PoolClient":
     return PoolClient.from_context(
         _context(ctx), timeouts=_timeouts(ctx), on_retry=_retry_notifier()
     )
+
+
+def selected_context(ctx: typer.Context) -> Context:
+    """Return the context that `--context`, the environment or the configuration selects."""
+    return select_context(_context(ctx))
 
 
 def region_of(ctx: typer.Context) -> str:

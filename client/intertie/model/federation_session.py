@@ -503,6 +503,8 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     result_blob: str = ""
     reader_region: str = ""
     verify: bool = False
+    since: str = ""
+    until: str = ""
 
 
 class DeleteData(Value, frozen=True, kw_only=True):

@@ -119,6 +119,11 @@ class TaskName(Value, frozen=True, order=True):
         return f"projects/{self.project}/tasks/{self.id}"
 
 
+def natural_key(name: str) -> str:
+    """Return a sort key that puts node-2 before node-10."""
+    return re.sub(r"[0-9]+", lambda number: number[0].zfill(20), name)
+
+
 def project_of(task: str) -> str:
     """Return the project in a task's name. Unlike `TaskName.parse`, it accepts any text."""
     return task.partition("/tasks/")[0].removeprefix("projects/")

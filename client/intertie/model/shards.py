@@ -8,6 +8,7 @@ keeps its runs in shard 0.
 # In the store of a region.
 METERING_LOG_SHARD = 1
 REGION_ENROLLMENT_SHARD = 8
+DEVICE_HISTORY_SHARD = 9
 
 # In the store of a federation.
 MIRROR_SHARD = 64

@@ -46,6 +46,9 @@ from intertie.model.inputs import uploaded_digests
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import PIPELINE_LABEL, TaskName, full_name
 from intertie.model.outputs import TaskOutput
+from intertie.model.pool_overview import (
+    PoolOverview,
+)
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.snapshot_choice import as_of_run, has_only_last_disk
@@ -81,7 +84,7 @@ from intertie.sdk.calls.project_residency import ProjectResidency
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.services import ServiceCalls
-from intertie.sdk.calls.status import get_status, get_storage
+from intertie.sdk.calls.status import get_pool_overview, get_status, get_storage
 from intertie.sdk.calls.submit import submit
 from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
@@ -1192,6 +1195,15 @@ class Client(WorkspaceCalls, ServiceCalls):
     async def status(self) -> ServiceStatus:
         """Return the health of the responding replica and of its regions."""
         return await get_status(self.connection)
+
+    async def get_home_overview(self) -> PoolOverview | None:
+        """Return who holds the devices of the project's home, or None if it has no home.
+
+        Raises:
+            IntertieError: WRONG_STATE if the home does not answer.
+        """
+        overview = await get_pool_overview(self.connection)
+        return overview if overview.region else None
 
     async def get_storage(self, name: str = "") -> StorageReport:
         """Return what is stored for the project, or for the task with a full name."""

@@ -16,13 +16,16 @@ from intertie.model.condition import ServiceStatus
 from intertie.model.forecast import Forecast
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.names import full_name
+from intertie.model.pool_overview import (
+    PoolOverview,
+)
 from intertie.model.providers import ProviderStatus
 from intertie.model.queueing import QueueStatus
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.packing import pack
-from intertie.sdk.calls.status import get_status, get_storage
+from intertie.sdk.calls.status import get_pool_overview, get_status, get_storage
 from intertie.sdk.calls.upload import OnProgress, Uploader
 from intertie.sdk.changes import Gate
 from intertie.sdk.connection import Endpoint
@@ -51,13 +54,20 @@ class PoolClient(ServiceClient):
         """Return the health of the regional scheduler and of its nodes."""
         return await get_status(self.connection)
 
+    async def get_overview(self) -> PoolOverview:
+        """Return the nodes, who holds their devices, who waits, and the last week's use."""
+        return await get_pool_overview(self.connection)
+
     async def get_storage(self) -> StorageReport:
         """Return what is stored for all projects in the region."""
         return await get_storage(self.connection, "")
 
-    async def create_console_link(self) -> str:
-        """Return a URL that signs one browser in to the region's console, for two minutes."""
-        request = CreateConsoleLinkRequest()
+    async def create_console_link(self, other_console: str = "") -> str:
+        """Return a URL that signs one browser in to the region's console, for two minutes.
+
+        The pages link to the origin `other_console`, if it is given.
+        """
+        request = CreateConsoleLinkRequest(other_console=other_console)
         link = await self.connection.unary(ConsoleServiceStub, "CreateConsoleLink", request)
         return str(link.url)
 

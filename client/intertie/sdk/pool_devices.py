@@ -1,9 +1,9 @@
 """List the accelerators of a pool, with their states and users."""
 
-import re
 from collections.abc import Iterable
 
 from intertie.base.values import Value
+from intertie.model.names import natural_key
 from intertie.model.pool import WHOLE, Device, Location, Performance
 from intertie.model.states import Reachability
 from intertie.rules.capability.performance import device_performance
@@ -58,4 +58,4 @@ def _state(node: Node, device: Device, used: int) -> str:
 
 def natural_order(node: Node) -> str:
     """Return a sort key that puts node-2 before node-10."""
-    return re.sub(r"[0-9]+", lambda number: number[0].zfill(20), node.id)
+    return natural_key(node.id)

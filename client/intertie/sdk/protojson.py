@@ -19,6 +19,9 @@ from intertie.model.lending import Lending, Reclaim
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.notifications import NotificationTarget
 from intertie.model.outputs import TaskOutput
+from intertie.model.pool_overview import (
+    PoolOverview,
+)
 from intertie.model.project import Project
 from intertie.model.providers import PilotInfo
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
@@ -76,7 +79,7 @@ from intertie.wire.projects import (
     PROJECT,
 )
 from intertie.wire.secrets import RANK_STATS, SECRET_INFO
-from intertie.wire.status import STATUS, STORAGE
+from intertie.wire.status import POOL_OVERVIEW, STATUS, STORAGE
 from intertie.wire.tasks import (
     EVENT,
     FILE_REF,
@@ -121,6 +124,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Reclaim: RECLAIM,
     TaskOutput: TASK_OUTPUT,
     ServiceStatus: STATUS,
+    PoolOverview: POOL_OVERVIEW,
     StorageReport: STORAGE,
     AuditEntry: ENTRY,
     JoinToken: TOKEN,

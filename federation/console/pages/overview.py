@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from starlette.responses import Response
 
+from intertie.errors import IntertieError
 from intertie.identity.spiffe import Role
 from intertie.model.activity import Activity
 from intertie.model.pool import Capacity
@@ -47,7 +48,24 @@ async def show_overview(visit: Visit) -> Response:
     rows = [_row(region, activity, rtts[region.id]) for region in regions]
     project = visit.identity.project
     homes = [home for each in regions for home in each.homes if project in (None, home.project)]
-    return visit.render("overview/page.html", rows=rows, activity=activity, homes=homes)
+    home = None
+    home_error = None
+    if project and homes:
+        try:
+            home = await client.get_home_overview()
+        except IntertieError as exc:
+            home_error = exc
+    if home and len(rows) == 1 and rows[0].region.state is RegionState.ACTIVE:
+        problems = [each for each in (await client.status()).conditions if not each.passed]
+        return visit.render("overview/home.html", home=home, activity=activity, problems=problems)
+    return visit.render(
+        "overview/page.html",
+        rows=rows,
+        activity=activity,
+        homes=homes,
+        home=home,
+        home_error=home_error,
+    )
 
 
 def _row(region: Region, activity: Activity, rtts: Sequence[Rtt]) -> RegionRow:

@@ -56,7 +56,7 @@ function lines({ series, band, unit: unitName }, theme) {
   const drawn = series.map(({ name, points, dashed }) => ({
     name,
     type: "line",
-    showSymbol: points.length < 3,
+    showSymbol: points.filter(([, value]) => value !== null).length < 3,
     lineStyle: { width: 2, type: dashed ? "dashed" : "solid" },
     areaStyle: { opacity: named.length === 1 ? 0.1 : 0 },
     data: points.map(([at, value]) => [at, unit.scale(value)]),

@@ -88,7 +88,7 @@ document.addEventListener("keydown", (event) => {
 /** Move the secret of a one-time link from the address bar into the login form. */
 function takeLoginToken() {
   const form = document.getElementById("login");
-  if (!form || !/^#[0-9a-f]+$/.test(location.hash)) return;
+  if (!form || !/^#[0-9a-f.]+$/.test(location.hash)) return;
   form.elements.token.value = location.hash.slice(1);
   history.replaceState(null, "", location.pathname);
   form.hidden = false;

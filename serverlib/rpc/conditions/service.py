@@ -2,14 +2,18 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
+from intertie.api.federation.v1 import pool_overview_pb2
 from intertie.api.federation.v1 import status_service_pb2 as pb
 from intertie.api.federation.v1 import status_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock, Now, StoreUnavailableError
 from intertie.errors import IntertieError, Reason
 from intertie.model.condition import Condition, ServiceStatus
+from intertie.model.pool_overview import (
+    PoolOverview,
+)
 from intertie.model.storage import StorageReport
 from intertie.transport.versions import software
-from intertie.wire.status import STATUS, STORAGE
+from intertie.wire.status import POOL_OVERVIEW, STATUS, STORAGE
 from serverlib.rpc.call import Context
 
 Source = Callable[[Now], Awaitable[Iterable[Condition]]]
@@ -25,6 +29,7 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
         clock: The time source.
         sources: The condition sources, in display order.
         storage: Returns the report on what a GetStorageRequest names.
+        overview: Returns the overview of the pool that the caller may see.
     """
 
     def __init__(
@@ -34,7 +39,9 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
         clock: Clock,
         sources: Sequence[Source],
         storage: Callable[[str], Awaitable[StorageReport]],
+        overview: Callable[[], Awaitable[PoolOverview]],
     ) -> None:
+        self._overview = overview
         self._storage = storage
         self._service = service
         self._id = id_
@@ -69,6 +76,11 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
 
     async def GetStorage(self, request: pb.GetStorageRequest, context: Context) -> pb.StorageReport:
         return STORAGE.to_pb(await self._storage(request.name))
+
+    async def GetPoolOverview(
+        self, request: pb.GetPoolOverviewRequest, context: Context
+    ) -> pool_overview_pb2.PoolOverview:
+        return POOL_OVERVIEW.to_pb(await self._overview())
 
 
 def _incomplete(id_: str) -> Condition:

@@ -108,6 +108,7 @@ async def test_an_operator_runs_a_region(
         await page.get_by_role("button", name="Sign in", exact=True).click()
         await expect(page.get_by_role("button", name="Sign out")).to_be_visible()
 
+    await follow(page, "Nodes")
     resources = changed(SMALL, accelerators=Accelerators(count=6))
     for _ in range(3):
         await user.create(

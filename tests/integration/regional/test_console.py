@@ -23,7 +23,7 @@ from tests.support.regional_harness import REGION, RegionHarness
 from tests.support.waiting import eventually
 
 HTML = "<script>alert(1)</script>"
-PAGES = ("/nodes", "/nodes/n1", "/queue", "/forecast", "/lending", "/reclaims")
+PAGES = ("/overview", "/nodes", "/nodes/n1", "/queue", "/forecast", "/lending", "/reclaims")
 
 
 @pytest.fixture

@@ -51,12 +51,12 @@ def usage(
     since: Annotated[
         str,
         typer.Option(
-            metavar="DATE", help="By home: the first day in UTC, such as 2026-11-01 or 14d."
+            metavar="DATE", help="By home or user: the first day in UTC, as 2026-11-01 or 14d."
         ),
     ] = "",
     until: Annotated[
         str,
-        typer.Option(metavar="DATE", help="By home: the end, in the form of --since. Exclusive."),
+        typer.Option(metavar="DATE", help="The end, in the form of --since. Exclusive."),
     ] = "",
     payer: Payer = "",
     output: Output = ReportFormat.TABLE,
@@ -68,7 +68,7 @@ def usage(
 
     By name, a sweep or a service is one row. By hour, the rows follow FOCUS 1.2, for FinOps tools.
     By home, it shows the device-hours that a lab has used at home, lent, borrowed and lost.
-    The table is rounded.
+    By user, it adds the share of the time in which their devices were idle. The table is rounded.
 
     Example: intertie bill usage --by home --since 14d
 
@@ -78,10 +78,10 @@ def usage(
     """
     kind: ReportKind = "focus" if by == "hour" else "usage"
     query = {"month": month, "payer": payer, "group_by": "" if by == "hour" else by}
-    if by == "home":
+    if by in ("home", "user"):
         query |= _whole_days(since, until)
     else:
-        reject_options(ctx, "--since", "--until", why="without --by home")
+        reject_options(ctx, "--since", "--until", why="without --by home or --by user")
     if out is None:
         _show(ctx, kind, output, **query)
     elif output is ReportFormat.TABLE:

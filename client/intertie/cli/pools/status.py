@@ -1,23 +1,38 @@
 """`intertie status`: show a user's tasks, and the health conditions of a federation or region."""
 
+from collections.abc import Awaitable
+from dataclasses import dataclass, field
 from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_client, open_pool, run
+from intertie.cli.clients import open_client, open_pool, region_of, run
 from intertie.cli.options import AtRegion, Format, Output
+from intertie.cli.pools.overview import print_overview
 from intertie.cli.printing import print_lines, print_notice, print_structured, print_table
 from intertie.cli.tasks.views import TASKS
-from intertie.errors import Exit, IntertieError
+from intertie.errors import Exit, IntertieError, Reason
 from intertie.formats.text import format_age
 from intertie.identity.spiffe import Role
 from intertie.model.condition import Condition, ServiceStatus
+from intertie.model.pool_overview import (
+    PoolOverview,
+)
 from intertie.sdk.calls.names import quoted
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
 
 _MAX_ACTIVE = 20
 _MAX_FINISHED = 3
+
+
+@dataclass(slots=True)
+class _Report:
+    """What the servers have answered. The first of `services` is the one that was asked for."""
+
+    services: list[ServiceStatus] = field(default_factory=list)
+    pool: PoolOverview | None = None
+    is_user: bool = False
 
 
 def status(
@@ -28,29 +43,66 @@ def status(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show your tasks, and the health of the federation or a region.
+    """Show your tasks, who holds the devices of your home, and what is wrong.
 
     A user sees only the failing conditions, or all with -o wide. Each has a runbook.
-    The result comes from the responding federation replica or from the regional scheduler.
+    On the head of a lab, it checks both the federation and the region.
 
     Example: intertie status --check
     """
-
-    async def call() -> tuple[ServiceStatus, bool]:
-        if region:
-            async with open_pool(ctx) as pool:
-                return await pool.status(), False
-        async with open_client(ctx) as client:
-            health = await client.status()
-            is_user = client.connection.identity.current.identity.role is Role.PROJECT
-            if is_user and output in (Format.TABLE, Format.WIDE):
-                await _show_own_tasks(client, output)
-            return health, is_user
-
-    result, is_user = run(call())
-    _show(result, output, only_failing=is_user and output is Format.TABLE)
-    if check and not result.is_healthy:
+    report = _Report()
+    try:
+        run(_ask_region(ctx, report) if region else _ask_federation(ctx, report, output))
+    except IntertieError:
+        if output in (Format.TABLE, Format.WIDE):
+            _show(report, output)  # The machines of a lab work without the federation.
+        raise
+    _show(report, output)
+    if check and not all(service.is_healthy for service in report.services):
         raise typer.Exit(Exit.ERROR)
+
+
+async def _ask_region(ctx: typer.Context, report: _Report) -> None:
+    async with open_pool(ctx) as pool:
+        report.services.append(await pool.status())
+        report.pool = await _overview_or_warning(pool.get_overview())
+
+
+async def _ask_federation(ctx: typer.Context, report: _Report, output: Format) -> None:
+    async with open_client(ctx) as client:
+        report.is_user = client.connection.identity.current.identity.role is Role.PROJECT
+        try:
+            report.services.append(await client.status())
+        except IntertieError:
+            await _ask_own_home(ctx, report, client)
+            raise
+        if report.is_user and output in (Format.TABLE, Format.WIDE):
+            await _show_own_tasks(client, output)
+        await _ask_own_home(ctx, report, client)
+        if report.is_user and report.pool is None:
+            report.pool = await _overview_or_warning(client.get_home_overview())
+
+
+async def _ask_own_home(ctx: typer.Context, report: _Report, client: Client) -> None:
+    """Add the region's own answers, if the user also operates their project's home."""
+    if not (report.is_user and region_of(ctx)):
+        return
+    try:
+        async with open_pool(ctx) as pool:
+            policy = await pool.get_lending_policy()
+        if client.project in policy.home_projects:
+            await _ask_region(ctx, report)
+    except IntertieError as exc:
+        print_notice(f"warning: cannot check {region_of(ctx)}: {exc.message} {exc.remedy}")
+
+
+async def _overview_or_warning(call: Awaitable[PoolOverview | None]) -> PoolOverview | None:
+    try:
+        return await call
+    except IntertieError as exc:
+        if exc.reason is not Reason.VERSION_UNSUPPORTED:  # An older server has no overview.
+            print_notice(f"warning: {exc.message} {exc.remedy}")
+        return None
 
 
 async def _show_own_tasks(client: Client, output: Format) -> None:
@@ -70,14 +122,30 @@ async def _show_own_tasks(client: Client, output: Format) -> None:
     print_lines(["There are more: intertie task list", ""] if len(active) > _MAX_ACTIVE else [""])
 
 
-def _show(result: ServiceStatus, output: Format, *, only_failing: bool) -> None:
+def _show(report: _Report, output: Format) -> None:
     match output:
         case Format.JSON | Format.YAML:
-            print_structured(json_of(result), output)
-            return
+            document, *home = map(json_of, report.services)
+            if home:
+                document["home"] = home[0]
+            if report.pool is not None:
+                document["pool"] = json_of(report.pool)
+            print_structured(document, output)
         case Format.NAME:
-            print_lines(f"{c.subject} {c.name}" for c in result.conditions if not c.passed)
-            return
+            for service in report.services:
+                print_lines(f"{c.subject} {c.name}" for c in service.conditions if not c.passed)
+        case _:
+            if report.pool is not None:
+                print_overview(report.pool, wide=output is Format.WIDE)
+            for number, service in enumerate(report.services):
+                if number:
+                    print_lines([""])
+                _show_health(
+                    service, output, only_failing=report.is_user and output is Format.TABLE
+                )
+
+
+def _show_health(result: ServiceStatus, output: Format, *, only_failing: bool) -> None:
     failing = [condition for condition in result.conditions if not condition.passed]
     summary = (
         f"{len(failing)} of {len(result.conditions)} conditions failing" if failing else "healthy"

@@ -61,9 +61,12 @@ class AdminClient(ServiceClient):
         """Return the caller's identity as the federation sees it."""
         return WHO_AM_I.from_pb(await self._enrollment("WhoAmI", pb.WhoAmIRequest()))
 
-    async def create_console_link(self) -> str:
-        """Return a URL that signs one browser in to the console as the caller, for two minutes."""
-        request = CreateConsoleLinkRequest()
+    async def create_console_link(self, other_console: str = "") -> str:
+        """Return a URL that signs one browser in to the console as the caller, for two minutes.
+
+        The pages link to the origin `other_console`, if it is given.
+        """
+        request = CreateConsoleLinkRequest(other_console=other_console)
         link = await self.connection.unary(ConsoleServiceStub, "CreateConsoleLink", request)
         return str(link.url)
 

@@ -5,6 +5,7 @@ from calendar import timegm
 from collections.abc import AsyncIterator
 from decimal import Decimal
 
+from federation.adapters.relay import Relay
 from federation.domain.regions.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
@@ -17,10 +18,12 @@ from federation.server.billing.reports.usage import (
     focus_rows,
     usage_rows,
 )
+from federation.server.billing.reports.users import UserReport
 from federation.server.task.reader import TaskReader
 from intertie.api.metering.v1 import report_service_pb2 as pb
 from intertie.api.metering.v1 import report_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock
+from intertie.base.values import changed
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.reports import focus, settlement
 from intertie.billing.reports.homes import BY_HOME
@@ -55,7 +58,9 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         reconciler: Reconciler,
         clock: Clock,
         origins: LogCatalog,
+        relay: Relay,
     ) -> None:
+        self._relay = relay
         self._billing = billing
         self._store = billing.store
         self._tasks = tasks
@@ -75,10 +80,13 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         }.get(request.kind)
         if report is None:
             raise invalid("kind", "must be given")
-        if request.kind == pb.REPORT_KIND_USAGE and request.group_by == "home":
+        usage_by = request.group_by if request.kind == pb.REPORT_KIND_USAGE else ""
+        if (request.since or request.until) and usage_by not in ("home", "user"):
+            raise invalid("since", "applies only to usage by home or user", remedy="Use --month.")
+        if usage_by == "user":
+            report = self._users
+        if usage_by == "home":
             report = self._homes  # Every role may read its own part.
-        elif request.since or request.until:
-            raise invalid("since", "applies only to usage by home", remedy="Use --month.")
         elif caller().role not in (Role.BILLING, Role.ADMIN, _ALSO_READ_BY.get(request.kind)):
             raise _denied("this report")
         month = request.month or month_of(self._clock.now().utc_ms)
@@ -130,6 +138,34 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
     async def _homes(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         if request.payer:
             raise invalid("payer", "does not apply to usage by home", remedy="Omit it.")
+        since, until = self._days(request, month)
+        async with self._billing.snapshot():  # It subtracts one query from another.
+            rows = await home_rows(self._store, sums_for(caller(), self._tasks.core), since, until)
+        yield Page(BY_HOME, rows)
+
+    async def _users(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
+        since, until = self._days(request, month)
+        report = UserReport(self._scope(request.payer, month), since, until)
+        if request.since:
+            period = {"since": since, "until": until}
+            await report.read_days(self._store)
+        else:
+            period = {"month": month}
+            async with self._billing.snapshot():
+                await report.read_month(self._store)
+        notice = ""
+        if missing := await report.read_samples(self._relay):
+            notice = (
+                f"The idle share leaves out {', '.join(missing)}, which gave no samples by user."
+            )
+        names = " ".join((*period, "payer user currency"))
+        columns = columns_of(text=names, decimal=SUM_COLUMNS, integer="idle_percent")
+        async for page in _pages(columns, report.rows(*period.values())):
+            yield changed(page, notice=notice)
+            notice = ""
+
+    def _days(self, request: pb.ReadReportRequest, month: str) -> tuple[str, str]:
+        """Return the first day of the report, and the day after its last."""
         if request.since and request.month:
             raise invalid("month", "cannot be combined with since", remedy="Omit one of them.")
         if request.until and not request.since:
@@ -140,9 +176,7 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
             since = request.since
             until = request.until or day_of(self._clock.now().utc_ms + DAY_MS)
         check_days(since, until)
-        async with self._billing.snapshot():  # It subtracts one query from another.
-            rows = await home_rows(self._store, sums_for(caller(), self._tasks.core), since, until)
-        yield Page(BY_HOME, rows)
+        return since, until
 
     async def _focus(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         scope, terms = self._scope(request.payer, month), await self._store.terms(month)

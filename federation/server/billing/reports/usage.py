@@ -11,11 +11,11 @@ from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports.focus import Exporter
 from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import SUM_COLUMNS, Sums
-from intertie.model.names import NAME_LABEL, USER_LABEL
+from intertie.model.names import NAME_LABEL
 
-GROUP_LABELS = {"user": USER_LABEL, "name": NAME_LABEL, "day": DAY_LABEL}
+GROUP_LABELS = {"name": NAME_LABEL, "day": DAY_LABEL}
 """The groups whose totals are stored like those of a label."""
-_KINDS = (*BILLED, ChargeKind.INFO)
+USAGE_KINDS = (*BILLED, ChargeKind.INFO)
 _Groups = dict[tuple[str, str, str], Sums]
 """Sums by payer, group and currency."""
 
@@ -42,12 +42,12 @@ async def usage_rows(store: ChargeStore, scope: ReportScope, group_by: str) -> A
     groups: _Groups = defaultdict(Sums)
     label = GROUP_LABELS.get(group_by, group_by.partition(":")[2])
     if label:
-        async for charge in store.totals(scope.period, scope.payer, label=label, kinds=_KINDS):
+        async for charge in store.totals(scope.period, scope.payer, label=label, kinds=USAGE_KINDS):
             if scope.includes(charge):
                 groups[charge.payer, charge.labels[label], charge.currency].add(charge)
                 groups[charge.payer, "", charge.currency].add(charge, -1)
     read, task = store.charges if group_by == "task" else store.totals, ""
-    async for charge in read(scope.period, scope.payer, kinds=_KINDS):
+    async for charge in read(scope.period, scope.payer, kinds=USAGE_KINDS):
         if charge.task != task:  # Charges are ordered by task, so the previous one is complete.
             for row in _rows(scope.period, groups):
                 yield row

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/console_service.proto\x12\x1aintertie.api.federation.v1\"\x1a\n\x18\x43reateConsoleLinkRequest\"+\n\x0b\x43onsoleLink\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t2\x84\x01\n\x0e\x43onsoleService\x12r\n\x11\x43reateConsoleLink\x12\x34.intertie.api.federation.v1.CreateConsoleLinkRequest\x1a\'.intertie.api.federation.v1.ConsoleLinkb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/console_service.proto\x12\x1aintertie.api.federation.v1\"1\n\x18\x43reateConsoleLinkRequest\x12\x15\n\rother_console\x18\x01 \x01(\t\"+\n\x0b\x43onsoleLink\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t2\x84\x01\n\x0e\x43onsoleService\x12r\n\x11\x43reateConsoleLink\x12\x34.intertie.api.federation.v1.CreateConsoleLinkRequest\x1a\'.intertie.api.federation.v1.ConsoleLinkb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,9 +32,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CREATECONSOLELINKREQUEST']._serialized_start=80
-  _globals['_CREATECONSOLELINKREQUEST']._serialized_end=106
-  _globals['_CONSOLELINK']._serialized_start=108
-  _globals['_CONSOLELINK']._serialized_end=151
-  _globals['_CONSOLESERVICE']._serialized_start=154
-  _globals['_CONSOLESERVICE']._serialized_end=286
+  _globals['_CREATECONSOLELINKREQUEST']._serialized_end=129
+  _globals['_CONSOLELINK']._serialized_start=131
+  _globals['_CONSOLELINK']._serialized_end=174
+  _globals['_CONSOLESERVICE']._serialized_start=177
+  _globals['_CONSOLESERVICE']._serialized_end=309
 # @@protoc_insertion_point(module_scope)

@@ -5,8 +5,10 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class CreateConsoleLinkRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("other_console",)
+    OTHER_CONSOLE_FIELD_NUMBER: _ClassVar[int]
+    other_console: str
+    def __init__(self, other_console: _Optional[str] = ...) -> None: ...
 
 class ConsoleLink(_message.Message):
     __slots__ = ("url", "subject")

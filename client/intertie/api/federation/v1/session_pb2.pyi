@@ -567,7 +567,7 @@ class InventoryRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ...) -> None: ...
 
 class ReadBytes(_message.Message):
-    __slots__ = ("id", "task", "run", "rank", "stream", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy", "result_blob", "reader_region", "verify")
+    __slots__ = ("id", "task", "run", "rank", "stream", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy", "result_blob", "reader_region", "verify", "since", "until")
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
@@ -583,6 +583,8 @@ class ReadBytes(_message.Message):
     RESULT_BLOB_FIELD_NUMBER: _ClassVar[int]
     READER_REGION_FIELD_NUMBER: _ClassVar[int]
     VERIFY_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_FIELD_NUMBER: _ClassVar[int]
     id: int
     task: str
     run: int
@@ -598,7 +600,9 @@ class ReadBytes(_message.Message):
     result_blob: str
     reader_region: str
     verify: bool
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: bool = ...) -> None: ...
+    since: str
+    until: str
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: bool = ..., since: _Optional[str] = ..., until: _Optional[str] = ...) -> None: ...
 
 class PolicyUpdate(_message.Message):
     __slots__ = ("revision", "sha256", "body")

@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from intertie.api.federation.v1 import pool_overview_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_pool__overview__pb2
 from intertie.api.federation.v1 import status_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
@@ -45,6 +46,11 @@ class StatusServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStorageRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.StorageReport.FromString,
                 _registered_method=True)
+        self.GetPoolOverview = channel.unary_unary(
+                '/intertie.api.federation.v1.StatusService/GetPoolOverview',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetPoolOverviewRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_pool__overview__pb2.PoolOverview.FromString,
+                _registered_method=True)
 
 
 class StatusServiceServicer(object):
@@ -65,6 +71,14 @@ class StatusServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetPoolOverview(self, request, context):
+        """Returns who holds the devices of a region, and who waits. A region answers its operators. The
+        federation asks the home of the caller's project, and fails with WRONG_STATE without an answer.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_StatusServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -77,6 +91,11 @@ def add_StatusServiceServicer_to_server(servicer, server):
                     servicer.GetStorage,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStorageRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.StorageReport.SerializeToString,
+            ),
+            'GetPoolOverview': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetPoolOverview,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetPoolOverviewRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_pool__overview__pb2.PoolOverview.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -134,6 +153,33 @@ class StatusService(object):
             '/intertie.api.federation.v1.StatusService/GetStorage',
             intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetStorageRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.StorageReport.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetPoolOverview(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.StatusService/GetPoolOverview',
+            intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2.GetPoolOverviewRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_pool__overview__pb2.PoolOverview.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,28 @@
+"""The start page: what is wrong, who holds each device, who waits, and the last week."""
+
+from starlette.responses import Response
+
+from intertie.identity.spiffe import Role
+from intertie.sdk.pool import PoolClient
+from regional.console.pages.refresh import refresh_interval_s
+from serverlib.console.rendering import translatable
+from serverlib.console.visit import NavigationSection, Visit
+
+
+async def _overview(visit: Visit) -> Response:
+    client = PoolClient(visit.connection)
+    overview = await client.get_overview()
+    return visit.render(
+        "overview.html",
+        overview=overview,
+        problems=[each for each in (await client.status()).conditions if not each.passed],
+        refresh_s=refresh_interval_s(overview.node_count),
+    )
+
+
+SECTION = NavigationSection(
+    title=translatable("Overview"),
+    path="/overview",
+    roles={Role.OPERATOR},
+    pages={"GET /overview": _overview},
+)
