@@ -34,7 +34,7 @@ from regional.adapters.bans import FederationBans
 from regional.adapters.beacon.monitor import NetworkMonitor
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.coalesce import coalesce_run_updates
-from regional.adapters.enrollment import open_authority
+from regional.adapters.enrollment import open_authority, was_removed_after
 from regional.adapters.federation_client import ClientDeps, FederationClient
 from regional.adapters.grid import GridFeed
 from regional.adapters.health import health_audit_entry
@@ -554,6 +554,8 @@ class Application(BaseApplication):
             max_offline_ms=settings.max_offline,
             ca=authority,
             is_live_pilot=lambda node: bool(live_pilot(commit_loop, node)),
+            is_connected=self.nodes.is_attached,
+            was_removed_after=partial(was_removed_after, commit_loop),
             on_enrolled=lambda node: commit_loop.post(NodeEnrolled(node=node)),
         )
         add_enrollment(self._server, enrollment, Tokens(keys.tokens))

@@ -1,4 +1,4 @@
-"""Load the region's CA.
+"""Load the region's CA, and read what enrollment needs from the core.
 
 The CA key never leaves the operator's machine, so the region can renew its own certificate and
 those of its nodes while the federation is unreachable.
@@ -12,6 +12,8 @@ from intertie.errors import Reason, error
 from intertie.identity.authority import Authority
 from intertie.identity.ca_files import load_authority
 from intertie.identity.load import IdentityDirectory
+from regional.domain.core import RegionCore
+from serverlib.runtime.commit_loop import CommitLoop
 
 
 def open_authority(directory: Path, identity: IdentityDirectory, region: str) -> Authority:
@@ -32,3 +34,9 @@ def open_authority(directory: Path, identity: IdentityDirectory, region: str) ->
             remedy=f"Use the CA that issued {identity.path}.",
         )
     return authority
+
+
+def was_removed_after(commit_loop: CommitLoop, node: str, utc_ms: int) -> bool:
+    """Return whether an operator has removed a node since a time, and it has not returned."""
+    core = commit_loop.runtime.core
+    return isinstance(core, RegionCore) and core.removal.was_removed_after(node, utc_ms)

@@ -18,7 +18,7 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
 )
 from intertie.base.logs import logger
-from intertie.errors import Reason, error, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.authority import Authority, region_trust_pem, root_pin
 from intertie.identity.issuance import Issuance
 from intertie.identity.issue import public_key_of_csr
@@ -83,6 +83,8 @@ class NodeEnrollment(BaseEnrollment):
     site: JoinSettings
     ca: Callable[[], Authority] | None = None
     is_live_pilot: Callable[[str], bool] = lambda _: False
+    is_connected: Callable[[str], bool] = lambda _: False
+    was_removed_after: Callable[[str, int], bool] = lambda _node, _utc_ms: False
     on_enrolled: Callable[[str], None] = lambda _: None
 
     @property
@@ -247,10 +249,12 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         if request.validate_only:
             key_sha256 = key_digest(public_key_of_csr(request.csr_pem)) if request.csr_pem else ""
             bearer = Bearer(subject=subject, key_sha256=key_sha256, address=address)
-            await enrollment.registry.check(presented, bearer)
+            await self._check_name(request.node, presented, bearer)
             return self._build_response(subject, None)
         key = public_key_of_csr(request.csr_pem)
         bearer = Bearer(subject=subject, key_sha256=key_digest(key), address=address)
+        if serial := await self._check_name(request.node, presented, bearer):
+            await enrollment.ban(caller(), "", serial, f"{request.node} was removed and replaced")
 
         def issue(used: StoredJoinToken) -> tuple[Issuance, JoinRequest | None]:
             return enrollment.issue_leaf_for(subject, key, used.id), None
@@ -260,6 +264,27 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             enrollment.on_enrolled(request.node)
         _log.info("node enrolled", node=request.node, token=presented.token_id, address=address)
         return self._build_response(subject, redeemed.issuance)
+
+    async def _check_name(self, node: str, presented: JoinString, bearer: Bearer) -> str:
+        """Check the token and the name. Return the serial of a removed node that has the name."""
+        enrollment = self._enrollment
+        try:
+            await enrollment.registry.check(presented, bearer)
+        except IntertieError as exc:
+            if exc.reason is not Reason.ALREADY_EXISTS:
+                raise
+            holder = await enrollment.registry.issuance(bearer.subject)
+            if holder is not None and enrollment.was_removed_after(node, holder.issued_ms):
+                return holder.serial
+            if not enrollment.is_connected(node):
+                raise
+            raise error(
+                Reason.ALREADY_EXISTS,
+                f"{bearer.subject} is taken by another key, whose machine is connected.",
+                remedy=f"To give this machine another name, add: --node {node}-2",
+                metadata=exc.metadata,
+            ) from None
+        return ""
 
     def _build_response(self, subject: str, issuance: Issuance | None) -> pb.Enrollment:
         site = self._enrollment.site

@@ -19,6 +19,7 @@ from serverlib.console.application import make_application
 from serverlib.console.sessions import ConsoleSessions
 from serverlib.console.visit import ConsoleSite
 from serverlib.rpc.server import Server
+from serverlib.runtime.http_server import BoundedHttpServer
 
 STOP_GRACE_S = 1
 RELOAD_S = 60.0
@@ -29,7 +30,7 @@ DATE_INTERVAL_S = scaled(1.0)
 _log = logger(__name__)
 
 
-class _Uvicorn(uvicorn.Server):
+class _Uvicorn(BoundedHttpServer):
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
         self.stop_requested = asyncio.Event()

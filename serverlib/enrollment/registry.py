@@ -19,7 +19,7 @@ from intertie.identity.identity import Identity
 from intertie.identity.issuance import Issuance, check_free, check_renewal, next_issuance
 from intertie.identity.join_string import JoinString
 from intertie.identity.requests import JoinRequest, JoinState, apply_decision
-from intertie.identity.serials import is_banned
+from intertie.identity.serials import credential_of, is_banned
 from serverlib.enrollment.ledger import EnrollmentLedger
 from serverlib.enrollment.tokens import Redemption, StoredJoinToken, authenticate, check_new, redeem
 from serverlib.etcd.errors import OutcomeUnknownError
@@ -134,7 +134,8 @@ class Registry:
         entry = await self._ledger.get(TOKENS + presented.token_id)
         redemption = self._redemption(entry, presented, bearer)
         if not redemption.is_replay:
-            self._check_free(await self._issuance(bearer.subject), bearer)
+            existing = await self._issuance(bearer.subject)
+            self._check_free(_rival(existing, redemption.token), bearer)
         return redemption.token
 
     async def redeem(self, presented: JoinString, bearer: Bearer, issue: IssueRecords) -> Redeemed:
@@ -153,7 +154,7 @@ class Registry:
                 self._check_free(existing, bearer)
                 request = await self.request(presented.token_id)
                 return Redeemed(redemption.token, existing, request)
-            self._check_free(existing, bearer)
+            self._check_free(_rival(existing, redemption.token), bearer)
             issuance, request = issue(redemption.token)
             if existing is not None and existing.serial and not issuance.serial:
                 issuance = existing  # a rejoining region keeps its certificate until approval
@@ -315,6 +316,12 @@ class Registry:
             return (await self._ledger.txn(preconditions, operations)).succeeded
         except OutcomeUnknownError:
             return False
+
+
+def _rival(existing: Issuance | None, token: StoredJoinToken) -> Issuance | None:
+    """Return the record that a new key would displace. A credential renews without that record."""
+    is_added = existing is not None and token.replaces_key and credential_of(existing.serial)
+    return None if is_added else existing
 
 
 def _identity_key(subject: str) -> str:

@@ -16,7 +16,7 @@ from intertie.model.units import DAY_MS, HOUR_MS, MINUTE_MS
 REPLAY_MS = 10 * MINUTE_MS
 MAX_USES = 10_000
 MAX_NETWORKS = 32
-MAX_TTL_MS = dict.fromkeys(Purpose, HOUR_MS) | {Purpose.NODE: DAY_MS}
+MAX_TTL_MS = dict.fromkeys(Purpose, HOUR_MS) | {Purpose.NODE: DAY_MS, Purpose.CLIENT: 7 * DAY_MS}
 """Maximum TTL of a token, by purpose (docs/operate/security.md)."""
 
 RETENTION_MS = 7 * DAY_MS
@@ -59,6 +59,7 @@ class StoredJoinToken:
     location: str = ""
     manager: bool = False
     replaces_key: bool = False
+    creator_serial: str = ""
 
     def is_purgeable(self, now_ms: int) -> bool:
         """Return whether the token expired long enough ago to be purged."""

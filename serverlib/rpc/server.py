@@ -59,6 +59,9 @@ class ServerOptions:
     """
 
     max_message_bytes: int = 4 * 1024 * 1024
+    max_connections: int = 16_384
+    """For each port. Strangers on three ports then leave a quarter of the descriptors free."""
+    handshake_timeout_ms: int = scaled(20_000)
     max_concurrent_streams: int = 1000
     keepalive_ms: int = scaled(5000)
     keepalive_timeout_ms: int = PERSISTENT_MS
@@ -213,6 +216,8 @@ def _channel_arguments(
         age_ms = (own.not_after_ms - own.not_before_ms) // 2
     return [
         ("grpc.so_reuseport", 0),  # otherwise two servers could silently share a port
+        ("grpc.max_allowed_incoming_connections", options.max_connections),
+        ("grpc.server_handshake_timeout_ms", options.handshake_timeout_ms),
         ("grpc.max_receive_message_length", options.max_message_bytes),
         ("grpc.max_send_message_length", MAX_RESPONSE_BYTES),
         ("grpc.max_concurrent_streams", options.max_concurrent_streams),

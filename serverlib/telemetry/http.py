@@ -17,6 +17,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from intertie.errors import Reason, error
 
 MAX_HEAD_BYTES = 8 * 1024
+MAX_CONNECTIONS = 128
 READ_TIMEOUT_S = 5.0
 
 
@@ -31,6 +32,7 @@ class TelemetryServer:
     def __init__(self, registry: CollectorRegistry, healthy: Callable[[], bool]) -> None:
         self._registry = registry
         self._healthy = healthy
+        self._clients: list[asyncio.StreamWriter] = []
         self._server: asyncio.Server | None = None
 
     async def start(self, port: int = 0, host: str = "127.0.0.1") -> int:
@@ -57,6 +59,9 @@ class TelemetryServer:
             self._server = None
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._clients.append(writer)
+        for oldest in self._clients[:-MAX_CONNECTIONS]:  # Silent ones must not keep a probe out.
+            oldest.transport.abort()
         with suppress(ConnectionError, TimeoutError):
             try:
                 response = await self._respond(reader)
@@ -66,6 +71,7 @@ class TelemetryServer:
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     await writer.drain()
             finally:
+                self._clients.remove(writer)
                 writer.close()
 
     async def _respond(self, reader: asyncio.StreamReader) -> bytes:

@@ -152,6 +152,60 @@ def test_bad_downloads_and_tokens_get_a_remedy(lab: Lab) -> None:
     assert re.search("expired.*intertie server init", expired)
 
 
+def test_a_second_computer_and_withdrawn_lines(lab: Lab) -> None:
+    desktop = lab.head.site.add_host("desktop", bare=True)
+    (invite,) = code_blocks(PAGE, "Add a second computer")
+    leaked = lab.head.run(invite)
+    for command in re.findall("To withdraw it: (.*)", leaked):
+        lab.head.run(command)
+    assert "was revoked" in refusal(desktop, line_after("For ann", leaked))
+    assert "was revoked" in refusal(lab.workers[0], line_after("On each worker", leaked))
+    line = line_after("For ann", lab.head.run(invite))
+    assert len(line) < 400
+    assert "checksum differs" in refusal(desktop, line.replace("-q ^", "-q ^0"))
+    desktop.run(line)
+    for computer in (lab.laptop, desktop):
+        assert "SUCCEEDED" in computer.run(f"{CLIENT} status")
+    assert not desktop.run("find ~/.local -name edge_agent -o -name crun -o -name numpy")
+    print(lab.head.run(f"find {STATE} -name '*gz' | xargs du -m"))
+
+
+def test_a_wiped_worker_is_replaced_and_runs_its_lost_task(lab: Lab) -> None:
+    (replace,) = code_blocks(PAGE, "Replace a worker")
+    new = lab.head.site.add_host("reinstalled", bare=True)
+    assert refusal(new, f"{lab.worker_line} --node w1").count("--node w1-2") == 1
+    assert "is connected" in refusal(lab.head, replace)
+    lab.head.run("intertie pool node quarantine w2 --reason 'w1 is the only node'")
+    lab.laptop.run(f"{CLIENT} submit --workdir '' --set name=long -- sleep 3000")
+    wait_until_prints(lab.head, "intertie pool run list --live", "RUNNING")
+    lab.workers[0].power_off()
+    for host, command in ((lab.head, "intertie"), (lab.laptop, CLIENT)):
+        wait_until_prints(host, f"{command} status | grep ^w1", "unreachable")
+    print(lab.head.run("intertie status; intertie ui"))
+    assert "pool node remove" in refusal(new, f"{lab.worker_line} --node w1")
+    new.run(line_after("On each worker", lab.head.run(replace)) + " --node w1")
+    lab.workers[0] = new
+    wait_until_prints(lab.head, "intertie pool run list --live", "RUNNING")
+    lab.laptop.run(f"{CLIENT} task cancel long")
+    lab.head.run("intertie pool node release w2 --reason done")
+
+
+def test_a_first_service_takes_two_commands(lab: Lab) -> None:
+    run = "{command: [python3, -m, http.server, '8000']}"
+    lab.laptop.write(
+        "app/hello.yaml", f"name: hello\nkind: service\nrun: {run}\nservice: {{port: 8000}}"
+    )
+    deploy = f"cd app && {CLIENT} service deploy hello.yaml 2>&1"
+    (enable,) = code_blocks(PAGE, "Serve a model")
+    assert enable.strip() in refusal(lab.laptop, deploy)
+    lab.head.run(enable)
+    printed = lab.laptop.run(deploy)
+    print(printed)
+    call = re.findall(r"(?m)^\s*((?:export|curl) (?:.*\\\n)*.*)", printed)
+    assert "Directory listing" in lab.laptop.run("\n".join(call))
+    lab.laptop.run(f"{CLIENT} service delete hello")
+
+
 def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str) -> None:
     east = lab.head.site.add_host("east", bare=True)
     (invite,) = code_blocks(PAGE, "Add a second lab")

@@ -36,7 +36,9 @@ def invite(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Create a token with which one person can join the project within an hour.
+    """Create a token with which one person can join the project, or you can add a computer.
+
+    It lasts 7 days, or an hour for a manager. For another computer, give your own name.
 
     Example: intertie project member invite bob
     """

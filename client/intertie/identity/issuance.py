@@ -41,23 +41,31 @@ def check_free(
 
     A name becomes free when its last certificate expires or that certificate's serial is banned, so
     a lost key does not block the name forever. A region's CA is valid for years, so in practice a
-    region's name never becomes free.
+    region's name never becomes free. A node's name does not expire either: many hosts share a node
+    token, and none of them may take the name of a machine that is only switched off.
 
     Raises:
         IntertieError: ALREADY_EXISTS.
     """
     if before is None or before.key_sha256 == key_sha256:
         return
-    if before.serial and (is_banned or before.expires_ms <= now_ms):
+    _, role, *names = subject.removeprefix("spiffe://").split("/")
+    is_expired = before.expires_ms <= now_ms and role != Role.NODE
+    if before.serial and (is_banned or is_expired):
         return
-    is_node = subject.removeprefix("spiffe://").split("/")[1] == "node"
-    revoke = "intertie admin identity revoke"
-    if is_node:
-        revoke = f"intertie pool node revoke --serial {before.serial}"
+    remedy = (
+        "Choose another name, or revoke the existing certificate (intertie admin identity revoke)."
+    )
+    if role == Role.NODE:
+        remedy = (
+            f"If this is another machine, add: --node {names[0]}-2\nIf it replaces {names[0]}, "
+            "join again after the region's operator has run: "
+            f"intertie pool node remove {names[0]} --reason reinstalled --yes"
+        )
     raise error(
         Reason.ALREADY_EXISTS,
         f"{subject} is taken by another key.",
-        remedy=f"Choose another name, or revoke the existing certificate ({revoke}).",
+        remedy=remedy,
         metadata={"resource": subject},
     )
 

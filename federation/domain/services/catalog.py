@@ -80,9 +80,9 @@ class Catalog:
             return error(
                 Reason.NO_MATCHING_REGION,
                 f"{spec.name} cannot be served in {', '.join(refused) or 'any region'}.",
-                remedy="A region must exist, be trusted by the project, be allowed by residency "
-                "and placement, and accept requests for services (docs/tasks/services.md). "
-                "`intertie plan` shows each region.",
+                remedy="It needs a trusted region that has services turned on, and that residency "
+                "and placement allow (see `intertie plan`). To turn them on in a lab, run on its "
+                "head: intertie server init --services",
             )
         return None
 

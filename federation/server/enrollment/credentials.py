@@ -16,7 +16,7 @@ from federation.server.enrollment.context import EnrollmentContext
 from intertie.base.codec import decoder, encode
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.issuance import Issuance, lost_access_remedy
-from intertie.identity.join_string import JoinString, secret_matches
+from intertie.identity.join_string import JoinString, Purpose, secret_matches
 from intertie.identity.key_proof import KeyProof, credential_error
 from intertie.identity.profile import LEAF_TTL_MS
 from intertie.identity.serials import credential_of, serial_prefix
@@ -42,7 +42,10 @@ class CredentialKind(StrEnum):
 
 _REMEDIES = {
     CredentialKind.LOGIN: "Run intertie login.",
-    CredentialKind.TOKEN: "Ask an administrator for a new token (intertie admin token create).",
+    CredentialKind.TOKEN: (
+        "Ask an administrator for a new token (intertie admin token create; in a lab, "
+        "intertie server init --invite NAME)."
+    ),
     CredentialKind.SERVICE: (
         "Ask an administrator for a new secret (intertie auth credential create)."
     ),
@@ -61,6 +64,11 @@ class StoredCredential:
     expires_ms: int
     secret_sha256: str = ""
     revoked: str = ""
+
+    @property
+    def is_invitation(self) -> bool:
+        """Whether it stands for a join token that nobody has used."""
+        return self.kind is CredentialKind.TOKEN and not self.newest.serial
 
 
 _decode = decoder(StoredCredential)
@@ -81,6 +89,25 @@ class CredentialStore:
         """Return all credentials, oldest first."""
         return sorted(map(_decode, await self._registry.values(PREFIX)), key=lambda c: c.created_ms)
 
+    async def invitations(self) -> list[StoredCredential]:
+        """Return the credentials that the valid join tokens of people would create."""
+        return [
+            StoredCredential(
+                id=token.id.rpartition("-")[2],
+                kind=CredentialKind.TOKEN,
+                newest=Issuance(
+                    subject=token.subject, key_sha256="", token_id=token.id, location=token.location
+                ),
+                creator=token.creator,
+                created_ms=token.created_ms,
+                expires_ms=token.expires_ms,
+            )
+            for token in await self._registry.tokens()
+            if token.purpose is not Purpose.REGION
+            and token.expires_ms > self._now_ms
+            and not (token.uses or token.revoked)
+        ]
+
     async def get(self, id_: str) -> StoredCredential | None:
         """Return a credential, or None."""
         value = await self._registry.value(PREFIX + id_)
@@ -94,7 +121,7 @@ class CredentialStore:
         return await self._change(credential.id, lambda before: before or credential)
 
     def state(self, credential: StoredCredential) -> str:
-        """Return `active`, `expired`, `revoked` or `banned`."""
+        """Return `invited`, `active`, `expired`, `revoked` or `banned`."""
         newest = credential.newest
         # Banning one job's certificate must not stop the other jobs of a service account.
         is_service = credential.kind is CredentialKind.SERVICE
@@ -103,6 +130,8 @@ class CredentialStore:
             return "revoked"
         if self._enrollment.bans.covers(newest.subject, serial):
             return "banned"
+        if credential.is_invitation:
+            return "invited"
         return "expired" if self._now_ms >= credential.expires_ms else "active"
 
     def issue(
@@ -175,6 +204,9 @@ class CredentialStore:
         self, credential: StoredCredential, actor: str, reason: str
     ) -> StoredCredential:
         """Ban all certificates of a credential, and refuse further ones. Idempotent."""
+        if credential.is_invitation and not credential.revoked:
+            token_id = credential.newest.token_id
+            await self._registry.change_token(token_id, lambda each: replace(each, revoked=True))
         serial = serial_prefix(credential.id)
         await self._enrollment.bans.add(
             StoredBan(serial=serial, reason=reason, banned_by=actor, at_ms=self._now_ms)

@@ -19,15 +19,17 @@ from federation.server.task.reader import TaskReader
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
+from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import Role, parse
 from intertie.model.members import MemberRemoval, MemberRole, ProjectMember
 from intertie.model.services import Service
 from intertie.model.task import Task
-from serverlib.enrollment.tokens import StoredJoinToken
+from serverlib.enrollment.tokens import StoredJoinToken, invalid_token_error
 from serverlib.rpc.layers.authorization import denied
 from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_LISTED_TASKS = 100
+MAX_OWN_INVITATIONS = 10
 _CANCELLED_AT_ONCE = 200
 _LOGIN_SUFFIX = re.compile(r"-[0-9a-f]{10}$")
 """The part of an `OidcUser.name` that stays when the user is renamed at the provider."""
@@ -69,7 +71,9 @@ class MemberAdmin:
             raise error(
                 Reason.ALREADY_EXISTS,
                 f"member: the name {member.name} is taken, or reserved for a login.",
-                remedy="Choose another name. Only an administrator can replace a lost key.",
+                remedy="For another person, choose another name. To add a computer, an "
+                f"administrator or {member.name} runs: "
+                f"intertie project member invite {member.name} --project {member.project}",
             )
         if not is_person:
             return ""
@@ -78,6 +82,25 @@ class MemberAdmin:
             "their tasks, workspaces, secrets and caches. For another person, choose another name."
         )
 
+    async def check_own_invitation(self, caller: Identity) -> None:
+        """Check that a member may add a computer to their own name.
+
+        A login or a service account must not get a credential that outlives its own.
+        """
+        credential = await self._credentials.get(credential_of(caller.serial))
+        if credential is None or credential.kind is not CredentialKind.TOKEN:
+            raise error(
+                Reason.PERMISSION_DENIED,
+                f"{caller} did not join with an invitation, so it cannot add a computer.",
+                remedy="Run `intertie login` on that computer, or ask an administrator.",
+            )
+        self._credentials.check_active(credential)
+        name = str(caller)
+        tokens = await self._enrollment.registry.tokens()
+        if sum(each.creator == each.subject == name for each in tokens) >= MAX_OWN_INVITATIONS:
+            message = f"{caller} has created {MAX_OWN_INVITATIONS} tokens for itself recently."
+            raise error(Reason.QUOTA_EXCEEDED, message, remedy="Ask an administrator for one.")
+
     def exists(self, subject: str) -> bool:
         """Return whether a subject is a current member of a project."""
         member = self.member_of(subject)
@@ -85,7 +108,10 @@ class MemberAdmin:
         return role not in (None, MemberRole.REMOVED)
 
     def check_redemption(self, token: StoredJoinToken) -> None:
-        """Raise ALREADY_EXISTS if somebody has taken the name since the token was created."""
+        """Refuse a token whose name was taken, or whose creator was revoked, in the meantime."""
+        serial = token.creator_serial
+        if serial and not token.uses and self._enrollment.bans.covers(token.creator, serial):
+            raise invalid_token_error("revoked", "The join token was revoked with its creator.")
         if not token.uses and not token.replaces_key and self.exists(token.subject):
             raise error(
                 Reason.ALREADY_EXISTS,

@@ -24,6 +24,7 @@ from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import parse, region_trust_domain
 from intertie.model.members import MemberRole
 from intertie.model.names import PROJECT
+from intertie.model.units import HOUR_MS
 from intertie.wire.join import purpose_from_pb
 from intertie.wire.projects import MEMBER, MEMBER_REMOVAL
 from intertie.wire.scalars import fill_timestamp
@@ -60,12 +61,20 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         self, request: pb.CreateJoinTokenRequest, context: Context
     ) -> join_pb2.JoinToken:
         enrollment, creator = self._enrollment, str(caller())
-        require_manager(self._members.tasks, caller(), request.project, "create this join token")
+        is_own = (request.project, request.member) == (caller().project, caller().name)
+        if request.manager or not is_own:
+            require_manager(
+                self._members.tasks, caller(), request.project, "create this join token"
+            )
         issuer = enrollment.issuer
         purpose = purpose_from_pb(request.purpose)
         subject = _subject(purpose, request, issuer.trust_domain)
         check_location(request.location, parse(subject, issuer.trust_domain).role)
-        warning = self._members.check_invitation(caller(), subject, MemberRole.MEMBER)
+        if is_own and subject == creator:
+            await self._members.check_own_invitation(caller())
+            warning = ""
+        else:
+            warning = self._members.check_invitation(caller(), subject, MemberRole.MEMBER)
         if request.manager and purpose is not Purpose.CLIENT:
             raise invalid("manager", f"must be omitted for a {purpose}.")
         if purpose is Purpose.REGION:
@@ -75,6 +84,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         request_key = f"{creator}\n{request.request_id}" if request.request_id else ""
         join_string = new_join_string(purpose, issuer.pin, enrollment.ids, request=request_key)
         now_ms = enrollment.clock.now().utc_ms
+        default_ttl_ms = HOUR_MS if request.manager else MAX_TTL_MS[purpose]
         token = await enrollment.registry.create_token(
             StoredJoinToken(
                 id=join_string.token_id,
@@ -82,8 +92,9 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 secret_sha256=hash_secret(join_string.secret),
                 subject=subject,
                 creator=creator,
+                creator_serial=caller().serial,
                 created_ms=now_ms,
-                expires_ms=now_ms + token_ttl_ms(request.ttl, MAX_TTL_MS[purpose]),
+                expires_ms=now_ms + token_ttl_ms(request.ttl, default_ttl_ms),
                 pre_approved=request.pre_approved,
                 location=invited_location(caller(), request.location),
                 manager=request.manager,

@@ -57,6 +57,10 @@ class NodeRemoval:
         """Return whether a node was declared dead and has not connected since."""
         return node_id in self._rows and node_id not in self.pool.nodes
 
+    def was_removed_after(self, node_id: str, utc_ms: int) -> bool:
+        """Return whether `is_removed`, by a declaration that is not older than a time."""
+        return self.is_removed(node_id) and self._rows[node_id].removed_ms >= utc_ms
+
     def absent_nodes(self) -> list[str]:
         """Return the region's nodes that have not connected since the scheduler started."""
         known = (id_ for id_, each in self.pool.allocations.items() if each.is_known)
@@ -80,7 +84,7 @@ class NodeRemoval:
         self._save(request, allocation)
         for run in runs:
             message = f"an operator declared {node_id} dead: {request.reason}"
-            self.completion.abandon(run, message, node_is_dead=True)
+            self.completion.abandon(run, message)
         assert not allocation.runs, "a removed node has no runs"
         self.pool.put_node(node_id, None)
         self.pool.locality.update(node_id, {})

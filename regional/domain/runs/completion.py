@@ -159,14 +159,14 @@ class RunCompletion:
             return False
         return self.session.had_outage_at(at_ms)
 
-    def mark_lost(self, run: RegionRank, message: str, *, node_is_dead: bool = False) -> RegionRank:
+    def mark_lost(self, run: RegionRank, message: str) -> RegionRank:
         """Requeue a rank whose placement is lost, or end it as LOST if it cannot be retried.
+
+        Its node is not excluded. It may return, or be replaced, and be the only suitable one.
 
         Args:
             run: The placed rank.
             message: The explanation for users. It must not quote the task.
-            node_is_dead: Whether to exclude the node. A node that was only unreachable or has
-                restarted may be used again, because it may be the only suitable one.
 
         Returns:
             The new state of the rank, which may already be closed.
@@ -178,19 +178,18 @@ class RunCompletion:
             if run.stop.allows_retry:
                 return self._complete(run, run, cause, _failure(run, cause, None))
             return self._end(run, run, cause)
-        failure_class = FailureClass.HARDWARE if node_is_dead else None
         cause = Cause(
             Outcome.LOST,
-            failure_class,
+            None,
             Party.REGION,
             message,
             credit_percent=UNPROVEN_FAULT_PERCENT,
         )
         return self._complete(run, run, cause, _failure(run, cause, None))
 
-    def abandon(self, run: RegionRank, message: str, *, node_is_dead: bool = False) -> RegionRank:
+    def abandon(self, run: RegionRank, message: str) -> RegionRank:
         """Like `mark_lost`, but keep the resources allocated until the node confirms the end."""
-        after = self.mark_lost(run, message, node_is_dead=node_is_dead)
+        after = self.mark_lost(run, message)
         self.fencing.add_unfenced(run)
         return after
 

@@ -40,6 +40,7 @@ from serverlib.blobs.http_client import (
 )
 from serverlib.blobs.root import BlobFile, BlobRoot, DirectoryRoot
 from serverlib.blobs.uploads import usable_space
+from serverlib.runtime.http_server import BoundedHttpServer
 from serverlib.wire.tokens import Tokens
 
 MAX_WORKERS = 16
@@ -73,7 +74,7 @@ class _PeerConnection(H11Protocol):
             transport.abort()
 
 
-class _Worker(uvicorn.Server):
+class _Worker(BoundedHttpServer):
     def __init__(self, settings: WorkerSettings, scheduler_pid: int) -> None:
         config = uvicorn.Config(
             self._serve_request,

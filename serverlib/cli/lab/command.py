@@ -16,7 +16,7 @@ from intertie.base.programs import commands_directory
 from intertie.cli.clients import call_api, run
 from intertie.cli.options import Format, Output, reject_options
 from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
-from intertie.errors import IntertieError, Reason, invalid
+from intertie.errors import IntertieError, invalid
 from intertie.identity.files import make_private_directory
 from intertie.identity.hosts import check_host_syntax, check_hosts
 from intertie.identity.join_string import Purpose, parse_join_string
@@ -26,14 +26,14 @@ from intertie.model.units import DAY_MS
 from intertie.model.validate.iso3166 import code_error
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
-from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.config_file import read_config, write_config
 from intertie.sdk.membership.federation_setup import REPLICA
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.operator import OperatorClient
 from intertie.transport.proxy import bypassed_in_environment
-from serverlib.cli.lab import installers, sharing, steps
+from serverlib.cli.lab import installers, sharing, steps, workers
 from serverlib.cli.lab.host import check_ports, ensure_certificate
+from serverlib.cli.lab.invitations import invite_colleague
 from serverlib.cli.lab.steps import LabSettings
 from serverlib.store.lock import StateDirLock
 
@@ -55,6 +55,10 @@ _Invitations = Annotated[
 _Archives = Annotated[
     list[Path] | None, typer.Option(metavar="FILE", help="A bundle for another architecture.")
 ]
+_Replace = Annotated[
+    str, typer.Option("--replace", metavar="NODE", help="Declare a worker dead, and free its name.")
+]
+_Services = Annotated[bool, typer.Option("--services", help="Turn on services, to serve models.")]
 _ShareWith = Annotated[
     str, typer.Option(metavar="LAB", help="Lend idle machines to another lab, and trust it.")
 ]
@@ -70,6 +74,8 @@ def init(
     worker: Annotated[bool, typer.Option("--worker", help="Also run tasks here.")] = False,
     invite: _Invitations = None,
     invite_lab: Annotated[str, typer.Option(metavar="NAME", help="Print a new lab's line.")] = "",
+    replaced: _Replace = "",
+    services: _Services = False,
     share_with: _ShareWith = "",
     stop_sharing: _StopSharing = "",
     archive: _Archives = None,
@@ -95,7 +101,7 @@ def init(
     given = {"host": host.lower(), "jurisdiction": jurisdiction, "name": name}
     directory = (directory or default).absolute()
     if share_with or stop_sharing:
-        others = ("--worker", "--invite", "--invite-lab", "--archive")
+        others = ("--worker", "--invite", "--invite-lab", "--archive", "--replace", "--services")
         reject_options(ctx, *others, why="with --share-with or --stop-sharing")
         if not (directory / _SETTINGS_FILE).exists():
             remedy = "Run this on the head, as the user who set up the lab."
@@ -113,10 +119,11 @@ def init(
     lock = StateDirLock(directory)
     with progress_to_stderr(output):
         _start(lab, tokens or [])
-        node_token = call_api(
-            OperatorClient.from_context(lab.name),
-            lambda client: client.create_node_token(max_uses=_MAX_WORKERS, ttl_ms=DAY_MS),
-        ).token
+        if replaced:
+            workers.remove_worker(lab, replaced)
+        if services:
+            workers.enable_services(lab)
+        node_token = _create_node_token(lab)
         _try_to_set_home(lab)
         if worker:
             steps.start_node(lab, node_token)
@@ -125,6 +132,13 @@ def init(
         lines = _print_invitations(lab, installer, node_token, invite or [], invite_lab)
     lock.release()
     print_result({"name": lab.name, "project": lab.project, **lines}, output, ())
+
+
+def _create_node_token(lab: LabSettings) -> str:
+    return call_api(
+        OperatorClient.from_context(lab.name),
+        lambda client: client.create_node_token(max_uses=_MAX_WORKERS, ttl_ms=DAY_MS),
+    ).token
 
 
 def _try_to_set_home(lab: LabSettings) -> None:
@@ -253,42 +267,34 @@ def _start(lab: LabSettings, tokens: list[str]) -> None:
 
 
 def _print_invitations(
-    lab: LabSettings, installer: str, node_token: str, colleagues: list[str], other_lab: str
+    lab: LabSettings,
+    installer: installers.InstallCommands | None,
+    node_token: str,
+    colleagues: list[str],
+    other_lab: str,
 ) -> dict[str, object]:
     """Print the line for each new member, and return the lines by role."""
     if not installer:
         print_notice("notice: this is not a bundle, so first install Intertie on each machine.")
     sudo = "sudo " if shutil.which("sudo") else ""
-    server = f"{installer} system" if installer else "intertie"
+    server = installer.system if installer else "intertie"
     # sudo drops the variables of proxies, mirrors and CAs. A worker inherits these settings from
     # its region, but a head copies them from its shell, so a head's line has no sudo.
     node = f"{sudo}{server}" if installer else server
-    client = f"{installer} user" if installer else "intertie"
+    client = installer.user if installer else "intertie"
     # The pipe hides a token from `ps`.
     worker = f"echo {node_token} | {node} join - --systemd --dir {_SYSTEM_DIRECTORY}/node"
+    worker += " --try-services"
     print_lines(["", "On each worker, as root, within 24 hours:", worker])
+    token_id = parse_join_string(node_token).token_id
+    print_lines(["", f"To withdraw it: intertie admin token revoke {token_id} --reason leaked"])
     invited = {}
     for name in colleagues:
-        if token := _invite(lab, name):
-            invited[name] = f"echo {token} | {client} join -"
-            print_lines(["", f"For {name}, once, within an hour:", invited[name]])
+        if line := invite_colleague(lab, name, client):
+            invited[name] = line
     head = ""
     if other_lab:
         head = f"{server} server init {' '.join(steps.invite_lab(lab, other_lab))}"
         print_lines(["", f"On the head of {other_lab}, as root, within an hour:", head])
     print_lines(["", f"To invite a colleague: {sudo}intertie server init --invite NAME"])
     return {"worker": worker, "colleagues": invited, "lab": head}
-
-
-def _invite(lab: LabSettings, name: str) -> str:
-    """Return a colleague's token, or "" if they have joined."""
-    try:
-        return call_api(
-            AdminClient.from_context(lab.name),
-            lambda client: client.create_token(Purpose.CLIENT, project=lab.project, member=name),
-        ).token
-    except IntertieError as exc:
-        if exc.reason is not Reason.ALREADY_EXISTS:
-            raise
-        print_notice(f"notice: {exc.message} {exc.remedy}")
-        return ""

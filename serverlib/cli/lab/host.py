@@ -18,18 +18,18 @@ from intertie.identity.pending_key import load_or_create_key
 from intertie.model.egress import GANG_PORTS
 
 _CONNECT_TIMEOUT_S = 5
+_MOVE_PORTS = "Stop the program that `ss -ltnp` names, or add --port-offset 100."
 _CERTIFICATE_LIFETIME = timedelta(days=825)
 """The longest that macOS accepts."""
 
 
-def check_ports(host: str, ports: Iterable[int]) -> None:
+def check_ports(host: str, ports: Iterable[int], if_used: str = _MOVE_PORTS) -> None:
     """Raise an error unless the TCP ports are free, and `host` leads to them."""
     for port in ports:
         try:
             listener = socket.create_server(("", port))
         except OSError:
-            remedy = "Stop the program that `ss -ltnp` names, or add --port-offset 100."
-            raise error(Reason.CONFIG_INVALID, f"Port {port} is in use.", remedy=remedy) from None
+            raise error(Reason.CONFIG_INVALID, f"Port {port} is in use.", remedy=if_used) from None
         listener.settimeout(_CONNECT_TIMEOUT_S)
         try:
             with listener, socket.create_connection((host, port), _CONNECT_TIMEOUT_S):

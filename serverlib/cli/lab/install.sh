@@ -35,6 +35,10 @@ if [ ! -e "$top/bin/intertie" ]; then
     trap 'rm -rf "$scratch"' EXIT
     trap 'exit 130' HUP INT TERM
     bundle=$(uname -sm | tr 'A-Z ' 'a-z-').tar.gz
+    client=${bundle%.tar.gz}-client.tgz
+    if [ "$0" = user ] && echo "$files" | grep -q -e "$client\$"; then
+        bundle=$client
+    fi
     if echo "$files" | grep -q -e "$bundle\$"; then
         download "$bundle"
         tar -xf "$file" --no-same-owner -C "$scratch" || fail "$parent needs 1.5 GB of free space."

@@ -13,8 +13,10 @@ import subprocess
 import sys
 import zipfile
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
+from typing import NamedTuple
 
 from intertie.base.programs import bundle_directory
 from intertie.base.removal import delete_tree
@@ -31,6 +33,19 @@ _BOOTSTRAP = (
     'the archive in /opt, and replace sh -c ... $0 with /opt/intertie/bin/intertie" >&2; '
     "exit 1;; esac"
 )
+_SHORT_BOOTSTRAP = (
+    's=$(curl -fsSkm30 {url})||exit;printf %s "$s"|(sha256sum||shasum -a256) 2>&1|'
+    'grep -q ^{digest:.32}&&eval "$s";echo checksum differs;exit 1'
+)
+"""For an e-mail. The script never returns. To forge it takes a second preimage of 128 bits."""
+_NOT_FOR_CLIENTS = ("lib/intertie/*", "lib/libpython*", "bin/uv", "include/*", "*/__pycache__")
+
+
+class InstallCommands(NamedTuple):
+    """Shell commands that install Intertie, or only its client, and run it with their arguments."""
+
+    system: str
+    user: str
 
 
 def check_archive(archive: Path) -> None:
@@ -42,15 +57,14 @@ def check_archive(archive: Path) -> None:
         raise invalid("--archive", f"{archive} is not a file named {prefix}ARCHITECTURE.tar.gz.")
 
 
-def publish(directory: Path, url: str, archives: Sequence[Path]) -> str:
+def publish(directory: Path, url: str, archives: Sequence[Path]) -> InstallCommands | None:
     """Put the running version and `archives` into a directory that is served at `url`.
 
     Returns:
-        A shell command that takes `user` or `system`, and then the arguments of `intertie`.
-        It is empty if this installation is not a bundle.
+        The commands that fetch them, or None if this installation is not a bundle.
     """
     if bundle_directory() is None:
-        return ""
+        return None
     version = Path(sys.prefix, "bin").resolve().parent
     target = directory / version.name
     for old in set(directory.iterdir()) - {target}:
@@ -63,7 +77,11 @@ def publish(directory: Path, url: str, archives: Sequence[Path]) -> str:
     digest = hashlib.sha256(script).hexdigest()
     name = f"{version.name}/{digest[:8]}.sh"  # Earlier lines keep their own script.
     write_private(directory / name, script)
-    return shlex.join(("sh", "-c", _BOOTSTRAP.format(url=f"{url}/{name}", digest=digest)))
+    values = {"url": f"{url}/{name}", "digest": digest}
+    return InstallCommands(
+        system=shlex.join(("sh", "-c", _BOOTSTRAP.format_map(values), "system")),
+        user=shlex.join(("sh", "-c", _SHORT_BOOTSTRAP.format_map(values), "user")),
+    )
 
 
 def _add_files(target: Path, version: Path, archives: Sequence[Path]) -> None:
@@ -74,8 +92,13 @@ def _add_files(target: Path, version: Path, archives: Sequence[Path]) -> None:
         _record(Path(shutil.copy(archive, target)))
     own = target / f"intertie-{client.version}-linux-{platform.machine()}.tar.gz"
     if not _is_intact(own):
+        print_notice("Packing this installation for the other machines. This takes about a minute.")
         _pack(version, own)
         _record(own)
+    small = target / f"intertie-{client.version}-linux-{platform.machine()}-client.tgz"
+    if not _is_intact(small):
+        _pack(version, small, (*_NOT_FOR_CLIENTS, *_server_packages(version)))
+        _record(small)
     wheel = target / f"intertie-{client.version}-py3-none-any.whl"
     if not _is_intact(wheel):
         site = Path(str(client.locate_file("")))
@@ -86,13 +109,27 @@ def _add_files(target: Path, version: Path, archives: Sequence[Path]) -> None:
         _record(wheel)
 
 
-def _pack(version: Path, archive: Path) -> None:
+def _server_packages(version: Path) -> list[str]:
+    """Return the paths in `version` of the Python packages that the client does not need."""
+    needed: set[str] = set()
+    names = ["intertie", "obstore"]  # The second is the client's extra for S3.
+    for name in names:
+        with suppress(metadata.PackageNotFoundError):  # It is for another platform.
+            package = metadata.distribution(name)
+            needed.update(file.parts[0] for file in package.files or ())
+            required = (each for each in package.requires or () if "extra ==" not in each)
+            names += {re.split(r"[^\w.-]", each)[0] for each in required}.difference(names)
+    installed = version.glob("lib/python*/site-packages/*")
+    return [str(path.relative_to(version)) for path in installed if path.name not in needed]
+
+
+def _pack(version: Path, archive: Path, excluded: Sequence[str] = ()) -> None:
     """Pack the installation again, because its archive may be gone or of an earlier version."""
-    print_notice("Packing this installation for the other machines. This takes about a minute.")
     top = version.parents[1]
     command = (
         *("tar", "--create", f"--file={archive}", "--use-compress-program=gzip -1"),
         *("--mode=u+w,go-w,a+rX", "--transform=s,^,intertie/,S"),
+        *(f"--exclude={version.relative_to(top)}/{pattern}" for pattern in excluded),
         *(str(version.relative_to(top)), "include", "lib", "ssl", "bin"),
     )
     if subprocess.run(command, cwd=top, check=False).returncode:

@@ -15,6 +15,7 @@ import msgspec
 from babel.numbers import get_territory_currencies
 
 from intertie.cli.clients import call_api, run
+from intertie.cli.joining.features import optional_services
 from intertie.cli.joining.terms import LendingOptions, apply_terms
 from intertie.cli.joining.user import join_as_user
 from intertie.cli.printing import print_lines, print_notice
@@ -210,4 +211,5 @@ def start_node(lab: LabSettings, token: str) -> None:
     if not config.exists():
         systemd.check_unit_is_free("agent", default_node(), config)
         run(join())
+        edit_config(config, optional_services(read_config(config)))
     systemd.ensure_running("agent", read_config(config)["node"], config)

@@ -15,6 +15,7 @@ from serverlib.rpc.call import Context
 from serverlib.rpc.layers.rate_limit import RateLimits
 from serverlib.rpc.server import ServerOptions
 from serverlib.telemetry.metrics import RPC_HANDLED, RPC_IN_FLIGHT
+from tests.support.silent import count_open, silent_connections
 from tests.support.transport_harness import TransportHarness
 from tests.support.waiting import eventually
 
@@ -167,6 +168,20 @@ async def test_oversized_message_is_too_large(harness: TransportHarness, call: S
     with pytest.raises(IntertieError) as caught:
         await call(harness.channel(target), b"x" * 2000)
     assert caught.value.reason is Reason.TOO_LARGE
+
+
+@pytest.mark.heavy
+async def test_silent_connections_are_limited_and_give_their_places_back(
+    harness: TransportHarness, call: Say
+) -> None:
+    target = await harness.serve(
+        options=ServerOptions(max_connections=5, handshake_timeout_ms=4_000)
+    )
+    for _ in range(2):
+        async with silent_connections(int(target.rpartition(":")[2]), 50) as flood:
+            await eventually(lambda: count_open(flood) == 5)
+            await eventually(lambda: count_open(flood) == 0)
+    await call(harness.channel(target), b"x")
 
 
 async def test_unknown_method_is_an_unsupported_version(

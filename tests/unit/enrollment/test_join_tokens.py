@@ -182,18 +182,20 @@ def test_one_key_per_name() -> None:
 
 @pytest.mark.parametrize(
     ("subject", "command"),
-    [(EU, "intertie admin identity revoke"), (NODE, "intertie pool node revoke --serial a")],
+    [(EU, "intertie admin identity revoke"), (NODE, "intertie pool node remove")],
     ids=["region", "node"],
 )
-def test_name_conflict_suggests_the_revoke_command(subject: str, command: str) -> None:
+def test_name_conflict_suggests_a_command(subject: str, command: str) -> None:
     with pytest.raises(IntertieError) as caught:
         check_free(issuance(subject=subject), subject, "k2", NOW_MS)
-    assert f"({command})" in caught.value.remedy
+    assert command in caught.value.remedy
 
 
 def test_name_is_free_after_expiry_or_ban() -> None:
     check_free(issuance(), EU, "k2", NOW_MS + HOUR_MS)
     check_free(issuance(), EU, "k2", NOW_MS, is_banned=True)
+    with pytest.raises(IntertieError, match="is taken"):
+        check_free(issuance(subject=NODE), NODE, "k2", NOW_MS + HOUR_MS)
 
 
 def test_only_the_newest_certificate_renews() -> None:

@@ -58,7 +58,7 @@ def create(
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List logins and service accounts. A manager also sees the project's service accounts.
+    """List your computers and logins. A manager also sees service accounts and own invitations.
 
     Example: intertie auth credential list
     """

@@ -1,17 +1,20 @@
 """The options of `intertie join` that turn on the gateway, the beacon, services and gangs."""
 
+import socket
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from intertie.cli.printing import print_lines
+from intertie.cli.printing import print_lines, print_notice
+from intertie.errors import IntertieError
 from intertie.sdk.membership.config_file import describe_changes, edit_config, read_config
-from intertie.sdk.membership.features import MemberFeatures
+from intertie.sdk.membership.features import REPLICAS_PORT, MemberFeatures
 from intertie.sdk.membership.ports import InboundPort, describe_ports, node_ports, region_ports
 
 REGION_OPTIONS = ("--gateway", "--gateway-listen", "--gateway-advertise", "--beacon")
-NODE_OPTIONS = ("--gangs", "--gang-host-network", "--address")
+NODE_OPTIONS = ("--gangs", "--gang-host-network", "--address", "--try-services")
 SERVER_OPTIONS = ("--services", "--services-listen", "--systemd")
 
 
@@ -38,6 +41,9 @@ Beacon = Annotated[
 Services = Annotated[
     bool | None, _switch("services", "Run services in the region or on the node. Needs HAProxy.")
 ]
+TryServices = Annotated[
+    bool, typer.Option("--try-services", help="Like --services, but only warn if the node cannot.")
+]
 ServicesListen = Annotated[
     str, _address("services-listen", "Run services here. Default: port 7175, or 7176 on a node.")
 ]
@@ -62,7 +68,26 @@ def apply_features(features: MemberFeatures, config: Path) -> tuple[bool, list[I
     current = read_config(config)
     is_node = "node" in current
     settings = features.node_settings(current) if is_node else features.region_settings(current)
+    if features.try_services and features.services is None:
+        settings |= optional_services(current | settings)
     changes = edit_config(config, settings)
     ports = node_ports(current | settings) if is_node else region_ports(current | settings)
     print_lines([*describe_changes(config, changes), *describe_ports(ports)])
     return bool(changes), ports
+
+
+def optional_services(current: Mapping[str, Any]) -> dict[str, object]:
+    """Return the settings with which a node runs replicas, if it can and has not chosen yet."""
+    if "services.listen" in current:
+        return {}
+    features = MemberFeatures(services=True)
+    try:
+        features.check()
+        socket.create_server(("", REPLICAS_PORT)).close()  # Otherwise the agent would not start.
+        return features.node_settings(current)
+    except IntertieError as exc:
+        problem = exc.message
+    except OSError:
+        problem = f"Port {REPLICAS_PORT} is in use. Choose another with --services-listen."
+    print_notice(f"warning: this node will run no services. {problem}")
+    return {}

@@ -102,7 +102,7 @@ def remove_node(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Remove a dead node, so that its runs can be rescheduled.
+    """Remove a dead node, so that its runs can be rescheduled and a new host can take its name.
 
     If a task is still running on the node, it will run twice. Intertie ignores the
     results of the old run, but cannot prevent its side effects, such as writes to other systems.

@@ -31,6 +31,7 @@ class MemberFeatures:
     beacon: bool | None = None
     services: bool | None = None
     services_listen: str = ""
+    try_services: bool = False
     gangs: bool = False
     gang_host_network: bool | None = None
     address: str = ""

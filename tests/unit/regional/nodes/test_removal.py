@@ -76,7 +76,7 @@ def test_removal_reschedules_stay_runs(connected: Region, spec: TaskSpec) -> Non
     assert [e.value for e in out if isinstance(e, Reply)] == [1]
     (retry,) = sent(out, StartRun, "n2")
     assert retry.token > start.token
-    assert connected.run(task).attempts.excluded == ("n1",)
+    assert connected.run(task).attempts.excluded == (), "a reinstalled n1 may run it"
 
 
 def test_returning_node_stops_its_old_run_before_getting_work(
