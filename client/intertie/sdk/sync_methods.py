@@ -18,6 +18,7 @@ from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.outputs import TaskOutput
+from intertie.model.pool_overview import PoolOverview
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
 from intertie.model.services import Service
@@ -488,6 +489,10 @@ class SyncMethods:
     def status(self) -> ServiceStatus:
         """Return the health of the responding replica and of its regions."""
         return self._loop.run(self._client.status())
+
+    def get_home_overview(self) -> PoolOverview | None:
+        """Return who holds the devices of the project's home, or None if it has no home."""
+        return self._loop.run(self._client.get_home_overview())
 
     def get_storage(self, name: str = "") -> StorageReport:
         """Return what is stored for the project, or for the task with a full name."""

@@ -21,7 +21,7 @@ from intertie.model.states import RunState
 from intertie.model.units import DAY_MS, HOUR_MS
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.overview.history import IDLE_BELOW, IdleTimes, sum_users, utilizations
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRank
 
 MAX_NODES = 100
 MAX_WAITING = 20
@@ -43,7 +43,7 @@ class OverviewBuilder:
     now_ms: int
 
     def build(
-        self, pool: NodePool, absent: Iterable[str], runs: Iterable[RegionRun], week: DeviceHistory
+        self, pool: NodePool, absent: Iterable[str], runs: Iterable[RegionRank], week: DeviceHistory
     ) -> PoolOverview:
         """Return the overview. `absent` nodes have not connected since the scheduler started."""
         nodes = [self._node(node) for node in pool.nodes.values()]
@@ -95,7 +95,7 @@ class OverviewBuilder:
             ),
         )
 
-    def _run(self, run: RegionRun, idle_ms: int = 0) -> OverviewRun:
+    def _run(self, run: RegionRank, idle_ms: int = 0) -> OverviewRun:
         anonymous = OverviewRun(
             project=run.project,
             devices=run.resources.devices * run.resources.nodes,
@@ -125,11 +125,11 @@ class OverviewBuilder:
         )
 
 
-def _is_first_rank(run: RegionRun) -> bool:
+def _is_first_rank(run: RegionRank) -> bool:
     return run.rank == 0 and not run.preparation
 
 
-def _queue_order(run: RegionRun) -> tuple[float, int]:
+def _queue_order(run: RegionRank) -> tuple[float, int]:
     """A run has no position while it is new, or fits on no connected node."""
     position = run.wait.position if run.wait else 0
     return position or math.inf, run.request.queued_ms

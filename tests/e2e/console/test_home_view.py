@@ -82,7 +82,7 @@ async def test_one_view_of_a_home(cluster: RealCluster, user: User, browser: Bro
 
     notebook = await hold(user, "notebook", 3)
     node = (await user.wait_running(notebook)).node
-    (lost,) = set(cluster.agents) - {node}
+    (lost,) = {"agent-1", "agent-2"} - {node}
     fault(cluster, node, "set", "utilization_percent=0")
     cluster.crash(lost)
     await hold(user, "sweep", 2)

@@ -3,7 +3,7 @@
 import re
 
 from intertie.identity.join_string import parse_join_string
-from intertie.identity.load import load_identity
+from intertie.identity.load import IdentityDirectory
 from tests.support.joining_harness import JoinHarness, expire
 
 
@@ -47,6 +47,6 @@ def test_one_removal_gives_a_nodes_name_to_one_new_key(harness: JoinHarness) -> 
     (remedy,) = re.findall("intertie (pool .*--yes)", refused)
     harness.cli(*remedy.split(), config="eu.toml")
     harness.join_node(token, harness.path / "new", region, "n1")
-    old = load_identity(harness.path / "n1" / "identity", "intertie.example")
-    assert region.bans.serials == {old.identity.serial}
+    old = IdentityDirectory(harness.path / "n1" / "identity", "intertie.example")
+    assert region.bans.serials == {old.current.identity.serial}
     harness.join_node(token, harness.path / "thief", region, "n1", expect=7)
