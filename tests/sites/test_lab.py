@@ -162,7 +162,7 @@ def test_a_second_computer_and_withdrawn_lines(lab: Lab) -> None:
     assert "was revoked" in refusal(lab.workers[0], line_after("On each worker", leaked))
     line = line_after("For ann", lab.head.run(invite))
     assert len(line) < 400
-    assert "checksum differs" in refusal(desktop, line.replace("-q ^", "-q ^0"))
+    assert "bad download" in refusal(desktop, line.replace("-q ^", "-q ^0"))
     desktop.run(line)
     for computer in (lab.laptop, desktop):
         assert "SUCCEEDED" in computer.run(f"{CLIENT} status")

@@ -34,8 +34,8 @@ _BOOTSTRAP = (
     "exit 1;; esac"
 )
 _SHORT_BOOTSTRAP = (
-    's=$(curl -fsSkm30 {url})||exit;printf %s "$s"|(sha256sum||shasum -a256) 2>&1|'
-    'grep -q ^{digest:.32}&&eval "$s";echo checksum differs;exit 1'
+    's=$(curl -fsSkm30 {url})&&printf %s "$s"|(sha256sum||shasum -a256)2>&1|'
+    'grep -q ^{digest:.32}&&eval "$s";echo bad download;false'
 )
 """For an e-mail. The script never returns. To forge it takes a second preimage of 128 bits."""
 _NOT_FOR_CLIENTS = ("lib/intertie/*", "lib/libpython*", "bin/uv", "include/*", "*/__pycache__")
