@@ -120,6 +120,7 @@ nav:
       - Set up:
           - Install: operate/install.md
           - Start or join a federation: operate/joining.md
+          - Run a lab: operate/run-a-lab.md
           - Run a region: operate/run-a-region.md
           - Lend an existing cluster: operate/existing-clusters.md
           - Install on Kubernetes: operate/kubernetes.md

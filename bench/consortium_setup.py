@@ -88,8 +88,8 @@ def add_labs(sites: Consortium, archive: Path) -> None:
         lines[name] = line.removeprefix("sudo ")  # It would drop the variables of the mirrors.
     # The proxy does not let the line download from the first lab, so campus brings the archive.
     _unpack(sites.heads["campus"], archive)
-    tokens = lines["campus"].partition(" server init ")[2]
-    lines["campus"] = f"/opt/intertie/bin/intertie server init {tokens}"
+    tokens = lines["campus"].partition(" | ")[0]
+    lines["campus"] = f"{tokens} | /opt/intertie/bin/intertie server init -"
     with ThreadPoolExecutor() as pool:
         list(pool.map(partial(_install_lab, sites), lines, lines.values()))
         # An agent's self-test should not compete with the installations.

@@ -9,7 +9,7 @@ import os
 import random
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 from edge_agent.adapters.disk import DiskMonitor, read_with_ballast
@@ -25,6 +25,7 @@ from edge_agent.adapters.region.saves import await_ranks, save_now
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
+from edge_agent.adapters.upgrades import UpgradeMonitor
 from edge_agent.data.inputs import InputStep, with_input_space
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
@@ -318,6 +319,8 @@ class Application:
             self._running_commands, self.supervisor, directories, post, self._bulkhead
         )
         self._run_watchers = [asyncio.create_task(each.run()) for each in (handover, shared)]
+        upgrades = self._upgrades.run(self.session, self.supervisor, self._is_empty)
+        self._run_watchers.append(asyncio.create_task(upgrades))
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(
             settings.metrics_port, settings.metrics_host
@@ -833,6 +836,13 @@ class Application:
         runs = self._commit_loop.runtime.view.values(RUN)
         return [run for run in runs if isinstance(run, NodeRun)]
 
+    @cached_property
+    def _upgrades(self) -> UpgradeMonitor:
+        return UpgradeMonitor(self.settings)
+
+    def _is_empty(self) -> bool:
+        return self._is_healthy() and not self._runs()
+
     def _hello(self) -> AgentHello:
         assert self._capability is not None, "not started"
         assert self.supervisor is not None, "not started"
@@ -857,7 +867,7 @@ class Application:
             software=software(),
             protocol_min=PROTOCOL_MIN,
             protocol_max=PROTOCOL_MAX,
-            capability=capability,
+            capability=self._upgrades.advertise(capability),
             runs=tuple(listed),
             supervisor_incarnation=self.supervisor.incarnation,
             address=self._advertised_address,

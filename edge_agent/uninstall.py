@@ -25,12 +25,21 @@ from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import kill_groups, machine_mounts
 from intertie.errors import Reason, error
 from intertie.identity.load import CERT, JOIN_ENDPOINTS, KEY, PENDING_KEY, REGION_TRUST, TRUST
+from intertie.model.upgrades import OUTCOME_FILE, PIN_FILE, SESSION_PROBE_FILE
 from serverlib.store.journal import JournalStore
 from serverlib.store.lock import StateDirLock
 from serverlib.store.ownership import OWNER_FILE, read_owner
 
 _REBOOT = "Repeat the command. If that fails too, reboot first."
-_FILES = (PAUSE_FILE, ORDER_FILE, "device-errors.json", "site-network.json", "trusted-cas.pem")
+_FILES = (
+    PAUSE_FILE,
+    ORDER_FILE,
+    "device-errors.json",
+    "site-network.json",
+    "trusted-cas.pem",
+    OUTCOME_FILE,
+    SESSION_PROBE_FILE,
+)
 _POLL_S = 0.1
 _STOP_TIMEOUT_S = 60
 
@@ -77,7 +86,7 @@ def remove_node(config: Config, file: Path) -> list[Path]:
             with suppress(FileNotFoundError):  # Without ip(8), nothing was changed.
                 asyncio.run(restore_forwarding())
 
-    paths += [config.identity_dir / name for name in (KEY, PENDING_KEY)]
+    paths += [config.identity_dir / name for name in (KEY, PENDING_KEY, PIN_FILE)]
     if config.identity_dir.resolve() == file.parent.resolve() / "identity":  # `join` wrote these.
         paths += [config.identity_dir / n for n in (CERT, TRUST, REGION_TRUST, JOIN_ENDPOINTS)]
     for path in paths:

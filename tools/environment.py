@@ -119,6 +119,7 @@ KUBERNETES_PROGRAMS = {
 GUEST_PROGRAMS = {
     "/lib/systemd/systemd": ("systemd",),
     "aarch64-linux-gnu-strip": ("binutils-aarch64-linux-gnu",),
+    "faketime": ("faketime",),
     "depmod": ("kmod",),
     "mkfs.ext4": ("e2fsprogs",),
     "mmdebstrap": ("mmdebstrap",),

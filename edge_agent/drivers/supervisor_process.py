@@ -1,6 +1,6 @@
 """Start the supervisor as a process that outlives the agent.
 
-The agent never stops a supervisor, because that would kill its tasks. Only a pilot does.
+The agent never stops a supervisor that has tasks, because that would kill them. Only a pilot does.
 """
 
 import asyncio

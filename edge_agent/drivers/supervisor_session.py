@@ -1,6 +1,8 @@
 """Keep a connection to the supervisor open, and start a supervisor if none is running."""
 
 import asyncio
+import os
+import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -53,6 +55,7 @@ class SupervisorSession:
         self._requests: set[asyncio.Task[None]] = set()
         self.listed_runs: frozenset[RunKey] = frozenset()
         """The runs that the supervisor listed at the last connect."""
+        self._retired: tuple[int, int] | None = None
         self.hello: Hello | None = None
         self.is_up = asyncio.Event()
 
@@ -107,6 +110,24 @@ class SupervisorSession:
         if self._client is not None:
             self._client.close()
 
+    async def replace_if(self, is_empty: Callable[[], bool]) -> bool:
+        """Stop the supervisor if neither it nor the agent has a run, and wait for the next one.
+
+        Returns:
+            Whether it was replaced. Raises as `call` does.
+        """
+        listed = await self.call("list", {})
+        if listed["runs"] or not is_empty() or self.hello is None or self._client is None:
+            return False
+        # Nothing is awaited from the check to the disconnect, so no run can start in between.
+        os.kill(self.hello.pid, signal.SIGTERM)
+        self._retired = (self.hello.pid, self.hello.started_boot_ns)
+        self._client.close()
+        self.is_up.clear()
+        _log.info("replacing the supervisor of an earlier version", pid=self.hello.pid)
+        await self.is_up.wait()
+        return True
+
     def submit(self, request: Request) -> None:
         """Run a request in the background, or drop it if no supervisor is connected."""
         if self._client is None:
@@ -147,6 +168,8 @@ class SupervisorSession:
                 self._process.socket_path, self.post_update
             )
         try:
+            if (hello.pid, hello.started_boot_ns) == self._retired:
+                return
             async with asyncio.timeout(_TIMEOUT_S):
                 body = await client.request("list")
             processes = [self._to_process(RunView.from_body(each)) for each in body["runs"]]

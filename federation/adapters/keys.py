@@ -11,6 +11,7 @@ All replicas share one set of keys.
 
 import hashlib
 import hmac
+import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -59,6 +60,7 @@ def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
         secrets["principal"],
         secrets["secret"],
     )
-    write_private(directory / "witness.vkey", keys.witness.key.vkey.encode() + b"\n")
-    write_private(directory / "grant.pub", keys.statements.key.public.hex().encode() + b"\n")
+    if os.access(directory, os.W_OK):  # These copies are only for the operator.
+        write_private(directory / "witness.vkey", keys.witness.key.vkey.encode() + b"\n")
+        write_private(directory / "grant.pub", keys.statements.key.public.hex().encode() + b"\n")
     return keys

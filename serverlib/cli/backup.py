@@ -13,15 +13,15 @@ from typing import Annotated
 import typer
 
 from intertie.base.clock import SystemClock
-from intertie.cli.options import Format, Output, Systemd
+from intertie.cli.options import Format, Output, Systemd, reject_options
 from intertie.cli.printing import Column, View, print_notice, print_result, should_show_progress
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.text import format_size, format_time
-from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
-from serverlib.store.backup.archive import CONFIG, BackupManifest, read_backup
+from serverlib.cli.server_files import LabDirectory, explain_failures, load_server
+from serverlib.store.backup.archive import CONFIG, STATE, STORE, BackupManifest, read_backup
 from serverlib.store.backup.losses import restore_warning
 
-app = typer.Typer(no_args_is_help=True, help="Back up and restore a federation or a region.")
+app = typer.Typer(no_args_is_help=True, help="Back up and restore a lab, federation or region.")
 
 Backup = Annotated[
     str,
@@ -33,14 +33,26 @@ KeyFile = Annotated[
     Path | None,
     typer.Option("--key", metavar="FILE", help="The private key for an encrypted backup."),
 ]
+_OneServer = Annotated[
+    Path | None,
+    typer.Option("--config", metavar="FILE", help="A server's configuration. Default: the lab."),
+]
+_WithFiles = Annotated[
+    bool, typer.Option("--with-files", help="Include a lab's uploads, checkpoints and outputs.")
+]
 
 
 @app.command()
 def save(
+    ctx: typer.Context,
     target: Annotated[
-        str, typer.Argument(metavar="TARGET", help="A new file, a directory or s3://BUCKET/PREFIX.")
-    ],
-    config: ConfigFile,
+        str,
+        typer.Argument(metavar="[TARGET]", help="A new file, a directory or s3://BUCKET/PREFIX."),
+    ] = "",
+    config: _OneServer = None,
+    nightly: Annotated[bool, typer.Option("--nightly", help="Also repeat it each night.")] = False,
+    with_files: _WithFiles = False,
+    directory: LabDirectory = None,
     recipients: Annotated[
         list[str] | None,
         typer.Option(
@@ -54,21 +66,52 @@ def save(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Save a server's store, keys, certificates and configuration. It may keep running.
+    """Save the stores, keys and configuration of a lab or a server. It may keep running.
 
-    The backup contains private keys, so encrypt or protect it. Blobs are not included.
+    A lab's backup goes into a directory, by default that of its nightly backups. It is encrypted
+    for a recovery key, and `intertie server init --restore` restores it. The backup of a single
+    server has private keys too, so encrypt or protect it.
+
+    Example: intertie server backup save /mnt/backups --nightly --with-files
 
     Example: intertie server backup save fed.tar --config fed/config.toml
     """
     from serverlib.config import check_recipient
+
+    try:
+        chosen = tuple(map(check_recipient, recipients or ()))
+    except ValueError as exc:
+        raise invalid("--recipient", str(exc)) from None
+    if config is not None:
+        reject_options(ctx, "--nightly", "--with-files", "--dir", why="with --config")
+        if not target:
+            raise invalid("TARGET", "is required with --config.")
+        _save_server(config, target, chosen, output, allow_unencrypted=allow_unencrypted)
+        return
+    from serverlib.cli.lab import backups, steps
+
+    reject_options(ctx, "--allow-unencrypted", why="without --config")
+    lab = steps.load_lab(steps.find_directory(directory), "For a single server, pass --config.")
+    saved = backups.back_up(lab, target, nightly=nightly, with_files=with_files, recipients=chosen)
+    _print_backup(saved, output)
+    if Path(saved[0]).stat().st_dev == lab.directory.stat().st_dev:
+        print_notice("warning: the backup is on the same file system as the lab.")
+    print_notice("\n".join(backups.describe(lab)))
+
+
+def _save_server(
+    config: Path,
+    target: str,
+    recipients: tuple[str, ...],
+    output: Format,
+    *,
+    allow_unencrypted: bool,
+) -> None:
     from serverlib.store.backup.save import save as save_backup
     from serverlib.store.backup.source import find_source
 
     source = find_source(load_server(config))
-    try:
-        chosen = tuple(map(check_recipient, recipients or source.options.recipients))
-    except ValueError as exc:
-        raise invalid("--recipient", str(exc)) from None
+    chosen = recipients or source.options.recipients
     is_allowed = allow_unencrypted or source.options.allow_unencrypted
     options = source.options.model_copy(
         update={"recipients": chosen, "allow_unencrypted": is_allowed}
@@ -248,13 +291,18 @@ def _fields(backup: tuple[str, BackupManifest]) -> dict[str, object]:
     }
 
 
+def _store_size(manifest: BackupManifest) -> str:
+    size = sum(file.size for file in manifest.files if file.path.endswith(f"{STATE}/{STORE}"))
+    return format_size(size) if size else "none"
+
+
 _VIEW: View[tuple[str, BackupManifest]] = View(
     "backups",
     (
         Column("SERVER", lambda each: each[1].owner.series),
         Column("TRUST DOMAIN", lambda each: each[1].owner.trust_domain),
         Column("CREATED", lambda each: format_time(each[1].created_ms)),
-        Column("STORE", lambda each: format_size(each[1].store.size) if each[1].store else "none"),
+        Column("STORE", lambda each: _store_size(each[1])),
         Column("FILES", lambda each: str(len(each[1].files))),
         Column("CHANGES", lambda each: str(each[1].changes), wide=True),
         Column("SOFTWARE", lambda each: each[1].software, wide=True),

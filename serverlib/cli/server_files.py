@@ -18,6 +18,10 @@ if TYPE_CHECKING:
 ConfigFile = Annotated[
     Path, typer.Option("--config", metavar="FILE", help="The server's configuration file (TOML).")
 ]
+LabDirectory = Annotated[
+    Path | None,
+    typer.Option("--dir", metavar="DIR", help="Default: /var/lib/intertie, or ~/intertie-lab."),
+]
 
 
 def load_server(file: Path) -> "ServiceSettings":

@@ -57,6 +57,11 @@ def uninstall(
         StateDirLock(settings.state_dir).release()
     for unit in units:
         systemd.remove_unit(unit)
+    if units and is_agent:
+        systemd.remove_timer(systemd.timer_name("upgrade", values["node"]))
+    elif units and "region" in values:
+        systemd.remove_timer(systemd.timer_name("backup", values["region"]))
+        systemd.remove_timer(systemd.timer_name("renew", values["region"]))
     lines = [f"removed {unit}" for unit in units] or ["found no systemd unit of this user for it"]
     kept: list[Path] = [settings.state_dir]
     if is_agent:

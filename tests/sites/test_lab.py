@@ -1,5 +1,6 @@
 """Follow docs/start/lab.md from the bundle, on hosts with systemd and without Intertie."""
 
+import os
 import re
 import signal
 from dataclasses import dataclass
@@ -139,7 +140,7 @@ def test_a_repeated_command_keeps_keys_and_processes(lab: Lab) -> None:
 def test_bad_downloads_and_tokens_get_a_remedy(lab: Lab) -> None:
     host = lab.head.site.add_host("w3", bare=True)
     for pattern in ("*.sh", "*.tar.gz"):
-        file = f"{STATE}/region/state/public-installers/*/{pattern}"
+        file = f"{STATE}/region/installers/*/{pattern}"
         lab.head.run(f"printf '\\ntouch /opt/x' >> {file}")
         try:
             assert "was altered" in refusal(host, lab.worker_line)
@@ -217,7 +218,9 @@ def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str)
     line += " --port-offset 100"
     first = east.start(line)
     eventually_sync(east.path(f"{STATE}/region/config.toml").exists, 120)
-    first.stop(signal.SIGKILL)
+    assert "intertie1." not in east.run("ps -ww -o args -C python3,sh")
+    os.killpg(first.process.pid, signal.SIGKILL)
+    first.wait()
     assert "east is the home of east-team" in east.run(line)
 
     for head, other in ((lab.head, "east"), (east, "lab")):
@@ -239,6 +242,11 @@ def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str)
     print(pull.output())
 
     assert "east, lab" in lab.head.run("intertie project show")
+
+    east.run(f"rm -r {STATE}/owner .config")
+    assert invite.strip() in " ".join(east.run("intertie server init 2>&1").split())
+    east.run(f"{line_after('On the head of east', lab.head.run(invite))} --host {east.dns_name}")
+    east.run("systemctl start intertie-renew-east; intertie project show")
 
 
 def plan(head: Host, region: str) -> str:

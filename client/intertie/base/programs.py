@@ -70,6 +70,11 @@ def bundle_directory() -> Path | None:
     return version.parents[1] if BUNDLED.is_dir() else None
 
 
+def running_build() -> str:
+    """Return the name of the running bundle, such as `0.6.1-1a2b3c4d`, or "" without a bundle."""
+    return Path(sys.prefix, "bin").resolve().parent.name if BUNDLED.is_dir() else ""
+
+
 def commands_directory() -> Path:
     """Return the directory of this installation's `python3`, by a path that survives upgrades."""
     bundle = bundle_directory()

@@ -12,6 +12,7 @@ from intertie.identity.authority import Authority, to_pem
 from intertie.identity.files import (
     file_error,
     make_private_directory,
+    make_replacement_directory,
     read_private,
     read_public,
     write_private,
@@ -41,6 +42,7 @@ def replace_authority(path: Path, authority: Authority, suffix: str) -> Path:
     """Replace a CA directory as a whole. Return the backup, whose name ends in `suffix`."""
     path = path.resolve()
     staged, backup = (path.with_name(f"{path.name}.{age}-{suffix}") for age in ("new", "old"))
+    make_replacement_directory(staged, path)
     write_authority(staged, authority)
     path.rename(backup)
     staged.rename(path)

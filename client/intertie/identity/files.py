@@ -1,7 +1,8 @@
 """Read and write files that only their owner may access.
 
 Operators run commands with sudo on the files of a service that has its own user. What root creates
-there belongs to that user, so that the service can still read it.
+there belongs to that user, so that the service can still read it. Root can also *provide*
+files: it keeps them, and the service's group may read them.
 """
 
 import os
@@ -12,6 +13,9 @@ from intertie.base.interfaces import IdSource
 from intertie.errors import IntertieError, Reason, error
 
 PRIVATE = 0o600
+PROVIDED_FILE = 0o640
+PROVIDED_DIRECTORY = 0o2750
+"""All that root creates in its own directory with this mode is provided to the same group."""
 SECRET_BYTES = 32
 MAX_FILE_BYTES = 1024 * 1024
 FEDERATION_KEYS = ("witness", "grant", "token", "principal", "secret")
@@ -82,6 +86,9 @@ def _give_to_service(fd: int, path: Path, replaces: str = "") -> None:
         owner = os.fstat(directory)
         if owner.st_mode & stat.S_IWOTH:  # Anyone could have planted a file to receive the secret.
             return
+        if _is_provided(owner):
+            _provide(fd, owner.st_gid)
+            return
         if owner.st_uid == 0 or not any(marker.exists() for marker in markers):
             owner = os.lstat(replaces or path.name, dir_fd=directory)
     except FileNotFoundError:
@@ -90,6 +97,26 @@ def _give_to_service(fd: int, path: Path, replaces: str = "") -> None:
         os.close(directory)
     if owner.st_uid not in (0, os.fstat(fd).st_uid):
         os.fchown(fd, owner.st_uid, owner.st_gid)
+    elif _is_provided(owner):
+        _provide(fd, owner.st_gid)
+
+
+def _is_provided(status: os.stat_result) -> bool:
+    mode = PROVIDED_DIRECTORY if stat.S_ISDIR(status.st_mode) else PROVIDED_FILE
+    return status.st_uid == 0 and status.st_gid != 0 and stat.S_IMODE(status.st_mode) == mode
+
+
+def _provide(fd: int, gid: int) -> None:
+    os.fchown(fd, 0, gid)
+    os.fchmod(fd, PROVIDED_DIRECTORY if stat.S_ISDIR(os.fstat(fd).st_mode) else PROVIDED_FILE)
+
+
+def make_replacement_directory(path: Path, original: Path) -> None:
+    """Create a private directory. If root provides `original` to a group, it provides this too."""
+    make_private_directory(path)
+    if _is_provided(status := original.stat()):
+        os.chown(path, 0, status.st_gid)
+        path.chmod(PROVIDED_DIRECTORY)
 
 
 def read_private(path: Path) -> bytes:
@@ -102,7 +129,8 @@ def read_private(path: Path) -> bytes:
         IntertieError: CONFIG_INVALID if it is missing, too large, or accessible to group or others.
     """
     data, status = _read(path)
-    mode, is_provided = status.st_mode, status.st_uid == 0 and os.geteuid() != 0
+    mode = status.st_mode
+    is_provided = status.st_uid == 0 and (os.geteuid() != 0 or _is_provided(path.parent.stat()))
     if mode & (0o037 if is_provided else 0o077):
         description = f"has mode {stat.S_IMODE(mode):04o}, so others can read it"
         raise file_error(path, description, f"Run chmod 600 {path}.")

@@ -116,7 +116,7 @@ def next_issuance(before: Issuance | None, after: Issuance) -> Issuance:
 
 def lost_access_remedy(subject: str, otherwise: str = "Join again with a new token.") -> str:
     """Return how a SPIFFE ID gets a certificate again. Those who create tokens cannot get one."""
-    domain, role, *_ = subject.removeprefix("spiffe://").split("/")
+    domain, role, *names = subject.removeprefix("spiffe://").split("/")
     command = f"intertie admin ca issue DIR/ca IDENTITY_DIR {subject} --join-endpoint HOST:PORT"
     if role == Role.ADMIN:
         return (
@@ -126,6 +126,9 @@ def lost_access_remedy(subject: str, otherwise: str = "Join again with a new tok
     if role == Role.OPERATOR:
         region, _, domain = domain.partition(".")
         return f"Run this on the region's host: {command} --region {region} --trust-domain {domain}"
+    if role == Role.PROJECT and names[0].endswith("-team"):
+        option = "" if names[-1] == "owner" else f" --invite {names[-1]}"
+        return f"{otherwise} In a lab, root on the head runs: intertie server init{option}"
     return otherwise
 
 

@@ -58,3 +58,9 @@ def version_error(peer: str, lowest: int, highest: int) -> IntertieError:
         remedy="Install the same release on both sides (docs/operate/upgrade.md).",
         metadata={"local": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "peer": f"{lowest}-{highest}"},
     )
+
+
+def release_number(version: str) -> tuple[int, ...]:
+    """Return the numbers with which a version such as `0.6.1-1a2b3c4d` starts, to compare them."""
+    found = re.match(r"\d+(\.\d+)*", version)
+    return tuple(map(int, found[0].split("."))) if found else ()

@@ -16,26 +16,29 @@ from intertie.identity.authority import is_address
 from intertie.identity.files import write_private
 from intertie.identity.pending_key import load_or_create_key
 from intertie.model.egress import GANG_PORTS
+from intertie.transport.renewal import hosts_of
 
 _CONNECT_TIMEOUT_S = 5
 _MOVE_PORTS = "Stop the program that `ss -ltnp` names, or add --port-offset 100."
+_NAME = x509.Name.from_rfc4514_string("CN=Intertie console")
 _CERTIFICATE_LIFETIME = timedelta(days=825)
 """The longest that macOS accepts."""
 
 
 def check_ports(host: str, ports: Iterable[int], if_used: str = _MOVE_PORTS) -> None:
-    """Raise an error unless the TCP ports are free, and `host` leads to them."""
+    """Raise an error unless the TCP ports are free, and `host` leads to them. 0 is any port."""
     for port in ports:
         try:
             listener = socket.create_server(("", port))
         except OSError:
             raise error(Reason.CONFIG_INVALID, f"Port {port} is in use.", remedy=if_used) from None
+        address = (host, listener.getsockname()[1])
         listener.settimeout(_CONNECT_TIMEOUT_S)
         try:
-            with listener, socket.create_connection((host, port), _CONNECT_TIMEOUT_S):
+            with listener, socket.create_connection(address, _CONNECT_TIMEOUT_S):
                 listener.accept()[0].close()
         except OSError as exc:
-            problem = f"{host}:{port} does not lead to this machine: {exc.strerror or exc}."
+            problem = f"{host}:{address[1]} does not lead to this machine: {exc.strerror or exc}."
             remedy = "Use its DNS name, or an IPv4 address from `hostname -I`. Check the firewall."
             raise invalid("--host", problem, remedy=remedy) from None
 
@@ -54,14 +57,14 @@ def subnet_rules() -> list[str]:
 
 
 def ensure_certificate(cert_file: Path, key_file: Path, host: str) -> str:
-    """Write a self-signed certificate unless there is one. Return its SHA-256 fingerprint."""
-    if not cert_file.exists():
+    """Write a self-signed certificate if one is needed. Return the file's SHA-256 fingerprint."""
+    now = datetime.fromtimestamp(SystemClock().now().utc_ms / 1000, UTC)
+    if not cert_file.exists() or _is_outdated(cert_file, host, now):
         key, _ = load_or_create_key(key_file)
-        name = x509.Name.from_rfc4514_string("CN=Intertie console")
         subject = x509.IPAddress(ip_address(host)) if is_address(host) else x509.DNSName(host)
-        start = datetime.fromtimestamp(SystemClock().now().utc_ms / 1000, UTC) - timedelta(days=1)
+        start = now - timedelta(days=1)
         certificate = (
-            x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
+            x509.CertificateBuilder(_NAME, _NAME, key.public_key(), x509.random_serial_number())
             .not_valid_before(start)
             .not_valid_after(start + _CERTIFICATE_LIFETIME)
             .add_extension(x509.SubjectAlternativeName([subject]), critical=False)
@@ -70,3 +73,11 @@ def ensure_certificate(cert_file: Path, key_file: Path, host: str) -> str:
         )
         write_private(cert_file, certificate.public_bytes(serialization.Encoding.PEM))
     return x509.load_pem_x509_certificate(cert_file.read_bytes()).fingerprint(hashes.SHA256()).hex()
+
+
+def _is_outdated(cert_file: Path, host: str, now: datetime) -> bool:
+    pem = cert_file.read_bytes()
+    certificate = x509.load_pem_x509_certificate(pem)
+    if certificate.issuer != _NAME:  # The owner's own certificate is never replaced.
+        return False
+    return host not in hosts_of(pem) or certificate.not_valid_after_utc < now + timedelta(days=30)

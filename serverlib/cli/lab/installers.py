@@ -23,7 +23,8 @@ from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error, invalid
 from intertie.identity.files import write_private
-from serverlib.cli.upgrade import verify_checksum
+from serverlib.cli.installation import verify_checksum
+from serverlib.cli.lab.release import RELEASE_DIRECTORY
 
 _BOOTSTRAP = (
     "s=$(curl -fsSk -m 30 {url}); "
@@ -67,7 +68,7 @@ def publish(directory: Path, url: str, archives: Sequence[Path]) -> InstallComma
         return None
     version = Path(sys.prefix, "bin").resolve().parent
     target = directory / version.name
-    for old in set(directory.iterdir()) - {target}:
+    for old in set(directory.iterdir()) - {target, directory / RELEASE_DIRECTORY}:
         delete_tree(old)
     target.mkdir(exist_ok=True)
     _add_files(target, version, archives)

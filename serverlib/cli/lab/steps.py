@@ -5,11 +5,14 @@ federation, and then joins it as any later lab does.
 """
 
 import io
+import os
+import shlex
 import tempfile
 from collections.abc import Sequence
 from contextlib import redirect_stdout
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 from babel.numbers import get_territory_currencies
@@ -19,16 +22,15 @@ from intertie.cli.joining.features import optional_services
 from intertie.cli.joining.terms import LendingOptions, apply_terms
 from intertie.cli.joining.user import join_as_user
 from intertie.cli.printing import print_lines, print_notice
-from intertie.identity.files import write_private
-from intertie.identity.join_string import Purpose
-from intertie.identity.load import CERT
+from intertie.errors import invalid
+from intertie.identity.files import file_error, write_private
+from intertie.identity.join_string import Purpose, parse_join_string
 from intertie.model.site_network import DATA_PORT
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.config_file import CONFIG_FILE, edit_config, read_config
 from intertie.sdk.membership.federation_setup import REPLICA, FederationSettings, create_federation
-from intertie.sdk.membership.identity_files import write_context
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.node_setup import default_node, join_node
 from intertie.sdk.membership.ports import InboundPort, federation_ports, region_ports
@@ -39,12 +41,15 @@ from intertie.sdk.membership.region_setup import (
     operator_context,
 )
 from intertie.sdk.membership.site_network import network_settings
-from intertie.sdk.membership.values import FederationAccess, Join
+from intertie.sdk.membership.values import Join
 from intertie.sdk.projects import ProjectClient
 from serverlib.cli.lab.host import subnet_rules
 from serverlib.cli.lab.policies import initial_lending, initial_trust
-from serverlib.config import INSTALLERS_DIRECTORY
+from serverlib.store.lock import LOCK_NAME
 
+SYSTEM_DIRECTORY = Path("/var/lib/intertie")
+SETTINGS_FILE = "lab.toml"
+T = TypeVar("T")
 _PORTS = {
     "federation": {"listen": 7443, "enrollment.listen": 7444, "console.listen": 8443},
     "region": {"listen": 7171, "enrollment.listen": 7172, "console.listen": 8444},
@@ -80,7 +85,53 @@ class LabSettings:
     @property
     def installers(self) -> Path:
         """The directory that the region's console serves."""
-        return self.directory / "region" / "state" / INSTALLERS_DIRECTORY
+        return self.directory / "region" / "installers"
+
+    @property
+    def settings_file(self) -> Path:
+        """The file that stores these settings."""
+        return self.directory / SETTINGS_FILE
+
+    @property
+    def owner(self) -> Path:
+        """The identity with which the owner manages the project."""
+        return self.directory / "owner"
+
+    @property
+    def parts(self) -> tuple[str, ...]:
+        """The lab's servers, in their starting order."""
+        return ("federation", "region") if self.is_first else ("region",)
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether the region and the project are set up. The region's state is created last."""
+        return self.config("region").exists() and self.state("region").exists()
+
+    @property
+    def init_command(self) -> str:
+        """The command that repairs this lab."""
+        options = () if self.directory == find_directory(None) else ("--dir", str(self.directory))
+        return shlex.join(("intertie", "server", "init", *options))
+
+    def invitation_remedy(self, options: str = "") -> str:
+        """Return how a later lab gets new certificates from the federation."""
+        return (
+            f"Paste a new line here{options}. The head of the first lab prints it: "
+            f"intertie server init --invite-lab {self.name}"
+        )
+
+    def state(self, part: str) -> Path:
+        """Return the state directory of the `federation` or the `region`."""
+        return Path(read_config(self.config(part))["state_dir"])
+
+    def unit(self, part: str) -> tuple[systemd.Service, str]:
+        """Return the service and the name of the unit of the `federation` or the `region`."""
+        return ("regional", self.name) if part == "region" else ("federation", REPLICA)
+
+    def stop(self, part: str) -> None:
+        """Stop the `federation` or the `region`, if it has a unit."""
+        for unit in systemd.units_of(self.config(part)):
+            systemd.stop_unit(unit)
 
     def config(self, part: str) -> Path:
         """Return the configuration file of the `federation`, the `region` or the `node`."""
@@ -112,8 +163,46 @@ def project_of_lab(name: str) -> str:
     return f"{name}-team"
 
 
-def start_federation(lab: LabSettings) -> None:
-    """Create and start the federation, and write its administrator's context."""
+def installed_labs() -> list[Path]:
+    """Return the directories of the labs whose regions have a unit of this user."""
+    regions = (config.parent for config in systemd.configs_of("regional"))
+    files = (each.with_name(SETTINGS_FILE) for each in regions if each.name == "region")
+    return [file.parent for file in files if file.exists() and file.lstat().st_uid == os.geteuid()]
+
+
+def find_directory(given: Path | None) -> Path:
+    """Return `given`, or else the directory of this user's only lab, or else the default."""
+    default = SYSTEM_DIRECTORY if os.geteuid() == 0 else Path.home() / "intertie-lab"
+    labs = installed_labs()
+    return (given or (labs[0] if len(labs) == 1 else default)).resolve()
+
+
+def is_unused(directory: Path) -> bool:
+    """Return whether a lab can be created in a directory. It may be a mount point."""
+    return {path.name for path in directory.glob("[!.]*")} <= {LOCK_NAME, "lost+found"}
+
+
+def load_lab(directory: Path, other_remedy: str = "") -> LabSettings:
+    """Read the settings of a lab. Raises INVALID_FIELD if there is none, or CONFIG_INVALID."""
+    if not (directory / SETTINGS_FILE).exists():
+        remedy = f"Run this on the head, as the user who set up the lab. {other_remedy}"
+        raise invalid("--dir", f"{directory} has no lab.", remedy=remedy.strip())
+    return read_table(directory / SETTINGS_FILE, LabSettings, directory=directory)
+
+
+def read_table(file: Path, model: type[T], **others: object) -> T:
+    """Read a TOML file with the fields of a dataclass, except `others`. Raises CONFIG_INVALID."""
+    values = read_config(file)
+    if unknown := sorted(set(values) - set(model.__annotations__)):
+        raise file_error(file, f"has the unknown key {unknown[0]}", "Remove that line.")
+    try:
+        return msgspec.convert(values | others, model)
+    except msgspec.ValidationError as exc:
+        raise file_error(file, f"is invalid: {exc}", "Correct that line.") from None
+
+
+def ensure_federation(lab: LabSettings) -> None:
+    """Create the federation's files, unless they exist."""
     config = lab.config("federation")
     listeners = lab.listeners("federation")
     settings = FederationSettings(
@@ -133,11 +222,6 @@ def start_federation(lab: LabSettings) -> None:
         if config.parent.exists():  # An interrupted run has left keys that nobody uses yet.
             config.parent.rename(tempfile.mkdtemp(prefix="unfinished-", dir=lab.directory))
         create_federation(settings)
-    if not lab.config("region").exists():
-        endpoints = (settings.advertised(settings.listen),)
-        access = FederationAccess(trust_domain=settings.trust_domain, endpoints=endpoints)
-        write_context(lab.admin_context, config.parent / "admin", access)
-    systemd.ensure_running("federation", REPLICA, config)
 
 
 def invite_lab(lab: LabSettings, name: str) -> list[str]:
@@ -179,6 +263,20 @@ def join_federation(lab: LabSettings, tokens: Sequence[str]) -> None:
     print_lines([f"tasks of {lab.project} may reach {', '.join(rules)} (network.project_egress)"])
 
 
+def join_again(lab: LabSettings, tokens: Sequence[str]) -> None:
+    """Certify the region for the lab's host. With `tokens`, also replace the owner's identity."""
+    if not tokens:
+        token = call_api(
+            AdminClient.from_context(lab.admin_context),
+            lambda admin: admin.create_token(Purpose.REGION, region=lab.name, pre_approved=True),
+        )
+        tokens = (token.token, "")
+    contexts = load_contexts(missing_ok=True)
+    with redirect_stdout(io.StringIO()):
+        run(_redeem(lab, *tokens))
+    contexts.save()  # Each join has switched to its own context.
+
+
 async def _redeem(lab: LabSettings, region_token: str, owner_token: str) -> Join:
     listeners = lab.listeners("region")
     settings = RegionSettings(
@@ -193,11 +291,18 @@ async def _redeem(lab: LabSettings, region_token: str, owner_token: str) -> Join
     async with await JoinClient.open("", region_token) as joiner:
         joined = await join_region(joiner, settings, print_lines, print_notice)
     assert joined is not None, "it waits for the approval"
-    owner = lab.directory / "owner"
-    if not ((owner / CERT).exists() and lab.name in load_contexts().by_name):
-        async with await JoinClient.open("", owner_token) as joiner:
-            await join_as_user(joiner, owner, lab.name)
+    if owner_token:
+        await _join_as_owner(lab, owner_token)
     return joined
+
+
+async def _join_as_owner(lab: LabSettings, token: str) -> None:
+    """Redeem the token once. A repeated line must not replace a key that has been renewed since."""
+    redeemed = lab.owner / f"token-{parse_join_string(token).token_id}"
+    if not (redeemed.exists() and (lab.has_joined or lab.name in load_contexts().by_name)):
+        async with await JoinClient.open("", token) as joiner:
+            await join_as_user(joiner, lab.owner, lab.name)
+        write_private(redeemed, b"")
 
 
 def start_node(lab: LabSettings, token: str) -> None:

@@ -103,7 +103,8 @@ def backup(id_: str, schedule: BackupSchedule, store: Store) -> Source:
             max_age_ms = options.every + max(options.every, SLOW_MS)
             return [_recent(id_, schedule.succeeded_ms, max_age_ms, schedule.failure, now)]
         record = await asyncio.to_thread(read_record, schedule.config.state_dir)
-        recent = _recent(id_, record.created_ms, BACKUP_EVERY_MS, "", now)
+        max_age_ms = record.max_age_ms or BACKUP_EVERY_MS
+        recent = _recent(id_, record.created_ms, max_age_ms, record.failure, now)
         if recent.passed or not isinstance(backend, Archived):
             return [recent]
         try:

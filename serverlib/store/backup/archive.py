@@ -21,6 +21,8 @@ STATE = "state"
 STORE = "store.sqlite"
 RESTORED = "restored"
 """Marker file in the state directory. It exists from a restore until the next start."""
+LAB = "lab"
+"""The service of a backup that has all servers of a lab (serverlib/cli/lab/backups.py)."""
 MAX_MANIFEST_BYTES = 256 << 20
 CHUNK_BYTES = 1 << 20
 
@@ -52,7 +54,7 @@ class BackupOwner:
     """The server that a backup belongs to.
 
     Attributes:
-        service: `federation` or `regional`.
+        service: `federation`, `regional` or `LAB`.
         name: The ID of the replica or region.
         trust_domain: The federation's trust domain, which need not be unique.
         federation_key: The first hex digits of the federation's public key for grants.
@@ -66,7 +68,8 @@ class BackupOwner:
     @property
     def series(self) -> str:
         """The start of the names of its backups. All replicas of a federation share it."""
-        server = f"region-{self.name}" if self.service == "regional" else self.service
+        named = {"regional": f"region-{self.name}", LAB: f"{LAB}-{self.name}"}
+        server = named.get(self.service, self.service)
         return f"{server}-{self.federation_key}".removesuffix("-")
 
     def __str__(self) -> str:

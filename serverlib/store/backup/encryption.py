@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Sequence
+from io import BufferedIOBase
 from pathlib import Path
 
 import pyrage
@@ -21,12 +22,32 @@ def create_key(path: Path) -> str:
     return str(key.to_public())
 
 
+def recipient_of(key_file: Path) -> str:
+    """Return the public key for a file of `create_key`."""
+    return str(_read_keys(key_file)[0].to_public())
+
+
+def _read_keys(key_file: Path) -> list[pyrage.x25519.Identity]:
+    lines = map(str.strip, read_public(key_file).decode(errors="replace").splitlines())
+    try:
+        return [pyrage.x25519.Identity.from_str(x) for x in lines if x and not x.startswith("#")]
+    except pyrage.IdentityError:
+        raise invalid("--key", f"{key_file} is not a private key of age") from None
+
+
 def encrypt(plain: Path, target: Path, recipients: Sequence[str]) -> None:
     """Encrypt a file so that the private key of any recipient opens it. Raises OSError."""
+    with plain.open("rb") as reader, target.open("wb") as writer:
+        encrypt_stream(reader, writer, recipients)
+
+
+def encrypt_stream(
+    reader: BufferedIOBase, writer: BufferedIOBase, recipients: Sequence[str]
+) -> None:
+    """Like `encrypt`, for open files."""
     keys = [pyrage.x25519.Recipient.from_str(text) for text in recipients]
     try:
-        with plain.open("rb") as reader, target.open("wb") as writer:
-            pyrage.encrypt_io(reader, writer, keys)
+        pyrage.encrypt_io(reader, writer, keys)
     except pyrage.EncryptError as exc:
         raise OSError(str(exc)) from exc
 
@@ -47,11 +68,7 @@ def decrypt(encrypted: Path, target: Path, key_file: Path | None, location: str)
     if key_file is None:
         remedy = "Pass the file with the private key of one of its recipients."
         raise invalid("--key", f"is needed, because {location} is encrypted", remedy=remedy)
-    lines = map(str.strip, read_public(key_file).decode(errors="replace").splitlines())
-    try:
-        keys = [pyrage.x25519.Identity.from_str(x) for x in lines if x and not x.startswith("#")]
-    except pyrage.IdentityError:
-        raise invalid("--key", f"{key_file} is not a private key of age") from None
+    keys = _read_keys(key_file)
     try:
         with encrypted.open("rb") as reader, target.open("wb") as writer:
             pyrage.decrypt_io(reader, writer, keys)

@@ -62,9 +62,13 @@ class BackupDirectory:
             listing = open_bucket(self._bucket, os.environ).list_with_delimiter(self._prefix)
         return sorted(meta["path"].rpartition("/")[2] for meta in listing["objects"])
 
-    def newest(self) -> str:
-        """Return the name of the newest backup. Refuses to choose among several servers."""
+    def newest(self, series: str = "") -> str:
+        """Return the name of the newest backup.
+
+        Among several servers, it chooses only the one whose names start with `series`.
+        """
         found = [match for name in self.names() if (match := _NAME.fullmatch(name))]
+        found = [match for match in found if match[0].startswith(series)] or found
         newest = {match["series"]: match[0] for match in found}
         if not newest:
             raise error(Reason.NOT_FOUND, f"{self.url} has no backup.", remedy="Check the path.")

@@ -14,11 +14,17 @@ _REGION = (
     "the federation is restored too.",
     "Switch off nodes that joined later, or connect them before the region reaches the federation.",
 )
+_LAB = (
+    "Newer tasks, checkpoints, outputs and usage are lost, and newer runs are stopped.",
+    "A task that had not ended by then can run again. Cancel those that must not.",
+    "Repeat removals of people and workers, and changes of sharing, secrets and budgets.",
+    "People who joined later need a new invitation.",
+)
 
 
 def restore_warning(service: str) -> list[str]:
-    """Return the lines to print after the store of `federation` or `regional` was restored."""
-    losses = _REGION if service == "regional" else _FEDERATION
+    """Return the lines to print after a `federation`, a `regional` or a `lab` was restored."""
+    losses = {"federation": _FEDERATION, "regional": _REGION, "lab": _LAB}[service]
     return [
         "warning: the store lacks what happened after the backup (see docs/operate/backup.md):",
         *(f"- {loss}" for loss in losses),

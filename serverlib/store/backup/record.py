@@ -12,10 +12,16 @@ LAST_BACKUP = "last-backup.json"
 
 @dataclass(frozen=True, slots=True)
 class BackupRecord:
-    """The UTC time of a backup, or 0 if there is none, and where it was written."""
+    """The UTC time of a backup, or 0 if there is none, and where it was written.
+
+    For the nightly backups of a lab, it also has the age at which the backup is overdue, and why a
+    later attempt has failed.
+    """
 
     created_ms: int = 0
     location: str = ""
+    max_age_ms: int = 0
+    failure: str = ""
 
 
 def read_record(state: Path) -> BackupRecord:

@@ -14,6 +14,7 @@ from intertie.identity.files import PRIVATE, make_private_directory, write_priva
 from intertie.identity.sudo import acting_as, service_user
 from serverlib.store.backup.archive import (
     CONFIG,
+    LAB,
     RESTORED,
     STATE,
     STORE,
@@ -35,7 +36,11 @@ SQLITE = "sqlite"
 
 @contextmanager
 def open_backup(
-    location: str, key_file: Path | None, scratch: Path, on_step: OnStep = ignore_step
+    location: str,
+    key_file: Path | None,
+    scratch: Path,
+    on_step: OnStep = ignore_step,
+    series: str = "",
 ) -> Iterator[tuple[str, Path]]:
     """Download and decrypt a backup below `scratch`. Yield its location and the tar file.
 
@@ -44,7 +49,7 @@ def open_backup(
     """
     directory, name = split_location(location)
     is_named = bool(name)
-    name = name or directory.newest()
+    name = name or directory.newest(series)
     location = f"{directory.url}/{name}"
     with workspace(scratch) as work:
         if not directory.is_local:
@@ -132,8 +137,11 @@ def restore(
             workspace(directory) as work,
         ):
             root = work / "files"
-            manifest = read_backup(opened, location, lambda *each: _write(root, *each))
-            url = _configure(root, directory, manifest, store)
+            manifest = read_backup(opened, location, lambda *each: write_file(root, *each))
+            if manifest.owner.service == LAB:
+                remedy = f"Run: intertie server init --restore {location} --key {key_file}"
+                raise invalid("BACKUP", "has a whole lab.", remedy=remedy)
+            url = configure(root, directory, manifest, store)
             if keep_store and not url:
                 raise invalid("--keep-store", "needs a store in PostgreSQL")
             if url and not keep_store:
@@ -147,7 +155,7 @@ def restore(
     return location, manifest
 
 
-def _configure(root: Path, directory: Path, manifest: BackupManifest, store: str) -> str:
+def configure(root: Path, directory: Path, manifest: BackupManifest, store: str) -> str:
     """Point the configuration in `root` at `directory`. Return its PostgreSQL URL, if any."""
     text = (root / CONFIG).read_text(encoding="utf-8")
     saved = tomllib.loads(text)
@@ -189,7 +197,8 @@ def _install(
         asyncio.run(load(state / STORE, url, manifest.owner.series, on_copied=move_files))
 
 
-def _write(root: Path, file: File, chunks: Iterator[bytes]) -> None:
+def write_file(root: Path, file: File, chunks: Iterator[bytes]) -> None:
+    """Write a file of a backup below `root`, privately and durably."""
     path = root / file.path
     for parent in reversed(path.relative_to(root).parents):
         make_private_directory(root / parent)

@@ -10,6 +10,7 @@ from pathlib import Path
 from intertie.base.removal import delete_tree
 from intertie.errors import Reason, error, invalid
 from intertie.identity.files import PRIVATE, make_private_directory
+from intertie.identity.sudo import FileOwner, acting_as
 from intertie.transport.versions import software
 from serverlib.store.backup.archive import (
     CONFIG,
@@ -19,6 +20,7 @@ from serverlib.store.backup.archive import (
     STORE,
     BackupManifest,
     File,
+    Shard,
     digest,
 )
 from serverlib.store.backup.encryption import encrypt
@@ -65,14 +67,14 @@ def save(
         raise error(Reason.ALREADY_EXISTS, f"{location} exists.", remedy="Choose a new file name.")
     # Plain text must not touch a destination that gets an encrypted backup.
     state = source.paths[STATE]
-    scratch = Path(directory.url) if directory.is_local and not recipients else state
+    scratch = Path(directory.url) if directory.is_local and not recipients else source.scratch
     make_private_directory(scratch)
     with workspace(scratch) as work:
         on_step("copying the store and the keys")
-        manifest = _collect(source, work / "files", now_ms)
+        manifest = collect(source, work / "files", now_ms)
         file = work / "backup.tar"
         on_step(f"archiving {len(manifest.files)} files")
-        _write_tar(file, manifest, work / "files")
+        write_tar(file, manifest, work / "files")
         delete_tree(work / "files")
         if recipients:
             on_step(f"encrypting {size_of(file)}")
@@ -85,29 +87,27 @@ def save(
     return location, manifest
 
 
-def _collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
+def collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
     """Copy everything into `root`, where it no longer changes, and describe it."""
     (root / STATE).mkdir(parents=True)
     # The store comes first: a key that is newer than the store is harmless, unlike an older one.
-    schema, shards = snapshot_store(source, root / STATE / STORE)
+    schema, shards = _snapshot(source, root / STATE / STORE)
     database = sqlite_path(source.store_url)
     live = {Path(f"{database.resolve()}{end}") for end in ("", "-wal", "-shm") if database}
+    own = (source.paths[STATE], source.paths["identity"])
     for name, path in source.paths.items():
+        # A confined server can link to any file, so root reads its files with the server's rights.
+        user = source.confined_as if any(map(path.is_relative_to, own)) else None
         if name == STATE:
             # After a move to PostgreSQL, the old file must not replace the snapshot.
             stale = (f"{STORE}{end}" for end in ("", "-wal", "-shm"))
             skipped = {(path / each).resolve() for each in (*_NOT_SAVED, *stale)}
-            _copy_tree(path, root / name, source.pruned | live | skipped)
+            _copy_tree(path, root / name, user, source.pruned | live | skipped)
         elif path.is_dir():
-            _copy_keys(path, root / name)
+            copy_keys(path, root / name, user)
         else:
-            (root / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(path, root / name)
+            _copy_file(path, root / name, user)
     (root / CONFIG).write_text(source.config_text, encoding="utf-8")
-    files = []
-    for path in sorted(each for each in root.rglob("*") if each.is_file()):
-        with path.open("rb") as file:
-            files.append(File(path.relative_to(root).as_posix(), PRIVATE, *digest(file)))
     no_store = () if schema else ("a store, because the server has never started",)
     return BackupManifest(
         owner=source.owner,
@@ -115,10 +115,33 @@ def _collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
         created_ms=now_ms,
         schema=schema,
         shards=shards,
-        files=tuple(files),
+        files=describe_files(root),
         settings=source.settings,
         left_out=(*no_store, *source.left_out),
     )
+
+
+def describe_files(root: Path) -> tuple[File, ...]:
+    """Return the manifest's entry for each file below `root`."""
+    files = []
+    for path in sorted(each for each in root.rglob("*") if each.is_file()):
+        with path.open("rb") as file:
+            files.append(File(path.relative_to(root).as_posix(), PRIVATE, *digest(file)))
+    return tuple(files)
+
+
+def _snapshot(source: BackupSource, target: Path) -> tuple[int, tuple[Shard, ...]]:
+    if source.confined_as is None:
+        return snapshot_store(source, target)
+    with (
+        target.open("wb") as copy,
+        acting_as(source.confined_as),
+        workspace(source.paths[STATE]) as work,
+    ):
+        result = snapshot_store(source, work / STORE)
+        with (work / STORE).open("rb") as snapshot:
+            shutil.copyfileobj(snapshot, copy)
+    return result
 
 
 def _files_below(directory: Path, skipped: Collection[Path] = ()) -> Iterator[Path]:
@@ -132,30 +155,44 @@ def _files_below(directory: Path, skipped: Collection[Path] = ()) -> Iterator[Pa
             yield path
 
 
-def _copy_tree(directory: Path, target: Path, skipped: Collection[Path] = ()) -> None:
-    for path in _files_below(directory, skipped):
-        copy = target / path.relative_to(directory)
-        copy.parent.mkdir(parents=True, exist_ok=True)
+def _copy_tree(
+    directory: Path, target: Path, user: FileOwner | None, skipped: Collection[Path] = ()
+) -> None:
+    with acting_as(user):
+        paths = list(_files_below(directory, skipped))
+    for path in paths:
         with suppress(FileNotFoundError):  # The server has just deleted it.
-            shutil.copyfile(path, copy)
+            _copy_file(path, target / path.relative_to(directory), user)
 
 
-def _copy_keys(directory: Path, target: Path) -> None:
+def _copy_file(path: Path, target: Path, user: FileOwner | None) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with acting_as(user):
+        original = path.open("rb")
+    with original, target.open("wb") as copy:
+        shutil.copyfileobj(original, copy)
+
+
+def copy_keys(directory: Path, target: Path, user: FileOwner | None = None) -> None:
     """Copy until the copy equals the directory, so that a renewal cannot split a key pair."""
 
     def read(root: Path) -> dict[Path, bytes]:
         return {path.relative_to(root): path.read_bytes() for path in _files_below(root)}
 
     while True:
-        _copy_tree(directory, target)
+        _copy_tree(directory, target, user)
         with suppress(FileNotFoundError):
-            if read(directory) == read(target):
+            with acting_as(user):
+                current = read(directory)
+            if current == read(target):
                 return
         with suppress(OSError):
             delete_tree(target)
 
 
-def _write_tar(path: Path, manifest: BackupManifest, root: Path) -> None:
+def write_tar(path: Path, manifest: BackupManifest, root: Path) -> None:
+    """Write the manifest, and its files below `root`, as a backup at `path`."""
+
     def member(name: str, size: int) -> tarfile.TarInfo:
         info = tarfile.TarInfo(name)
         info.size = size

@@ -10,11 +10,14 @@ from pydantic import BaseModel
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.formats.toml_edit import edit_toml
 from intertie.identity.files import file_error, read_private
-from serverlib.config import BackupSection, EtcdSection, ServiceSettings
+from intertie.identity.sudo import FileOwner, service_user
+from serverlib.config import INSTALLERS_DIRECTORY, BackupSection, EtcdSection, ServiceSettings
 from serverlib.store.backup.archive import CONFIG, STATE, BackupOwner
 
 USER_IDENTITIES = {"federation": "admin", "regional": "operator"}
 """The directory next to the configuration in which `init` and `join` put the first identity."""
+BLOBS_NOTE = "blobs (inputs, outputs, logs and checkpoints)"
+ROOT_CA_NOTE = "the root CA, which belongs offline"
 _DIRECTORIES = {
     "state_dir": STATE,
     "identity_dir": "identity",
@@ -32,6 +35,8 @@ class BackupSource:
         settings: For each setting that names one of them, that path.
         pruned: Directories below the state directory that are not saved.
         left_out: What the server uses but the backup lacks, as phrases for the operator.
+        confined_as: If root backs up a server of a lab, the user who controls its state.
+        scratch: A private directory for temporary files.
     """
 
     owner: BackupOwner
@@ -43,6 +48,8 @@ class BackupSource:
     settings: Mapping[str, str]
     pruned: frozenset[Path]
     left_out: tuple[str, ...]
+    confined_as: FileOwner | None
+    scratch: Path
 
 
 def find_source(config: ServiceSettings) -> BackupSource:
@@ -51,8 +58,8 @@ def find_source(config: ServiceSettings) -> BackupSource:
     home = config.loaded_from.file and config.loaded_from.file.absolute().parent
     paths: dict[str, Path] = {}
     settings: dict[str, str] = {}
-    left_out = [f"blobs (inputs, outputs, logs and checkpoints) in {config.blobs_url}"]
-    named = dict(_named_paths(config, "")) | {"identity_dir": config.identity_path}
+    left_out = [f"{BLOBS_NOTE} in {config.blobs_url}"]
+    named = dict(named_paths(config)) | {"identity_dir": config.identity_path}
     for setting, given in named.items():
         path = given.absolute()
         if setting in _DIRECTORIES:
@@ -73,10 +80,16 @@ def find_source(config: ServiceSettings) -> BackupSource:
     if archive := getattr(config, "archive", None) and vars(config)["archive"].url:
         left_out.append(f"the archive of closed billing periods in {archive}")
     if owner.service == "federation":
-        left_out.append("the root CA, which belongs offline")
+        left_out.append(ROOT_CA_NOTE)
     state = paths[STATE]
     elsewhere = (config.blobs_url, config.uploads_path, config.backup.url, archive or "")
-    pruned = {state / "blobs", state / "proxy", *(Path(each) for each in elsewhere if each)}
+    pruned = {state / name for name in ("blobs", "proxy", INSTALLERS_DIRECTORY)}
+    pruned |= {Path(each) for each in elsewhere if each}
+    confined_as = service_user(state)
+    if not (
+        home and confined_as and (home.stat().st_uid, home.stat().st_gid) == (0, confined_as[1])
+    ):
+        confined_as = None
     return BackupSource(
         owner=owner,
         config_text=edit_toml(config.loaded_from.text, config.loaded_from.values),
@@ -87,6 +100,8 @@ def find_source(config: ServiceSettings) -> BackupSource:
         settings=settings,
         pruned=frozenset(path.resolve() for path in (*pruned, *paths.values())),
         left_out=tuple(left_out),
+        confined_as=confined_as,
+        scratch=home if home and confined_as else state,
     )
 
 
@@ -105,11 +120,13 @@ def owner_of(config: ServiceSettings) -> BackupOwner:
     return BackupOwner("federation", settings.replica, settings.trust_domain, grant_key[:8])
 
 
-def _named_paths(section: BaseModel | Mapping[str, Any], prefix: str) -> Iterator[tuple[str, Path]]:
+def named_paths(
+    section: BaseModel | Mapping[str, Any], prefix: str = ""
+) -> Iterator[tuple[str, Path]]:
     """Yield every setting of type Path, so that a new one is backed up without a change here."""
     values = vars(section) if isinstance(section, BaseModel) else section
     for name, value in values.items():
         if isinstance(value, Path):
             yield prefix + name, value
         elif isinstance(value, BaseModel | Mapping):
-            yield from _named_paths(value, f"{prefix}{name}.")
+            yield from named_paths(value, f"{prefix}{name}.")

@@ -22,7 +22,11 @@ def workspace(parent: Path) -> Iterator[Path]:
                 StateDirLock(other).release()
                 delete_tree(other)
     directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
-    lock = StateDirLock(directory)
+    try:
+        lock = StateDirLock(directory)
+    except OSError:  # The disk is full.
+        delete_tree(directory)
+        raise
     try:
         yield directory
     finally:

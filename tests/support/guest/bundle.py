@@ -2,12 +2,17 @@
 
 import functools
 import os
+import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 from tests.support.guest.image import CACHE, Recipe
 from tests.support.guest.machine import Guest, named_directory
+from tests.support.upgrade import OLD_COMMIT
 from tools.bundle.__main__ import build
+from tools.environment import ROOT
 
 UNPACK_TIMEOUT_S = 1_200
 ARCHIVE = "/var/tmp/intertie.tar.gz"
@@ -21,6 +26,21 @@ def built_bundle(architecture: str) -> Path:
         (archive,) = Path(directory).glob(f"intertie-*-{architecture}.tar.gz")
         return archive
     return build(architecture, CACHE / "bundles")
+
+
+def released_bundle() -> Path:
+    """Build the last release for x86_64 once, unless INTERTIE_TEST_RELEASE names its directory."""
+    directory = Path(os.environ.get("INTERTIE_TEST_RELEASE") or CACHE / f"bundle-{OLD_COMMIT}")
+    if not any(directory.glob("*.sha256")):
+        with tempfile.TemporaryDirectory() as sources:
+            for command in (
+                ["git", "clone", "--quiet", "--no-checkout", str(ROOT), "."],
+                ["git", "checkout", "--quiet", OLD_COMMIT],
+                [sys.executable, "-m", "tools.bundle", "--arch=x86_64", f"--out={directory}"],
+            ):
+                subprocess.run(command, cwd=sources, check=True)
+    (archive,) = directory.glob("intertie-*-x86_64.tar.gz")
+    return archive
 
 
 def guest_with_bundle(recipe: Recipe) -> Iterator[Guest]:

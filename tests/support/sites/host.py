@@ -57,6 +57,11 @@ echo "$2" > /proc/sys/kernel/hostname
 echo 0 > /proc/sys/net/ipv4/ip_forward
 ip link set lo up
 """
+_OWN_ETC = """
+mkdir "$1/etc" "$1/etc-work"
+mount -t overlay -o "lowerdir=/etc,upperdir=$1/etc,workdir=$1/etc-work" none /etc
+"""
+"""A lab adds users, which must not reach this machine."""
 _INIT = "echo ready; exec catatonit -P"
 # The unit path hides this machine's own units, which would clean /tmp and start its services.
 _BARE_INIT = """
@@ -76,6 +81,15 @@ export container=test SYSTEMD_UNIT_PATH=/etc/systemd/system
 echo ready
 exec /lib/systemd/systemd --system --unit=multi-user.target --log-target=null
 """
+_REAL_SLEEP = """\
+#include <errno.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int clock_nanosleep(int clock, int flags, const void *until, void *left) {
+    return syscall(SYS_clock_nanosleep, clock, flags, until, left) ? errno : 0;
+}
+"""
+"""libfaketime 0.9.10 also shifts a monotonic deadline, which makes Python's `time.sleep` fail."""
 _ETC_HOSTS = """\
 127.0.0.1\tlocalhost
 127.0.1.1\t{name}.{domain}\t{name}
@@ -121,7 +135,7 @@ class Host:
         resolver = f"search {DOMAIN}\nnameserver {site.router.address}\n"
         (self.directory / "resolv.conf").write_text(resolver)
         self._cgroups = stack.enter_context(child_cgroups(f"{site.bed.directory.name}-{name}"))
-        script = _BOOT + (_BARE_INIT if self._is_bare else _INIT)
+        script = _OWN_ETC + _BOOT + _BARE_INIT if self._is_bare else _BOOT + _INIT
         boot = self._cgroups.unshare("sh", "-ec", script, "sh", str(self.directory), name)
         self._unshare = stack.enter_context(
             subprocess.Popen(boot, stdout=subprocess.PIPE, env=self._variables)
@@ -235,6 +249,19 @@ class Host:
     def add_interface(self, network: str) -> str:
         """Connect the host to another network of its site, without a router. Return its address."""
         return self.site.connect(self, network)
+
+    def set_clock_ahead(self, *, days: int) -> None:
+        """Shift the date for the commands and units that a bare host starts from now on."""
+        (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+        if not self.path("/run/sleep.so").exists():
+            self.run(f"gcc -shared -fPIC -o /run/sleep.so -xc - <<'END'\n{_REAL_SLEEP}END")
+        variables = {
+            "LD_PRELOAD": f"/run/sleep.so:{library}",
+            "FAKETIME": f"+{days}d",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        }
+        self.run(f"systemctl set-environment {' '.join(map('='.join, variables.items()))}")
+        self._variables |= variables
 
     def power_off(self) -> None:
         """Kill all processes at once, tasks included, and disconnect the host for good."""

@@ -20,6 +20,7 @@ from intertie.errors import invalid
 from intertie.identity.join_string import Purpose, parse_join_string
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.sdk.membership import systemd as units
+from intertie.sdk.membership import upgrade_pin
 from intertie.sdk.membership.config_file import CONFIG_FILE, read_config
 from intertie.sdk.membership.features import MemberFeatures, check_endpoint
 from intertie.sdk.membership.join_client import JoinClient
@@ -80,6 +81,9 @@ NoWait = Annotated[
     bool, typer.Option("--no-wait", help="Do not wait until the region is approved.")
 ]
 NodeId = Annotated[str, typer.Option("--node", help="Node ID. Default: this host's name.")]
+FollowUpgrades = Annotated[
+    str, typer.Option(metavar="PORT:KEY", help="Let a lab's head upgrade this node, as root.")
+]
 
 
 _JOIN_OPTIONS = (
@@ -113,6 +117,7 @@ def join(
     tariff: Tariff = None,
     free: Free = False,
     node: NodeId = "",
+    follow_upgrades: FollowUpgrades = "",
     context: Annotated[str, typer.Option("--context", help="Name of the new context.")] = "",
     no_wait: NoWait = False,
     systemd: Systemd = False,
@@ -130,6 +135,7 @@ def join(
         endpoint=endpoint,
         directory=directory,
         node=node or default_node(),
+        upgrade_pin=follow_upgrades,
         context=context,
         region=RegionSettings(
             directory=directory or Path(),
@@ -156,8 +162,12 @@ def join(
         is_dry_run=check,
         systemd=systemd,
     )
+    _execute(ctx, request, output, is_joining=bool(token or endpoint))
+
+
+def _execute(ctx: typer.Context, request: "_Request", output: Format, *, is_joining: bool) -> None:
     with progress_to_stderr(output):
-        result = _join(ctx, request) if token or endpoint else _change_features(ctx, request)
+        result = _join(ctx, request) if is_joining else _change_features(ctx, request)
     print_result(result, output, ())
 
 
@@ -169,6 +179,7 @@ class _Request:
     endpoint: str
     directory: Path | None
     node: str
+    upgrade_pin: str
     context: str
     region: RegionSettings
     terms: LendingOptions
@@ -209,6 +220,8 @@ def _join(ctx: typer.Context, request: _Request) -> dict[str, object]:
         result["ports"] = [asdict(port) for port in ports]
         service: units.Service = "regional" if approved else "agent"
         name = approved.region if approved else request.node
+        if request.upgrade_pin:
+            print_lines(upgrade_pin.follow_upgrades(config, request.upgrade_pin))
         if request.systemd:
             print_lines(units.install_unit(service, name, config))
         else:
@@ -230,6 +243,8 @@ def _check_before_joining(purpose: Purpose, request: _Request) -> None:
         request.features.region_settings(current or listeners)
     elif purpose is Purpose.NODE:
         request.features.node_settings(current)
+    if request.upgrade_pin:
+        upgrade_pin.check_pin(request.upgrade_pin, has_systemd=request.systemd)
     if request.systemd:
         units.require_systemd()
 
@@ -238,7 +253,15 @@ def _change_features(ctx: typer.Context, request: _Request) -> dict[str, object]
     """Edit the configuration of a region or node that has already joined."""
     if request.directory is None:
         ctx.fail("Pass a TOKEN to join, or the --dir of a region or node that has joined.")
-    reject_options(ctx, *_JOIN_OPTIONS, "--node", "--context", "--check", why="without a token")
+    reject_options(
+        ctx,
+        *_JOIN_OPTIONS,
+        "--node",
+        "--context",
+        "--check",
+        upgrade_pin.OPTION,
+        why="without a token",
+    )
     config = request.directory / CONFIG_FILE
     current = read_config(config) if config.exists() else {}
     if "region" not in current:
@@ -264,7 +287,7 @@ def _reject_other_features(ctx: typer.Context, purpose: Purpose, why: str) -> No
     if purpose is not Purpose.REGION:
         reject_options(ctx, *_JOIN_OPTIONS, *options.REGION_OPTIONS, why=why)
     if purpose is not Purpose.NODE:
-        reject_options(ctx, "--node", *options.NODE_OPTIONS, why=why)
+        reject_options(ctx, "--node", upgrade_pin.OPTION, *options.NODE_OPTIONS, why=why)
 
 
 def _check_options(

@@ -4,11 +4,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from intertie.errors import invalid
 from intertie.identity.authority import is_address
 from intertie.identity.hosts import check_host_syntax
 from intertie.identity.load import JOIN_ENDPOINTS, read_join_endpoints
+from intertie.identity.sudo import acting_as, service_user
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.config_file import (
     describe_changes,
@@ -76,7 +78,8 @@ class AddressChange:
         current = read_config(config)
         lines = describe_changes(config, edit_config(config, self._settings(current)))
         if identity := current.get("identity_dir"):
-            lines += self._in_identity(Path(identity))
+            with acting_as(service_user(Path(identity))):
+                lines += self._in_identity(Path(identity))
         return lines
 
     def _settings(self, current: Mapping[str, Any]) -> dict[str, object]:
@@ -87,6 +90,11 @@ class AddressChange:
                 settings[name] = [self.apply(address) for address in value]
             elif value:
                 settings[name] = self.apply(value)
+        url = urlsplit(current.get("console.url", ""))
+        if _has_port(url.netloc):
+            settings["console.url"] = url._replace(netloc=self.apply(url.netloc)).geturl()
+        elif url.netloc == self.old:
+            settings["console.url"] = url._replace(netloc=self.new).geturl()
         return settings
 
     def _in_identity(self, directory: Path) -> list[str]:

@@ -123,8 +123,11 @@ class CertificateRenewer:
         return identity.role is Role.OPERATOR if regional else identity.role in _FEDERATION_ROLES
 
     async def _request_certificate(self, csr_pem: bytes) -> Issued:
+        from intertie.identity.local_issuer import issue_locally
         from intertie.transport.refresh import renew_or_refresh  # slow to import, rarely needed
 
+        if issued := issue_locally(self._identity, csr_pem, self._clock.now()):
+            return issued
         return await renew_or_refresh(self._identity, self._clock, self._renew, csr_pem)
 
     async def _renew(self, csr_pem: bytes) -> Issued:

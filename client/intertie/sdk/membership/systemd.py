@@ -16,10 +16,12 @@ from typing import Literal, get_args
 
 from intertie.base.programs import intertie_command, python_variables
 from intertie.errors import Reason, error
+from intertie.identity.files import write_private
 from intertie.model.shutdown import AGENT_SLICE, DRAIN_SIGNAL, SERVING_STATUS, stop_timeout_s
 
 Service = Literal["federation", "regional", "agent"]
 """The services in the order in which they start. They stop in the reverse order."""
+TimerJob = Literal["backup", "renew", "upgrade"]
 
 _START_TIMEOUT_S = 600
 _STABLE_S = 5
@@ -60,8 +62,8 @@ def unit_text(
         "",
         "[Service]",
         "Type=exec",
-        f"ExecStart={' '.join(_quote(word) for word in command)}",
-        *(f"Environment={_quote('='.join(pair))}" for pair in python_variables().items()),
+        f"ExecStart={' '.join(quote(word) for word in command)}",
+        *(f"Environment={quote('='.join(pair))}" for pair in python_variables().items()),
         "NotifyAccess=main",
         "Restart=always",
         "RestartSec=2",
@@ -140,10 +142,13 @@ def restart_hint(service: Service, name: str, config: Path) -> list[str]:
     return [f"next: restart `intertie {' '.join(_serve_arguments(service, config))}`"]
 
 
-def _unit_path(service: Service, name: str) -> Path:
+def _unit_directory() -> Path:
     home = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
-    directory = Path("/etc/systemd/system") if os.geteuid() == 0 else home / "systemd" / "user"
-    return directory / f"intertie-{service}-{name}.service"
+    return Path("/etc/systemd/system") if os.geteuid() == 0 else home / "systemd" / "user"
+
+
+def _unit_path(service: Service, name: str) -> Path:
+    return _unit_directory() / f"intertie-{service}-{name}.service"
 
 
 def install_unit(service: Service, name: str, config: Path) -> list[str]:
@@ -154,10 +159,9 @@ def install_unit(service: Service, name: str, config: Path) -> list[str]:
     is_system = os.geteuid() == 0
     unit = _unit_path(service, name)
     directory = unit.parent
-    directory.mkdir(parents=True, exist_ok=True)
     installed = [path.name for path in directory.glob("intertie-*-*.service")]
     text = unit_text(service, config, is_system=is_system, installed=installed)
-    unit.write_text(text, encoding="utf-8")
+    write_unit_file(unit, text)
     if service == "agent":
         (directory / AGENT_SLICE).write_text(slice_text(os.cpu_count() or 1), encoding="utf-8")
     _systemctl("daemon-reload")
@@ -172,12 +176,67 @@ def install_unit(service: Service, name: str, config: Path) -> list[str]:
     return lines
 
 
+def drop_in_path(service: Service, name: str, topic: str) -> Path:
+    """Return the path of a file with settings that outlast `install_unit`."""
+    return Path(f"{_unit_path(service, name)}.d", f"{topic}.conf")
+
+
+def write_unit_file(path: Path, text: str) -> None:
+    """Replace a unit or a drop-in file atomically. systemd takes an empty unit as masked."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    write_private(path, text.encode())
+    path.chmod(0o644)
+
+
+def timer_name(job: TimerJob, name: str) -> str:
+    """Return the name of the timer and the service that run a job for a region or a node."""
+    return f"intertie-{job}-{name}"
+
+
+def install_timer(
+    name: str, arguments: Sequence[str], schedule: Sequence[str], settings: Sequence[str] = ()
+) -> None:
+    """Run `intertie ARGUMENTS` regularly. Raises CONFIG_INVALID.
+
+    `schedule` has lines of systemd.timer(5), and `settings` has lines of systemd.service(5).
+    """
+    service = (
+        *("[Unit]", "Wants=network-online.target", "After=network-online.target remote-fs.target"),
+        *("", "[Service]", "Type=oneshot"),
+        f"ExecStart={' '.join(map(quote, (*intertie_command(), *arguments)))}",
+        *(f"Environment={quote('='.join(pair))}" for pair in python_variables().items()),
+        *settings,
+    )
+    timer = ("[Timer]", *schedule, "", "[Install]", "WantedBy=timers.target")
+    for suffix, lines in (("service", service), ("timer", timer)):
+        write_unit_file(_unit_directory() / f"{name}.{suffix}", "\n".join(lines) + "\n")
+    _systemctl("enable", "--now", f"{name}.timer", remedy=_REPEAT)
+
+
+def remove_timer(name: str) -> None:
+    """Undo `install_timer`, if the timer exists. Raises CONFIG_INVALID."""
+    timer = _unit_directory() / f"{name}.timer"
+    for unit in filter(Path.exists, (timer, timer.with_suffix(".service"))):
+        stop_unit(unit)
+        remove_unit(unit)
+
+
+def configs_of(service: Service) -> list[Path]:
+    """Return the configuration files of this user's units of a service."""
+    commands = map(_command_of, sorted(_unit_directory().glob(f"intertie-{service}-*.service")))
+    return [Path(words[words.index("--config") + 1]) for words in commands if "--config" in words]
+
+
+def _command_of(unit: Path) -> list[str]:
+    text = unit.read_text(encoding="utf-8").replace("%%", "%").replace("$$", "$")
+    return shlex.split(" ".join(re.findall(r"^ExecStart=(.*)", text, re.MULTILINE)))
+
+
 def units_of(config: Path) -> list[Path]:
     """Return the files of this user's units whose command names a configuration or a program."""
     units = []
-    for unit in sorted(_unit_path("agent", "").parent.glob("intertie-*-*.service")):
-        text = unit.read_text(encoding="utf-8").replace("%%", "%").replace("$$", "$")
-        words = shlex.split(" ".join(re.findall(r"^ExecStart=(.*)", text, re.MULTILINE)))
+    for unit in sorted(_unit_directory().glob("intertie-*-*.service")):
+        words = _command_of(unit) if unit.name.split("-")[1] not in get_args(TimerJob) else []
         if any(word.startswith("/") and Path(word).resolve() == config.resolve() for word in words):
             units.append(unit)
     return units
@@ -206,7 +265,9 @@ def restart_and_wait(unit: Path) -> None:
 
 def ensure_running(service: Service, name: str, config: Path) -> None:
     """Install a service's unit unless it runs, and wait. Raises as `restart_and_wait` does."""
-    if not any(_state(unit)["ActiveState"] == "active" for unit in units_of(config)):
+    if any(_state(unit)["ActiveState"] == "active" for unit in units_of(config)):
+        _systemctl("enable", "--no-reload", _unit_path(service, name).name, remedy=_REPEAT)
+    else:
         install_unit(service, name, config)
     _wait_until_serving(_unit_path(service, name), 1)
 
@@ -264,7 +325,7 @@ def remove_unit(unit: Path) -> None:
     _systemctl("daemon-reload", remedy=_REPEAT)
 
 
-def _quote(word: str) -> str:
+def quote(word: str) -> str:
     """Quote a word of a command line (systemd.syntax(7)), so that nothing in it is expanded."""
     for special, escaped in (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("%", "%%"), ("$", "$$")):
         word = word.replace(special, escaped)

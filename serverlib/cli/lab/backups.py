@@ -1,0 +1,253 @@
+"""Back up a whole lab into one encrypted file, now or each night.
+
+The file has the format of a server's backup, and its paths are those of the lab's directory.
+"""
+
+import json
+import shutil
+from collections.abc import Container, Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+from intertie.base.clock import SystemClock
+from intertie.base.interfaces import StoreUnavailableError
+from intertie.base.removal import delete_tree
+from intertie.cli.printing import print_notice
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.identity.files import file_error, make_private_directory
+from intertie.identity.sudo import acting_as, service_user
+from intertie.model.units import HOUR_MS
+from intertie.sdk.membership import systemd
+from intertie.sdk.membership.config_file import edit_config, read_config, write_config
+from serverlib.cli.lab.steps import LabSettings, read_table
+from serverlib.cli.lab.stored_files import FileMirror
+from serverlib.cli.server_files import load_server
+from serverlib.config import ServiceSettings
+from serverlib.store.backup.archive import LAB, BackupManifest
+from serverlib.store.backup.encryption import create_key, encrypt, recipient_of
+from serverlib.store.backup.locations import BackupDirectory, backup_name
+from serverlib.store.backup.record import BackupRecord, read_record, write_record
+from serverlib.store.backup.save import collect, copy_keys, describe_files, write_tar
+from serverlib.store.backup.source import (
+    BLOBS_NOTE,
+    ROOT_CA_NOTE,
+    find_source,
+    owner_of,
+)
+from serverlib.store.backup.workspace import workspace
+from serverlib.store.lock import StateDirLock
+
+FILE_INDEX = "stored-files.json"
+"""In a backup with stored files: for each server, the name in the mirror of each blob's path."""
+_PLAN_FILE = "backup.toml"
+_RECOVERY_KEY = "recovery.key"
+_MAX_AGE_MS = 48 * HOUR_MS
+_OWN_FILES = (
+    "*.toml",
+    "upgrade.*",
+    "home-*",
+    "console",
+    "owner",
+    "federation/root",
+    "region/*.yaml",
+)
+"""What a lab has besides the files that the configurations of its servers name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupPlan:
+    """The content of `backup.toml`. `directory` gets the nightly backups, unless it is empty."""
+
+    recipients: tuple[str, ...] = ()
+    directory: str = ""
+    with_files: bool = False
+    keep: int = 14
+
+
+def read_plan(lab: LabSettings) -> BackupPlan:
+    """Return the lab's plan. Raises CONFIG_INVALID."""
+    file = lab.directory / _PLAN_FILE
+    plan = read_table(file, BackupPlan) if file.exists() else BackupPlan()
+    if plan.keep < 1:
+        raise file_error(file, "must have a `keep` of at least 1", "Correct that line.")
+    return plan
+
+
+def _write_plan(lab: LabSettings, plan: BackupPlan) -> None:
+    file = lab.directory / _PLAN_FILE
+    write_config(file, {})
+    edit_config(file, {**asdict(plan), "recipients": list(plan.recipients)})
+
+
+def describe(lab: LabSettings) -> list[str]:
+    """Return lines that tell the owner where backups go, and what is left to do."""
+    plan = read_plan(lab)
+    lines = ["to back up each night: intertie server backup save DIRECTORY --nightly"]
+    if plan.directory:
+        files = "with" if plan.with_files else "without"
+        lines = [f"nightly backups go to {plan.directory}, {files} the stored files"]
+    if (key := lab.directory / _RECOVERY_KEY).exists():
+        lines.append(f"next: move {key} to another machine; no restore is possible without it")
+    return lines
+
+
+def ensure_timer(lab: LabSettings) -> None:
+    """Install or remove the timer, as the plan says."""
+    name = systemd.timer_name("backup", lab.name)
+    if not read_plan(lab).directory:
+        systemd.remove_timer(name)
+        return
+    command = ("server", "backup", "save", "--dir", str(lab.directory))
+    systemd.install_timer(name, command, ("OnCalendar=02:30", "Persistent=true"), ("Nice=10",))
+
+
+def back_up(
+    lab: LabSettings,
+    target: str = "",
+    *,
+    nightly: bool = False,
+    with_files: bool = False,
+    recipients: tuple[str, ...] = (),
+) -> tuple[str, BackupManifest]:
+    """Write a backup, delete the oldest ones beside it, and return its location and manifest.
+
+    Args:
+        lab: The lab, whose servers may run.
+        target: A directory. Default: that of the nightly backups.
+        nightly: If this backup succeeds, repeat it each night.
+        with_files: Also copy the blobs.
+        recipients: Public keys in place of the lab's recovery key.
+
+    Raises:
+        IntertieError: INVALID_FIELD for the target; STORE_UNAVAILABLE if a disk fails or is full.
+    """
+    stored = read_plan(lab)
+    if "://" in target or not (target or stored.directory):
+        remedy = "For example: intertie server backup save /mnt/backups --nightly"
+        raise invalid("TARGET", "a lab's backup needs a directory on this host.", remedy=remedy)
+    if not (recipients or stored.recipients):
+        stored = replace(stored, recipients=(_create_recovery_key(lab),))
+        _write_plan(lab, stored)
+    directory = str(Path(target).absolute()) if target else stored.directory
+    is_planned = directory == stored.directory and not nightly
+    plan = replace(
+        stored,
+        directory=directory,
+        recipients=recipients or stored.recipients,
+        with_files=with_files or (is_planned and stored.with_files),
+    )
+    lock = StateDirLock(lab.directory / ".backup")
+    try:
+        location, manifest = _save(lab, plan, may_be_first=bool(target))
+    except (IntertieError, StoreUnavailableError, OSError) as exc:
+        failure = exc if isinstance(exc, IntertieError) else _disk_error(plan, exc)
+        if is_planned:
+            _record_failure(lab, f"{failure.message} {failure.remedy}")
+        raise failure from None
+    finally:
+        lock.release()
+    if nightly:
+        _write_plan(lab, plan)
+        ensure_timer(lab)
+        _end_separate_backups(lab, directory)
+    # Another backup must not hide that the nightly ones fail, or that all are on the lab's disk.
+    is_nightly = nightly or is_planned
+    if is_nightly or not (stored.directory or Path(directory).is_relative_to(lab.directory)):
+        record = BackupRecord(manifest.created_ms, location, _MAX_AGE_MS if is_nightly else 0)
+        for part in lab.parts:
+            write_record(lab.state(part), record)
+    return location, manifest
+
+
+def _create_recovery_key(lab: LabSettings) -> str:
+    file = lab.directory / _RECOVERY_KEY
+    return recipient_of(file) if file.exists() else create_key(file)
+
+
+def _disk_error(plan: BackupPlan, cause: Exception) -> IntertieError:
+    return error(
+        Reason.STORE_UNAVAILABLE,
+        f"The backup to {plan.directory} failed: {cause}. Earlier backups are unchanged.",
+        remedy="Check the free space there and on this host, and repeat the backup.",
+    )
+
+
+def _record_failure(lab: LabSettings, failure: str) -> None:
+    for state in map(lab.state, lab.parts):
+        # If this disk is full too, the record's age shows the failure.
+        with suppress(OSError), acting_as(service_user(state)):
+            write_record(state, replace(read_record(state), failure=failure))
+
+
+def _end_separate_backups(lab: LabSettings, directory: str) -> None:
+    """The lab's backups replace those that its servers have written to the same directory."""
+    for part in lab.parts:
+        config = lab.config(part)
+        if Path(read_config(config).get("backup.url", "")) == Path(directory):
+            edit_config(config, {"backup.url": ""})
+            print_notice(f"notice: cleared backup.url in {config}. Next, run: {lab.init_command}")
+
+
+def _save(lab: LabSettings, plan: BackupPlan, *, may_be_first: bool) -> tuple[str, BackupManifest]:
+    configs = {part: load_server(lab.config(part)) for part in lab.parts}
+    owner = replace(owner_of(configs["region"]), service=LAB)
+    directory = BackupDirectory(plan.directory)
+    if not may_be_first and not any(each.startswith(owner.series) for each in directory.names()):
+        raise error(
+            Reason.NOT_FOUND,
+            f"{directory.url} no longer has the backups of this lab.",
+            remedy=f"Mount its disk, or start anew: intertie server backup save {directory.url}",
+        )
+    make_private_directory(Path(directory.url))
+    mirror = FileMirror(Path(directory.url), owner.series, plan.recipients)
+    mirrored = {
+        part: config
+        for part, config in configs.items()
+        if plan.with_files and "://" not in config.blobs_url
+    }
+    with workspace(lab.directory) as work, mirror.freeing_a_full_disk():
+        files = work / "files"
+        # The first pass can take hours. The second adds what the stores have named meanwhile.
+        mirror.update(mirrored)
+        manifest = _collect(lab, configs, mirrored, files)
+        mirror.update(mirrored)
+        if mirrored:
+            (files / FILE_INDEX).write_text(json.dumps(mirror.index))
+        manifest = replace(manifest, owner=owner, files=describe_files(files))
+        write_tar(work / "plain", manifest, files)
+        delete_tree(files)
+        encrypt(work / "plain", work / "encrypted", plan.recipients)
+        name = backup_name(owner, manifest.created_ms, is_encrypted=True)
+        directory.put(work / "encrypted", name)
+    directory.prune(name, plan.keep)
+    if mirrored:
+        mirror.prune()
+    return f"{directory.url}/{name}", manifest
+
+
+def _collect(
+    lab: LabSettings, configs: Mapping[str, ServiceSettings], mirrored: Container[str], root: Path
+) -> BackupManifest:
+    """Copy the lab into `root`. The keys of the manifest's settings are `PART.SETTING`."""
+    now_ms = SystemClock().now().utc_ms
+    settings = {}
+    left_out = []
+    # The federation comes first, so that the region knows each run that the federation has seen.
+    for part, config in configs.items():
+        source = find_source(config)
+        paths = dict(source.paths)
+        for setting, name in source.settings.items():
+            settings[f"{part}.{setting}"] = f"{part}/{name}"
+            if source.paths[name].parent == lab.directory / "console":
+                settings[f"{part}.{setting}"] = f"console/{paths.pop(name).name}"
+        manifest = collect(replace(source, paths=paths), root / part, now_ms)
+        included = (ROOT_CA_NOTE, BLOBS_NOTE) if part in mirrored else (ROOT_CA_NOTE,)
+        left_out += [each for each in manifest.left_out if not each.startswith(included)]
+    for pattern in _OWN_FILES:
+        for path in lab.directory.glob(pattern):
+            copy = copy_keys if path.is_dir() else shutil.copyfile
+            copy(path, root / path.relative_to(lab.directory))
+    if lab.config("node").exists():
+        left_out.append("the head's own worker, which --worker adds again")
+    return replace(manifest, settings=settings, left_out=tuple(left_out))

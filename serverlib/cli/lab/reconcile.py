@@ -1,0 +1,172 @@
+"""Make this host match a lab's directory: users, units, timers, identities and contexts.
+
+Each step skips what is done, so it also continues an interrupted setup, move or restore.
+"""
+
+import asyncio
+import getpass
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from intertie.base.programs import commands_directory
+from intertie.base.removal import delete_tree
+from intertie.cli.clients import run
+from intertie.cli.printing import print_lines, print_notice
+from intertie.errors import IntertieError, Reason, invalid
+from intertie.identity.files import make_private_directory
+from intertie.sdk.contexts import VARIABLE, config_path
+from intertie.sdk.membership import systemd
+from intertie.sdk.membership.config_file import edit_config, read_config
+from intertie.sdk.projects import ProjectClient
+from intertie.transport.proxy import bypassed_in_environment
+from serverlib.cli.lab import address, backups, identities, installers, steps
+from serverlib.cli.lab.confinement import confine, provide_installers
+from serverlib.cli.lab.host import ensure_certificate
+from serverlib.cli.lab.steps import LabSettings
+from serverlib.config import INSTALLERS_DIRECTORY
+
+_FEDERATION_TIMEOUT_S = 20
+_SETTINGS: dict[str, dict[str, object]] = {
+    "federation": {},
+    # Workers return by themselves for as long as the region's CA lasts. People get 90 days.
+    "region": {"enrollment.max_offline": "1825d"},
+}
+"""What a lab adds to each configuration, unless its owner has set it."""
+
+
+def bypass_proxy(host: str) -> None:
+    """The steps call this machine's servers by its public name, which a proxy may not reach."""
+    os.environ["no_proxy"] = ",".join((*bypassed_in_environment(), host))
+
+
+def reconcile(lab: LabSettings, tokens: Sequence[str] = (), host: str = "") -> LabSettings:
+    """Start all that the lab's directory describes, and return the lab. Hold its lock.
+
+    Args:
+        lab: The stored settings.
+        tokens: An invitation from the first lab, with which another lab joins or joins again.
+        host: A new name or address of the head.
+    """
+    print_notice("Starting the lab. If this is interrupted, repeat the command.")
+    old_host = address.applied_host(lab)
+    host = host or address.wanted_host(lab)
+    bypass_proxy(host)
+    is_moving = {old_host, lab.host, address.configured_host(lab)} != {host}
+    needs_tokens = is_moving or not lab.has_joined
+    if needs_tokens and not (tokens or lab.is_first):
+        problem = f"the federation has not certified this lab for {host} yet."
+        raise invalid("TOKEN", problem, remedy=lab.invitation_remedy(f" with --host {host}"))
+    if is_moving:
+        lab = address.begin_move(lab, host)
+    fingerprint = _ensure_certificates(lab)
+    if lab.is_first:
+        steps.ensure_federation(lab)
+        identities.ensure_administrator(lab)
+        _start(lab, "federation")
+    if not lab.has_joined:
+        steps.join_federation(lab, tokens or steps.invite_lab(lab, lab.name))
+        make_private_directory(lab.state("region"))
+    elif tokens or is_moving:
+        steps.join_again(lab, tokens)
+    identities.ensure_owner(lab)
+    _link_installers(lab)
+    _start(lab, "region")
+    if lab.config("node").exists():
+        start = systemd.install_unit if is_moving else systemd.ensure_running
+        start("agent", read_config(lab.config("node"))["node"], lab.config("node"))
+    with suppress(OSError):  # It exists, or the user is not root.
+        Path("/usr/local/bin/intertie").symlink_to(commands_directory() / "intertie")
+    backups.ensure_timer(lab)
+    if not lab.is_first:
+        _keep_owner_signed_in(lab)
+    if is_moving:
+        address.print_move(lab, old_host)
+    address.record_host(lab)
+    _print_summary(lab, fingerprint)
+    return lab
+
+
+def publish_installers(
+    lab: LabSettings, archives: Sequence[Path]
+) -> installers.InstallCommands | None:
+    """Serve the running version and `archives`. Return the result of `installers.publish`."""
+    url = read_config(lab.config("region")).get("console.url")
+    installer = installers.publish(lab.installers, f"{url}/install", archives)
+    provide_installers(lab)
+    return installer
+
+
+def _ensure_certificates(lab: LabSettings) -> str:
+    """Return the fingerprint of the region's console."""
+    fingerprint = ""
+    for part in lab.parts:
+        settings = read_config(lab.config(part)) if lab.config(part).exists() else {}
+        cert_file, key_file = (
+            Path(settings.get(f"console.{key}", lab.console(part)[key]))
+            for key in ("cert_file", "key_file")
+        )
+        fingerprint = ensure_certificate(cert_file, key_file, lab.host)
+    return fingerprint
+
+
+def _start(lab: LabSettings, part: str) -> None:
+    config = lab.config(part)
+    current = read_config(config)
+    if missing := {key: value for key, value in _SETTINGS[part].items() if key not in current}:
+        lab.stop(part)  # First, so that an interrupted command cannot miss the restart.
+        edit_config(config, missing)
+    confine(lab, part)
+    systemd.ensure_running(*lab.unit(part), config)
+
+
+def _link_installers(lab: LabSettings) -> None:
+    """The region serves the installers from its state, but must not be able to change them."""
+    lab.installers.mkdir(exist_ok=True)
+    link = lab.state("region") / INSTALLERS_DIRECTORY
+    if not (link.is_symlink() and link.readlink() == lab.installers):
+        delete_tree(link)
+        link.symlink_to(lab.installers)
+
+
+def _keep_owner_signed_in(lab: LabSettings) -> None:
+    """Only the first lab has the CA of the owner's identity, which expires if it is not used."""
+    systemd.install_timer(
+        systemd.timer_name("renew", lab.name),
+        ("--context", lab.name, "project", "show"),
+        ("OnCalendar=daily", "Persistent=true"),
+        (f"Environment={systemd.quote(f'{VARIABLE}={config_path()}')}",),
+    )
+    try:
+        run(_read_project(lab))
+    except TimeoutError:
+        print_notice("warning: the federation does not answer, so nobody can submit tasks.")
+    except IntertieError as exc:
+        is_lost = exc.reason in (Reason.CREDENTIAL_INVALID, Reason.CONFIG_INVALID, Reason.BANNED)
+        print_notice(f"warning: {exc.message} {lab.invitation_remedy() if is_lost else exc.remedy}")
+
+
+async def _read_project(lab: LabSettings) -> None:
+    async with (
+        asyncio.timeout(_FEDERATION_TIMEOUT_S),
+        ProjectClient.from_context(lab.name) as client,
+    ):
+        await client.get(lab.project)
+
+
+def _print_summary(lab: LabSettings, fingerprint: str) -> None:
+    certificate = f"the certificate of {lab.host} has the SHA-256 {fingerprint}"
+    lines = [
+        f"region {lab.name} and project {lab.project} are ready in {lab.directory}",
+        f"open these TCP ports: {', '.join(sorted(port.ports for port in lab.ports()))}",
+        f"`intertie ui` opens the console; {certificate}",
+        *backups.describe(lab),
+    ]
+    if not lab.is_first:
+        lines.append(
+            "to share machines, each lab runs: intertie server init --share-with OTHER_LAB"
+        )
+    if os.geteuid() != 0:
+        lines.append(f"to run it without a login: sudo loginctl enable-linger {getpass.getuser()}")
+    print_lines(lines)
