@@ -28,12 +28,6 @@ from serverlib.cli.lab.steps import LabSettings
 from serverlib.config import INSTALLERS_DIRECTORY
 
 _FEDERATION_TIMEOUT_S = 20
-_SETTINGS: dict[str, dict[str, object]] = {
-    "federation": {},
-    # Workers return by themselves for as long as the region's CA lasts. People get 90 days.
-    "region": {"enrollment.max_offline": "1825d"},
-}
-"""What a lab adds to each configuration, unless its owner has set it."""
 
 
 def bypass_proxy(host: str) -> None:
@@ -111,10 +105,19 @@ def _ensure_certificates(lab: LabSettings) -> str:
     return fingerprint
 
 
+def _default_settings(lab: LabSettings, part: str) -> dict[str, object]:
+    """Return what a lab adds to a server's configuration, unless its owner has set it."""
+    if part == "federation":
+        return {"blob.home_projects": [lab.project]}
+    # Workers return by themselves for as long as the region's CA lasts. People get 90 days.
+    return {"enrollment.max_offline": "1825d"}
+
+
 def _start(lab: LabSettings, part: str) -> None:
     config = lab.config(part)
     current = read_config(config)
-    if missing := {key: value for key, value in _SETTINGS[part].items() if key not in current}:
+    defaults = _default_settings(lab, part)
+    if missing := {key: value for key, value in defaults.items() if key not in current}:
         lab.stop(part)  # First, so that an interrupted command cannot miss the restart.
         edit_config(config, missing)
     confine(lab, part)

@@ -214,7 +214,6 @@ def ensure_federation(lab: LabSettings) -> None:
         listen=listeners["listen"],
         join_listen=listeners["enrollment.listen"],
         join_host="",
-        home_projects=(lab.project,),
         console=lab.console("federation"),
         network=network_settings((lab.host,), with_mirrors=False)[0],
     )

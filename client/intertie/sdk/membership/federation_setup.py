@@ -40,7 +40,6 @@ class FederationSettings:
     console: Mapping[str, str]
     network: Mapping[str, object]
     join_host: str
-    home_projects: Sequence[str] = ()
 
     @property
     def join_endpoint(self) -> str:
@@ -84,10 +83,7 @@ def create_federation(settings: FederationSettings) -> Path:
     make_private_directory(base / "keys")
     for name in FEDERATION_KEYS:
         load_or_create_secret(base / "keys" / f"{name}.key", SystemIds())
-    config = _config(settings, base)
-    if settings.home_projects:
-        config["blob"] = {"home_projects": list(settings.home_projects)}
-    write_config(base / "config.toml", config)
+    write_config(base / "config.toml", _config(settings, base))
     return settings.directory / "config.toml"
 
 
