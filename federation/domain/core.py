@@ -467,6 +467,7 @@ class FederationCore:
             self.admission,
             fences,
             self.generations,
+            self._resync,
             router,
             self.arrays,
             self._dependencies,
@@ -674,7 +675,7 @@ class FederationCore:
         """When the next `Tick` is needed (boot_ns), or None if no timer is running."""
         if self.generations.read_only_reason:
             return None
-        if self.router.errors.has_tasks:
+        if self.router.errors.has_tasks or self._enqueuer.has_restored_tasks:
             return self.effects.now.boot_ns
         return self._components.deadline
 
@@ -690,6 +691,7 @@ class FederationCore:
             self._tariffs.announce()
         self._dispatch(event)
         self._enqueuer.hold_unroutable()
+        self._enqueuer.hold_restored()
         self.trust.reconcile()
         self.copies.reconcile()  # A task that can use a copy does not wait for its checkpoint.
         for task_id in self.checkpoints.reconcile():

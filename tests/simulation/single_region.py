@@ -170,11 +170,12 @@ class SingleRegion:
                 self.attach(node)
         self.settle()
 
-    def restart_federation(self) -> None:
+    def restart_federation(self, *, connect: bool = True) -> None:
         """Crash and restart the federation."""
         self.disconnect()
         self.federation = self._start_federation()
-        self.connect()
+        if connect:
+            self.connect()
 
     def connect(self) -> None:
         """Connect the region to the federation."""

@@ -5,10 +5,12 @@ from collections.abc import Callable, Mapping
 
 import pytest
 
-from federation.domain.events import CancelTask
+from federation.domain.events import CancelTask, RetryTask
+from federation.domain.restore.generation import GENERATION, GENERATION_KEY, next_generation
 from intertie.base.values import changed
+from intertie.model.arrays import new_member
 from intertie.model.spec import Gang, OutputSpec, TaskSpec, Tolerance
-from intertie.model.states import OnDisconnect, TaskState
+from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.task import Task
 from regional.domain.core import RegionCore
 from regional.domain.events import EvictRun, LogReplayed, RemoveNode
@@ -16,6 +18,7 @@ from regional.domain.nodes.removal import Removed
 from regional.domain.restore.replay import LogReplay
 from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import REMOVED, RESTORED, SINGLETON_KEY
+from regional.domain.runs.run import RegionRank
 from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]
@@ -324,3 +327,57 @@ def test_move_run_is_in_doubt_for_at_most_one_node_lease(
     assert _started(world).count(str(task.name)) == 1
     world.run(60_000)
     assert _started(world).count(str(task.name)) == 2
+
+
+@pytest.mark.parametrize("was_staging", [False, True])
+def test_after_a_restore_of_both_sides_only_a_retry_repeats_a_task(
+    world: SingleRegion, submit: Submit, spec: TaskSpec, was_staging: bool
+) -> None:
+    survivor, *tasks = [submit(spec) for _ in range(8)]
+    array = submit(changed(spec, indexes="0-4", max_parallel=2))
+    world.run(300)
+    federation_backup = dict(world.federation_rows)
+    region_backup = dict(world.region_rows)
+    for key, row in region_backup.items():
+        if was_staging and isinstance(row, RegionRank) and row.task == str(tasks[0].name):
+            region_backup[key] = changed(row, state=RunState.STAGING).with_placement(started_ms=0)
+    _settle(world, tasks)
+    members = [new_member(array, index) for index in range(5)]
+    _settle(world, members)
+    started = _started(world)
+    assert len(started) == 13
+
+    world.disconnect()
+    generation = next_generation(None, world.now.utc_ms, "root", "lab", with_region=True)
+    world.federation_rows = {**federation_backup, (GENERATION, GENERATION_KEY): generation}
+    world.restart_federation(connect=False)
+    _restore(world, region_backup)
+    _reconnect(world, [])
+    for _ in range(3):
+        world.run(60_000)
+        for node in world.nodes.values():
+            world.attach(node)
+    assert _started(world) == started
+    assert {world.task(task.id).state for task in (*tasks, array)} == {TaskState.HELD}
+    assert world.task(survivor.id).state is TaskState.RUNNING
+
+    def retry(task: Task) -> None:
+        world.request(
+            lambda correlation_id: RetryTask(
+                correlation_id=correlation_id,
+                id=task.id,
+                project="vision",
+                reason="",
+                actor="p",
+                request_id=task.id,
+                request_digest="d",
+            )
+        )
+
+    retry(tasks[0])
+    retry(array)
+    world.restart_federation()
+    expected = [survivor, tasks[0], submit(spec), *members]
+    _settle(world, expected)
+    assert {world.task(task.id).state for task in expected} == {TaskState.SUCCEEDED}
+    assert len(_started(world)) == len(started) + 7

@@ -22,7 +22,12 @@ from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.errors import Reason, error
-from intertie.model.federation_session import InventoryEntry, InventoryRequest, RunInventory
+from intertie.model.federation_session import (
+    CancelRun,
+    InventoryEntry,
+    InventoryRequest,
+    RunInventory,
+)
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Run, Task
 
@@ -134,6 +139,8 @@ class InventoryReconciler:
             entry = entries.pop(str(task.name), None)
             if entry is not None and entry.token.epoch == run.token.epoch:
                 self._on_listed(task, run, entry)
+                if entry.state is RunState.STAGING and not is_restored:
+                    self._evict_if_unable_to_start(task, run)
                 continue
             if entry is not None:
                 self._runs.stop_stale_run(region, entry.task, entry.token, entry.state)
@@ -158,6 +165,13 @@ class InventoryReconciler:
         if task.state is TaskState.UNKNOWN and entry.state is not RunState.ENDED:
             after = lifecycle.confirm_run(task, entry.state, self._effects.now.utc_ms)
             self._tasks.update(task, after, "RECONNECTED", actor=task.region)
+
+    def _evict_if_unable_to_start(self, task: Task, run: Run) -> None:
+        """A region returns queued runs below `min_generation`, but placed ones would wait."""
+        if self._resync.has_lost_history(task) and task.state is not TaskState.CANCELLING:
+            reason = "it had not started when the restored backup was taken"
+            stop = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=reason, evict=True)
+            self._effects.send(run.region, stop)
 
     def _on_unlisted(self, task: Task, run: Run, missing_before: Mapping[str, int]) -> None:
         """Handle a run that the region lacks. Regions commit before they accept an assignment."""

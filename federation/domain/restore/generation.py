@@ -32,17 +32,28 @@ MARK_INTERVAL_MS = 10_000
 
 
 class Generation(Value, frozen=True, kw_only=True):
-    """The store's generation, its newest mark, and who started it, when and why (times: UTC ms)."""
+    """The store's generation, its newest mark, and who started it, when and why (times: UTC ms).
+
+    `complete_since` is the last generation that began with a region restored too, or 0. No peer
+    knows all runs of the generations before it.
+    """
 
     number: int = 1
     mark_ms: int = 0
     since_ms: int = 0
     by: str = ""
     reason: str = ""
+    complete_since: int = 0
 
 
 def next_generation(
-    before: Generation | None, now_ms: int, by: str, reason: str, published: HighWater | None = None
+    before: Generation | None,
+    now_ms: int,
+    by: str,
+    reason: str,
+    published: HighWater | None = None,
+    *,
+    with_region: bool = False,
 ) -> Generation:
     """Return the generation to start after a restore.
 
@@ -53,9 +64,18 @@ def next_generation(
         reason: The operator's reason.
         published: The mark in etcd. The result is higher than this too, so no epoch is reused
             (docs/internals/guarantees.md, I5).
+        with_region: Whether a region was restored at the same time, as in a lab.
     """
-    number = max((before or Generation()).number, published.generation if published else 0) + 1
-    return Generation(number=number, mark_ms=now_ms, since_ms=now_ms, by=by, reason=reason)
+    before = before or Generation()
+    number = max(before.number, published.generation if published else 0) + 1
+    return Generation(
+        number=number,
+        mark_ms=now_ms,
+        since_ms=now_ms,
+        by=by,
+        reason=reason,
+        complete_since=number if with_region else before.complete_since,
+    )
 
 
 def sign_mark(key: bytes, generation: int, mark_ms: int) -> HighWater:

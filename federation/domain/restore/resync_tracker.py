@@ -7,6 +7,9 @@ them. Until every region has answered:
 - A task from the backup is not assigned, because it may be running or finished anywhere. A task
   that sets `on_disconnect: move` waits for unreachable regions only until their leases expire.
 - No run of an earlier generation may start, because it may already have a successor.
+
+If a region was restored too, the answers are incomplete. Runs of earlier generations then never
+start again, and a task from the backup is held until a user retries it.
 """
 
 from collections.abc import Container
@@ -116,8 +119,20 @@ class ResyncTracker:
 
     @property
     def min_generation(self) -> int:
-        """The oldest generation whose runs may start, or 0 once all regions have resynced."""
-        return self._generations.current.number if self._pending_regions() else 0
+        """The oldest generation whose runs may start, or 0 for any."""
+        current = self._generations.current
+        return current.number if self._pending_regions() else current.complete_since
+
+    def has_lost_history(self, task: Task) -> bool:
+        """Return whether a task may have had runs that no region remembers."""
+        return task.epoch.generation < self._generations.current.complete_since
+
+    def with_rerun_allowed(self, task: Task) -> Task:
+        """Move a retried task into the current generation, so that it is not held again."""
+        if not self.has_lost_history(task) or task.live_run is not None or self.blocks(task):
+            return task
+        epoch = Epoch(self._generations.current.number, task.epoch.n)
+        return changed(task, epoch=epoch, version=task.version + 1)
 
     def blocks(self, task: Task) -> bool:
         """Return whether a region that has not resynced may have a newer run of the task."""

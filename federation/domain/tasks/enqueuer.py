@@ -68,6 +68,7 @@ class Enqueuer:
         self._links = links
         self._spread = spread
         self._inputs = inputs
+        self._restored: list[str] = []
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Queue a task that now needs a region, and remove one that no longer does."""
@@ -148,12 +149,32 @@ class Enqueuer:
         for task_id in task_ids:
             self._queue.remove(task_id)
             self._queue.remove_movable(task_id)
-            task = self._tasks.live.get(task_id)
-            if task is not None and task.state is TaskState.PENDING:
-                after = lifecycle.transition(
-                    task, TaskState.HELD, now_ms, held=held, message=format_hold(held)
-                )
-                self._tasks.update(task, after, "ROUTING_FAILED", after.message)
+            self._hold_if_pending(task_id, held, "ROUTING_FAILED")
+
+    @property
+    def has_restored_tasks(self) -> bool:
+        """Whether `hold_restored` has work to do."""
+        return bool(self._restored)
+
+    def hold_restored(self) -> None:
+        """Hold the tasks that are ready to run, but may have run since the restored backup."""
+        while self._restored:
+            held = Held(
+                reason="it was restored from a backup, and may have run or been cancelled since",
+                remedy="check that a second run does no harm",
+                since_ms=self._effects.now.utc_ms,
+            )
+            task = self._tasks.live.get(self._restored.pop())
+            if task is not None and self._resync.has_lost_history(task):
+                self._hold_if_pending(task.id, held, "RESTORED")
+
+    def _hold_if_pending(self, task_id: str, held: Held, reason: str) -> None:
+        task = self._tasks.live.get(task_id)
+        if task is not None and task.state is TaskState.PENDING:
+            after = lifecycle.transition(
+                task, TaskState.HELD, held.since_ms, held=held, message=format_hold(held)
+            )
+            self._tasks.update(task, after, reason, after.message)
 
     def _enqueue_if_pending(self, task: Task) -> None:
         if task.state is TaskState.PENDING:
@@ -163,6 +184,8 @@ class Enqueuer:
     def _enqueue(self, task: Task, scheduling_class: SchedulingClass) -> None:
         if self._resync.blocks(task):
             self._queue.add_delayed(task.id, self._resync.block(task, scheduling_class))
+        elif self._resync.has_lost_history(task) and not (task.is_service or task.is_workspace):
+            self._restored.append(task.id)  # A watcher of tasks must not change them.
         elif (wait := self._links.wait_of(task) or self._inputs.wait_of(task)) is not None:
             self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
         elif problem := missing_consent_error(task, self._router):
@@ -207,7 +230,7 @@ def _keeps_waiting(before: Task, after: Task) -> bool:
     """Return whether a change leaves the task's place in the queue as it is."""
     if before.state is not TaskState.PENDING or after.state is not TaskState.PENDING:
         return False
-    if before.waits_for and not after.waits_for:
+    if before.epoch != after.epoch or (before.waits_for and not after.waits_for):
         return False
     return before.excluded == after.excluded and _start_of(before) == _start_of(after)
 

@@ -14,6 +14,7 @@ from federation.domain.events import (
     TaskRequest,
 )
 from federation.domain.restore.generation import Generations
+from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.routing.router import Router
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks import lifecycle
@@ -61,6 +62,7 @@ class TaskRequests:
         admission: Admission,
         fences: RunFences,
         generations: Generations,
+        resync: ResyncTracker,
         router: Router,
         arrays: Arrays,
         dependencies: Dependencies,
@@ -71,6 +73,7 @@ class TaskRequests:
         self._admission = admission
         self._fences = fences
         self._generations = generations
+        self._resync = resync
         self._router = router
         self._arrays = arrays
         self._dependencies = dependencies
@@ -200,7 +203,8 @@ class TaskRequests:
         return task.is_service or not (is_held or event.members)
 
     def _with_approval(self, task: Task, event: RetryTask) -> Task:
-        """Record a retry as the actor's consent, if the task's user was removed."""
+        """Record a retry as the actor's consent, after a restore or the removal of its user."""
+        task = self._resync.with_rerun_allowed(task)
         if event.is_dependent or not self._router.approval_error(task):
             return task
         return changed(task, approved_by=event.actor, version=task.version + 1)

@@ -57,6 +57,7 @@ def find_lab(
     check_given(lab, tokens, given)
     for part in lab.parts:
         systemd.check_unit_is_free(*lab.unit(part), lab.config(part))
+    restore.mark_joint_restore(lab)
     return lab
 
 

@@ -15,13 +15,21 @@ from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 from intertie.formats.text import format_time
 from intertie.identity.files import write_private
+from intertie.identity.sudo import acting_as, service_user
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.features import host_of, port_of
 from intertie.transport.versions import release_number, software
 from serverlib.cli.lab.backups import FILE_INDEX
 from serverlib.cli.lab.steps import LabSettings, is_unused, load_lab
 from serverlib.cli.lab.stored_files import FileMirror
-from serverlib.store.backup.archive import LAB, RESTORED, STATE, BackupManifest, read_backup
+from serverlib.store.backup.archive import (
+    LAB,
+    RESTORED,
+    STATE,
+    WITH_REGION,
+    BackupManifest,
+    read_backup,
+)
 from serverlib.store.backup.losses import restore_warning
 from serverlib.store.backup.restore import SQLITE, configure, open_backup, write_file
 from serverlib.store.backup.workspace import workspace
@@ -80,6 +88,14 @@ def move_into_place(directory: Path) -> None:
     for path in list((directory / _COMMITTED).glob("*")):
         path.rename(directory / path.name)
         sync_directory(directory)
+
+
+def mark_joint_restore(lab: LabSettings) -> None:
+    """If both servers are about to start from backups, record that neither can resync the other."""
+    marker = lab.state("federation") / RESTORED
+    if marker.exists() and (lab.state("region") / RESTORED).exists():
+        with acting_as(service_user(marker.parent)):
+            write_private(marker, WITH_REGION)
 
 
 def finish(lab: LabSettings) -> None:

@@ -16,7 +16,9 @@ _REGION = (
 )
 _LAB = (
     "Newer tasks, checkpoints, outputs and usage are lost, and newer runs are stopped.",
-    "A task that had not ended by then can run again. Cancel those that must not.",
+    "Tasks that still run continue. Other unfinished tasks may have run since, so they are held "
+    "within minutes. Retry or cancel each: intertie task list --state HELD",
+    "Native tasks, which bypass the federation, are not held and can run again.",
     "Repeat removals of people and workers, and changes of sharing, secrets and budgets.",
     "People who joined later need a new invitation.",
 )
