@@ -300,7 +300,9 @@ class Application(BaseApplication):
         auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
         self.port = self._server.listen(config.listen)
         await self._add_enrollment(deps, keys, join_listener, auditing.trail)
-        self._add_console(self._server, Registry(backend.ledger, self._clock, self.bans))
+        self._add_console(
+            self._server, deps.tasks, Registry(backend.ledger, self._clock, self.bans)
+        )
         await self._server.start()
         await join_listener.start()
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
@@ -319,7 +321,7 @@ class Application(BaseApplication):
         await claim_store(self._store, keys.statements.key.public)
         return keys
 
-    def _add_console(self, server: Server, registry: Registry) -> None:
+    def _add_console(self, server: Server, tasks: TaskReader, registry: Registry) -> None:
         check = PeerCheck(self.config.trust_domain, self.bans)
         sessions = ConsoleSessions(registry, check, self._clock, self._ids)
         sessions.add_to(server)
@@ -327,7 +329,7 @@ class Application(BaseApplication):
             from federation.console.site import make_site  # slow to import
             from serverlib.console.server import ConsoleServer
 
-            site = make_site(self.config.oidc, sessions, server, self._clock)
+            site = make_site(self.config.oidc, sessions, server, self._clock, lambda: tasks.core)
             self._console = ConsoleServer(self.config.console, site, sessions, server, self._clock)
 
     def _add_status(self, server: Server, deps: ServiceDeps, join_listener: JoinListener) -> None:

@@ -62,6 +62,7 @@ def make_application(
         roles = {each.identity.role for each in sign_ins}
         suitable = (each for each in sign_ins if section and each.identity.role in section.roles)
         identity = request.state.identity = next(suitable, sign_ins[0]).identity
+        request.state.is_one_free_region = site.is_one_free_region()
         request.state.sections = [each for each in site.sections if roles.intersection(each.roles)]
         request.state.other_console = max(each.other_console for each in sign_ins)
         request.state.section = section

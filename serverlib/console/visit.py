@@ -63,12 +63,14 @@ class NavigationSection:
         path: Where the entry leads.
         roles: Who sees the entry. This is not authorization, which the API does.
         pages: By method and path, such as `GET /tasks`. A GET must change nothing.
+        free_title: Replaces the title while nothing costs money.
     """
 
     title: str
     path: str
     roles: Collection[Role]
     pages: Mapping[str, Page]
+    free_title: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +83,7 @@ class ConsoleSite:
         login_pages: The routes of single sign-on, if there is any. It starts at `/login/oidc`.
         region: The ID of the region that serves the console. Empty for the federation.
         installers: A directory that anyone may read at `/install`, if it exists at the start.
+        is_one_free_region: Whether pages should omit prices and the choice of a region.
     """
 
     sections: tuple[NavigationSection, ...]
@@ -88,6 +91,7 @@ class ConsoleSite:
     login_pages: Mapping[str, LoginPage] = field(default_factory=dict)
     region: str = ""
     installers: Path | None = None
+    is_one_free_region: Callable[[], bool] = lambda: False
 
 
 async def read_form(request: Request) -> dict[str, str]:

@@ -18,6 +18,7 @@ class ScriptedNode:
     Attributes:
         is_mute: Drop all messages from the node.
         cannot_kill: A stop command leaves the process running, and the node reports that.
+        reports_unknown_runs: Answer a stop command for a run that it does not have.
         stop_takes_ms: Time that a run needs to write a checkpoint, limited by the notice period.
         processes: Every process that the node has started.
         stopping: Time in ns at which each stopping run will end.
@@ -34,6 +35,7 @@ class ScriptedNode:
     received: list[object] = field(default_factory=list)
     is_mute: bool = False
     cannot_kill: bool = False
+    reports_unknown_runs: bool = False
     stop_takes_ms: int = 0
     fence: dict[str, Token] = field(default_factory=dict)
     processes: list[tuple[str, Token]] = field(default_factory=list)

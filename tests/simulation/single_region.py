@@ -33,6 +33,8 @@ from intertie.model.federation_session import (
     LeaseGrant,
     LeaseRenew,
     RegionHello,
+    ResyncPage,
+    ResyncRequest,
 )
 from intertie.model.states import RunState
 from intertie.model.task import Run, Task, Wait
@@ -277,6 +279,8 @@ class SingleRegion:
                 self.federation.push(GrantRead(task=effect.task, epoch=effect.epoch, grant=grant))
             case SendAssignment() if self.is_connected:
                 self._assign(effect)
+            case Send(message=ResyncRequest()) if self.is_connected:
+                self._send_to_federation(ResyncPage())  # A region of the same backup knows no more.
             case Send() if self.is_connected and not isinstance(effect.message, FederationHello):
                 if isinstance(effect.message, LeaseGrant):
                     assert effect.message.lease_ms
@@ -351,6 +355,8 @@ class SingleRegion:
                 self._report_state(node, message, RunState.RUNNING)
             case StopRun() if message.task in node.runs:
                 self._stop(node, message)
+            case StopRun() if node.reports_unknown_runs:
+                self._report_state(node, message, RunState.ENDED, {Evidence.LOST: "1"})
             case AckRun(task=task, token=token) if task in node.runs:
                 if node.runs[task].token == token:
                     del node.runs[task]
@@ -379,7 +385,7 @@ class SingleRegion:
     def _report_state(
         self,
         node: ScriptedNode,
-        command: StartRun,
+        command: StartRun | StopRun,
         state: RunState,
         evidence: dict[Evidence, str] | None = None,
     ) -> None:

@@ -334,7 +334,7 @@ def test_after_a_restore_of_both_sides_only_a_retry_repeats_a_task(
     world: SingleRegion, submit: Submit, spec: TaskSpec, was_staging: bool
 ) -> None:
     survivor, *tasks = [submit(spec) for _ in range(8)]
-    array = submit(changed(spec, indexes="0-4", max_parallel=2))
+    array = submit(changed(spec, array=5, max_parallel=2))
     world.run(300)
     federation_backup = dict(world.federation_rows)
     region_backup = dict(world.region_rows)
@@ -346,6 +346,8 @@ def test_after_a_restore_of_both_sides_only_a_retry_repeats_a_task(
     _settle(world, members)
     started = _started(world)
     assert len(started) == 13
+    for node in world.nodes.values():
+        node.reports_unknown_runs = True
 
     world.disconnect()
     generation = next_generation(None, world.now.utc_ms, "root", "lab", with_region=True)

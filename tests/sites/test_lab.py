@@ -149,7 +149,7 @@ def test_bad_downloads_and_tokens_get_a_remedy(lab: Lab) -> None:
         assert not host.run("ls -A /opt")
     assert "--archive" in refusal(host, f"setarch i686 bash <<'END'\n{lab.worker_line}\nEND")
     token = lab.head.run("intertie admin token create --role node --ttl 1ms -o name").strip()
-    expired = refusal(lab.laptop, f"{CLIENT} join {token} --check")
+    expired = refusal(lab.workers[0], f"intertie join {token} --check")
     assert re.search("expired.*intertie server init", expired)
 
 

@@ -56,7 +56,10 @@ class AgingLab:
 
     def long_task(self) -> list[str]:
         """Return its process ID on each worker, or ""."""
-        return [each.attempt("pgrep -f '^sleep 9000'").stdout for each in self.workers]
+        return self.on_workers("pgrep -f '^sleep 9000'")
+
+    def on_workers(self, command: str) -> list[str]:
+        return [each.attempt(command).stdout for each in self.workers]
 
     def replace_head(self, name: str) -> Host:
         old = self.head
@@ -171,9 +174,14 @@ def test_a_new_head_needs_only_the_backup_and_its_key(lab: AgingLab) -> None:
     task = lab.long_task()
     root_key = f"cat {STATE}/federation/root/ca-key.pem"
     before = lab.head.run(root_key)
+    lab.laptop.run(f"{CLIENT} {SUBMIT} --name once -- sh -c 'sleep 8000; true'")
+    eventually_sync(lambda: any(lab.on_workers("pgrep -f '^sleep 8000'")), WAIT_S, 1)
+    lab.head.run("intertie server backup save")
+    lab.on_workers("kill $(pgrep -f '^sleep 8000')")
+    lab.laptop.run(f"{CLIENT} task wait once")
     old = lab.replace_head("hub")
     head = lab.head
-    unpack, restore = block("Restore on a new head").splitlines()
+    unpack, restore, list_held = "".join(code_blocks(PAGE, "Restore on a new head")).splitlines()
     head.run(f"{unpack}; /opt/intertie/bin/intertie server backup keygen recovery.key")
     assert "was not encrypted for" in refusal(head, restore)
     head.run("cp /mnt/recovery.key .")
@@ -192,6 +200,12 @@ def test_a_new_head_needs_only_the_backup_and_its_key(lab: AgingLab) -> None:
     assert head.run(root_key) == before
     head.run("systemctl start intertie-backup-lab")
 
+    eventually_sync(lambda: "once" in head.run(list_held), WAIT_S, 5)
+    assert not any(lab.on_workers("pgrep -f '^sleep 8000'"))
+    lab.laptop.run(f"{CLIENT} task retry once")
+    eventually_sync(lambda: any(lab.on_workers("pgrep -f '^sleep 8000'")), WAIT_S, 1)
+    lab.laptop.run(f"{CLIENT} task cancel once")
+
 
 def test_all_follow_a_new_address(lab: AgingLab) -> None:
     assert "does not lead" in refusal(lab.head, "intertie server init --host w1.example.net")
@@ -207,11 +221,19 @@ def test_all_follow_a_new_address(lab: AgingLab) -> None:
 async def test_the_console_works_on_the_new_head(lab: AgingLab, tmp_path: Path) -> None:
     async with open_browser(chromium_on(lab.laptop, lab.head, tmp_path)) as browser:
         page = browser.page
-        await page.goto(lab.laptop.run(f"{CLIENT} ui").strip())
+        await page.goto(lab.head.run("intertie ui").strip())
         await page.get_by_role("button", name="Sign in").click()
+        await expect(page.get_by_role("link", name="Administration")).to_be_visible()
+        await browser.check("lab-overview")
         await page.get_by_role("link", name="Tasks", exact=True).first.click()
         await expect(page.get_by_role("row").filter(has_text="kept")).to_be_visible()
-        await browser.check("restored-lab")
+        await expect(page.get_by_role("columnheader", name="Cost")).to_have_count(0)
+        await browser.check("lab-tasks")
+        for link, text in (("Usage", "ann"), ("Manage machines", "w1")):
+            await page.get_by_role("link", name=link).click()
+            await expect(page.get_by_role("row").filter(has_text=text).first).to_be_visible()
+            await expect(page.get_by_role("link", name="Invoices")).to_have_count(0)
+            await browser.check(f"lab-{link.split()[0].lower()}")
 
 
 def upgrade_command(head: Host) -> str:

@@ -30,13 +30,17 @@ INVOICES_PER_PAGE = 50
 
 def _usage_query(visit: Visit) -> dict[str, str]:
     """Return the report's request. Grouping by task reads every charge, so only the CLI does it."""
-    by = visit.query("by", "project")
-    if by not in ("project", "name", "region", "label"):
-        raise invalid("by", "must be project, name, region or label")
+    by = _grouping(visit)
+    if by not in ("project", "user", "name", "region", "label"):
+        raise invalid("by", "must be project, user, name, region or label")
     if by == "label" and not visit.query("label"):
         raise invalid("label", "is required", remedy="Enter the key of a label, such as team.")
     group_by = f"label:{visit.query('label')}" if by == "label" else by
     return {"month": _month(visit), "payer": visit.query("payer"), "group_by": group_by}
+
+
+def _grouping(visit: Visit) -> str:
+    return visit.query("by", "user" if visit.request.state.is_one_free_region else "project")
 
 
 def _month(visit: Visit) -> str:
@@ -44,7 +48,7 @@ def _month(visit: Visit) -> str:
 
 
 async def show_spending(visit: Visit) -> Response:
-    """Show a month's cost by day, and by project, name, region or label, highest first."""
+    """Show a month's cost by day, and by project, user, name, region or label, highest first."""
     rows = list[dict[str, str]]()
     notices = list[str]()
     problem = None
@@ -58,14 +62,19 @@ async def show_spending(visit: Visit) -> Response:
         if exc.entry.code not in ("INVALID_ARGUMENT", "NOT_FOUND"):
             raise
         problem = exc  # Keep the form, so that the user can correct it.
-    rows.sort(key=lambda row: -Decimal(row["cost"]))
+    rows.sort(key=lambda row: (-Decimal(row["cost"]), -Decimal(row["device_hours"] or 0)))
     costs = defaultdict[str, defaultdict[str, Decimal]](lambda: defaultdict(Decimal))
     for row in rows:  # Several payers can have the same group. Currencies are never added up.
         costs[row["currency"]][row["group"]] += Decimal(row["cost"])
     values = {"rows": rows, "costs": costs, "notices": notices, "problem": problem}
     daily = await _daily_costs(visit) if rows else {}
     return visit.render(
-        "billing/spending.html", month=_month(visit), limit=MAX_ROWS, daily=daily, **values
+        "billing/spending.html",
+        month=_month(visit),
+        by=_grouping(visit),
+        limit=MAX_ROWS,
+        daily=daily,
+        **values,
     )
 
 
@@ -171,6 +180,7 @@ def _is_signed(envelope: bytes, keys: Sequence[StatementKey]) -> bool:
 
 SECTION = NavigationSection(
     title=translatable("Billing"),
+    free_title=translatable("Usage"),
     path="/billing",
     roles=(Role.PROJECT, Role.ADMIN, Role.BILLING),
     pages={

@@ -86,15 +86,33 @@ document.addEventListener("keydown", (event) => {
 });
 
 /** Move the secret of a one-time link from the address bar into the login form. */
-function takeLoginToken() {
+function takeLoginToken(event) {
   const form = document.getElementById("login");
-  if (!form || !/^#[0-9a-f.]+$/.test(location.hash)) return;
-  form.elements.token.value = location.hash.slice(1);
+  if (!form || !/^#[0-9a-f./]+$/.test(location.hash)) return;
+  const [token, otherToken = ""] = location.hash.slice(1).split("/");
+  form.elements.token.value = token;
+  form.onsubmit = () => sessionStorage.setItem("otherToken", otherToken);
   history.replaceState(null, "", location.pathname);
   form.hidden = false;
   document.getElementById("login-help").hidden = true;
   form.querySelector("button").focus();
+  // The user has just confirmed in the other console. A page of this host could set our cookie anyway.
+  const from = document.referrer && new URL(document.referrer);
+  const isSameHost = from && from.protocol === location.protocol && from.hostname === location.hostname;
+  if (isSameHost && from.port !== location.port && event.type !== "hashchange") form.requestSubmit();
 }
+
+/** After signing in with a link to both consoles, continue to the other one. */
+function signInToOtherConsole() {
+  const token = sessionStorage.getItem("otherToken");
+  sessionStorage.removeItem("otherToken");
+  const link = document.getElementById("other-console")?.cloneNode();
+  if (!token || !link) return;
+  link.href = `${link.origin}/login#${token}`;
+  link.referrerPolicy = "origin";
+  link.click();
+}
+addEventListener("DOMContentLoaded", signInToOtherConsole);
 addEventListener("DOMContentLoaded", takeLoginToken);
 addEventListener("hashchange", takeLoginToken);
 

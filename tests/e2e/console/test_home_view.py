@@ -50,15 +50,16 @@ async def hold(user: User, name: str, count: int) -> Task:
 
 async def check_consoles(cluster: RealCluster, browser: Browser, lost: str) -> None:
     page = browser.page
-    links = json.loads(printed(cluster, "ui -o json"))
-    for console in ("federation", "region"):
-        await page.goto(links[f"{console}_url"])
-        await page.get_by_role("button", name="Sign in", exact=True).click()
+    (link,) = cluster.cli("ui").stdout.split()
+    await page.goto(link)
+    await page.get_by_role("button", name="Sign in", exact=True).click()
+    for console, other in (("federation", "Manage machines"), ("region", "Tasks and usage")):
+        await expect(page.get_by_role("link", name=other)).to_be_visible()
         await expect(page.locator(f"#node-{lost}")).to_contain_text("Unreachable")
         await expect(page.locator(".cell.idle")).to_have_count(3)
         await expect(page.get_by_role("group", name="Queued runs")).to_contain_text("sweep")
         await browser.check(f"home-{console}")
-    await follow(page, "Tasks and billing")
+        await follow(page, other)
     for section in ("Administration", "Region"):
         await follow(page, section)
         await expect(page.get_by_role("heading", name=section, exact=True)).to_be_visible()

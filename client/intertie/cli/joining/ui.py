@@ -37,21 +37,37 @@ def ui(
     """Open the web console with your current identity.
 
     The link works once, within two minutes. Whoever uses it first acts as you.
-    An operator or the owner of a lab gets two links: for the region's console, and for the
-    federation's. Each console then links to the other.
+    An operator or the owner of a lab has two consoles, the region's and the federation's. On the
+    first lab's head, one link opens both. Each console then links to the other.
 
     Example: intertie ui --no-browser
     """
     links = run(_create_links(ctx, only_region=pool))
+    joint = _joint_link(links)
     if output in (Format.JSON, Format.YAML):
         named = {f"{console}_url": url for console, url in links.items()}
-        print_structured({"url": next(iter(links.values())), **named}, output)
+        print_structured({"url": joint or next(iter(links.values())), **named}, output)
         return
-    for console, url in links.items():
-        print_notice(f"This link to the {console}'s console works once, within two minutes:")
+    titled = {f"the {console}'s console": url for console, url in links.items()}
+    if joint:
+        titled = {"both consoles": joint}
+    for title, url in titled.items():
+        print_notice(f"This link to {title} works once, within two minutes:")
         print_lines([url])
         if browser and sys.stdout.isatty():
             webbrowser.open(url)
+
+
+def _joint_link(links: dict[str, str]) -> str:
+    """Return a link whose page passes the federation's secrets on (console.js), or "".
+
+    Consoles on one host already receive each other's cookies. Others must not see these secrets.
+    """
+    secrets = urlsplit(links.get("federation", "")).fragment
+    is_owner = "." in secrets  # Only the owner of a lab has several identities.
+    if not is_owner or len({urlsplit(url).hostname for url in links.values()}) > 1:
+        return ""
+    return f"{links['region']}/{secrets}"
 
 
 async def _create_links(ctx: typer.Context, *, only_region: bool) -> dict[str, str]:

@@ -71,7 +71,7 @@ def test_a_project_that_only_claims_a_home_sees_only_its_own_hours(billed: Bille
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
-        ("--by=user --since=7d", "--by home"),
+        ("--by=name --since=7d", "--by home"),
         ("--by=home --since=7d --month=2026-01", "month"),
         ("--by=home --until=2026-01-01", "since"),
         ("--by=home --since=2026-01-02 --until=2026-01-02", "is not after"),
