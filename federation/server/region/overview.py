@@ -4,8 +4,8 @@ import asyncio
 
 from google.protobuf.message import DecodeError, Message
 
-from federation.adapters.relay import Relay
 from federation.server.region.homes import home_agreements
+from federation.server.task.files import RegionReader
 from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import pool_overview_pb2 as pb
 from intertie.base.timeouts import scaled
@@ -28,7 +28,7 @@ _REQUEST = ReadBytes(id=0, task="", run=0, rank=0, stream="", offset=0, limit=1 
 """With `wait_ms`, the relay does not take the time of the answer for a round trip."""
 
 
-async def home_overview(tasks: TaskReader, relay: Relay) -> PoolOverview:
+async def home_overview(tasks: TaskReader, relay: RegionReader) -> PoolOverview:
     """Return the overview of the caller's home, which is empty if the project has none.
 
     Raises:
@@ -47,7 +47,7 @@ async def home_overview(tasks: TaskReader, relay: Relay) -> PoolOverview:
 
 
 async def device_history(
-    relay: Relay, region: str, project: str, since: str, until: str
+    relay: RegionReader, region: str, project: str, since: str, until: str
 ) -> DeviceHistory | None:
     """Return the device time of the users of a project, or of all, or None if it is unknown."""
     answer = pb.DeviceHistory()
@@ -61,7 +61,7 @@ async def device_history(
         return None
 
 
-async def _ask(relay: Relay, region: str, request: ReadBytes, answer: Message) -> None:
+async def _ask(relay: RegionReader, region: str, request: ReadBytes, answer: Message) -> None:
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             answer.ParseFromString((await relay.read(region, request)).data)

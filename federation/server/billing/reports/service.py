@@ -5,7 +5,6 @@ from calendar import timegm
 from collections.abc import AsyncIterator
 from decimal import Decimal
 
-from federation.adapters.relay import Relay
 from federation.domain.regions.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
@@ -19,6 +18,7 @@ from federation.server.billing.reports.usage import (
     usage_rows,
 )
 from federation.server.billing.reports.users import UserReport
+from federation.server.task.files import RegionReader
 from federation.server.task.reader import TaskReader
 from intertie.api.metering.v1 import report_service_pb2 as pb
 from intertie.api.metering.v1 import report_service_pb2_grpc as pb_grpc
@@ -58,7 +58,7 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         reconciler: Reconciler,
         clock: Clock,
         origins: LogCatalog,
-        relay: Relay,
+        relay: RegionReader,
     ) -> None:
         self._relay = relay
         self._billing = billing

@@ -4,9 +4,9 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator
 
-from federation.adapters.relay import Relay
 from federation.server.billing.reports.usage import USAGE_KINDS, ReportScope
 from federation.server.region.overview import device_history
+from federation.server.task.files import RegionReader
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing.charges import Charge
 from intertie.billing.reports.table import Row
@@ -58,7 +58,7 @@ class UserReport:
             if user and charge.meter == DEVICE_METER:
                 self._places[group].add((charge.region, charge.project))
 
-    async def read_samples(self, relay: Relay) -> list[str]:
+    async def read_samples(self, relay: RegionReader) -> list[str]:
         """Ask the regions that have charged for devices. Return those that give no samples."""
         regions = sorted({region for places in self._places.values() for region, _ in places})
         project = self._scope.project
