@@ -42,10 +42,7 @@ class CredentialKind(StrEnum):
 
 _REMEDIES = {
     CredentialKind.LOGIN: "Run intertie login.",
-    CredentialKind.TOKEN: (
-        "Ask an administrator for a new token (intertie admin token create; in a lab, "
-        "intertie server init --invite NAME)."
-    ),
+    CredentialKind.TOKEN: "Ask an administrator for a new token (intertie admin token create).",
     CredentialKind.SERVICE: (
         "Ask an administrator for a new secret (intertie auth credential create)."
     ),

@@ -90,7 +90,7 @@ class OverviewBuilder:
             utilization_percent=None if load is None else round(100 * load),
             holders=tuple(
                 self._run(run, idle.get((run.placement_id, device.index), 0))
-                for run in node.allocation.holders()
+                for run in node.allocation.occupants()
                 if device.index in run.held_devices
             ),
         )

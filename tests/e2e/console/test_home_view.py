@@ -8,11 +8,12 @@ from dataclasses import replace
 import pytest
 from playwright.async_api import expect
 
+from devcluster.layout import REGION
 from intertie.base.values import changed
 from intertie.model.spec import Accelerators
 from intertie.model.task import Task
 from intertie.sdk.contexts import load_contexts
-from tests.e2e.console.test_operator import REGION, fault, follow
+from tests.e2e.console.test_operator import fault, follow
 from tests.support.browser import Browser
 from tests.support.cluster import SMALL, RealCluster, User, make_cluster
 from tests.support.waiting import eventually, eventually_sync
