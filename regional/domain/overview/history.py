@@ -50,7 +50,8 @@ def sample_pool(
                 is_idle = is_measured and loads[index] < IDLE_BELOW
                 if is_idle:
                     key = (run.placement_id, index)
-                    idle[key] = idle_before.get(key, 0) + span_ms
+                    # One sample does not show for how long the device has been idle.
+                    idle[key] = idle_before[key] + span_ms if key in idle_before else 0
                 time = DeviceTime(
                     held_ms=held_ms,
                     measured_ms=held_ms if is_measured else 0,

@@ -103,7 +103,7 @@ async def test_one_view_of_a_home(cluster: RealCluster, user: User, browser: Bro
     assert f"nodes/{lost} node" in printed(cluster, "status --check -o name", 1)
     await check_consoles(cluster, browser, lost)
 
-    await user.client.cancel_task(notebook.id)
+    await user.client.cancel_task(str(notebook.name))
     await user.wait(notebook)
 
     def idle_shares(*period: str) -> list[int]:

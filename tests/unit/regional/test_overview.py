@@ -37,7 +37,7 @@ def test_only_a_measured_device_of_a_running_task_is_idle(region: Region, start:
     second = sample_pool(nodes, first.idle, NOW_MS + HOUR_MS, 30)
     region.detach("n1")
     lost = sample_pool(nodes, second.idle, NOW_MS + HOUR_MS, 40)
-    assert (list(second.idle.values()), lost.idle) == ([50], {})
+    assert (list(second.idle.values()), lost.idle) == ([30], {})
     history = sum_histories(*(each.history for each in (staging, first, second, lost)))
     assert [user.time for user in history.users] == [
         DeviceTime(held_ms=180, measured_ms=100, idle_ms=50)
