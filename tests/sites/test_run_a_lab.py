@@ -231,7 +231,7 @@ async def test_the_console_works_on_the_new_head(lab: AgingLab, tmp_path: Path) 
         await browser.check("lab-tasks")
         for link, text in (("Usage", "ann"), ("Manage machines", "w1")):
             await page.get_by_role("link", name=link).click()
-            await expect(page.get_by_role("row").filter(has_text=text).first).to_be_visible()
+            await expect(page.get_by_text(text, exact=True)).to_be_visible()
             await expect(page.get_by_role("link", name="Invoices")).to_have_count(0)
             await browser.check(f"lab-{link.split()[0].lower()}")
 
