@@ -77,6 +77,7 @@ nav:
           - Work in a shell or notebook: tasks/workspaces.md
           - Submit from a workspace or task: tasks/submit-from-inside.md
           - Inspect a running task: tasks/debugging.md
+          - See what a task ran and used: tasks/task-record.md
           - Ports, copies and SSH: tasks/connect.md
           - Use images and Python packages: tasks/environments.md
           - Upload files and get results: tasks/files.md
@@ -95,6 +96,7 @@ nav:
           - Resume from checkpoints: tasks/checkpoints.md
           - Keep computing during a move: tasks/moves.md
           - Run sweeps and pipelines: tasks/pipelines.md
+          - Compare the members of a sweep: tasks/sweeps.md
           - Link tasks across regions: tasks/links.md
           - Serve a model: tasks/services.md
           - Browsers and stock clients: tasks/web-apps.md

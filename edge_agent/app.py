@@ -817,7 +817,7 @@ class Application:
             resend_ms=settings.resend_ms,
             is_pilot=self._is_pilot,
         )
-        return AgentCore(loaded, now, energy=self.monitor.energy_mj, node=node)
+        return AgentCore(loaded, now, meter=self.monitor.with_device_use, node=node)
 
     def _post(self, event: Event) -> None:
         if self._commit_loop is not None:

@@ -16,6 +16,7 @@ import msgspec
 from edge_agent.devices.inventory import Discovery, NodeDevices, order_plugins
 from edge_agent.devices.plugin import SIMULATED, PluginError, find_plugins
 from edge_agent.devices.readings import LOST, ConditionDetector
+from edge_agent.devices.recent_use import RecentDeviceUse
 from edge_agent.devices.worker import PluginReport
 from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock
@@ -23,6 +24,7 @@ from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.identity.files import write_private
+from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.devices import DeviceEvent, DeviceSample
 from intertie.model.pool import Device
 from intertie.rules.capability.simulated import SETTINGS_VARIABLE, Simulation
@@ -47,6 +49,7 @@ class DeviceMonitor:
 
     def __init__(self, clock: Clock, simulation: Simulation | None = None) -> None:
         self.devices = NodeDevices()
+        self.recent_use = RecentDeviceUse(clock)
         self._clock = clock
         self._simulation = simulation
         self._samples: dict[int, DeviceSample] = {}
@@ -68,6 +71,11 @@ class DeviceMonitor:
             if device.healthy == bool(sample.unavailable):
                 return True
         return False
+
+    def with_device_use(self, command: StartRun, sample: UsageSample) -> UsageSample:
+        """Return a recent sample of a run with what its devices have used."""
+        energy_mj = self.energy_mj(command.devices, sample.start_ms, sample.end_ms)
+        return changed(self.recent_use.fill(command, sample), energy_mj=energy_mj)
 
     def energy_mj(self, devices: Sequence[int], start_ms: int, end_ms: int) -> int:
         """Return the millijoules that devices used between two recent UTC times.
@@ -153,6 +161,7 @@ class DeviceMonitor:
             sample = changed(sample, conditions=(lost, *sample.conditions))
         sample = changed(sample, at_ms=self._clock.now().utc_ms)
         self._power[device.index].append((sample.at_ms, sample.power_w or 0.0))
+        self.recent_use.add(device.index, sample)
         previous = self._samples.get(device.index)
         known = {each.code: each for each in previous.conditions} if previous else {}
         conditions = tuple(

@@ -142,7 +142,9 @@ class CommandHandler:
         run = self._lifecycle.finish_staging(event.key)
         if run is not None:
             run = transition(run, Phase.STARTING, resumed_step=event.resumed_step)
-            run = changed(run, restore_bytes_per_s=event.restore_bytes_per_s)
+            run = changed(
+                run, restore_bytes_per_s=event.restore_bytes_per_s, software=event.software
+            )
             self._lifecycle.update(run)
             self._processes.try_start(run)
 

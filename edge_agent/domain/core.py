@@ -52,7 +52,7 @@ from edge_agent.domain.run import NodeRun, after_boot
 from edge_agent.domain.slots import Slots
 from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
-from edge_agent.domain.usage import EnergyReader
+from edge_agent.domain.usage import DeviceMeter
 from intertie.base.interfaces import Now
 from intertie.base.values import Value
 from intertie.model.agent_session import (
@@ -109,7 +109,7 @@ class AgentCore:
         now: Now,
         *,
         node: NodeSettings,
-        energy: EnergyReader = lambda *_: 0,
+        meter: DeviceMeter = lambda _, sample: sample,
     ) -> None:
         step = self._step = Step(now)
         store = self.store = NodeRunStore(step)
@@ -118,7 +118,7 @@ class AgentCore:
         lease = self.lease = Lease(node.margin)
         outbox = self.outbox = AgentOutbox(step, store.runs, resend_ms=node.resend_ms)
         checkpoints = self.checkpoints = CheckpointScheduler(step, store, outbox, timers)
-        lifecycle = self._lifecycle = RunLifecycle(step, store, outbox, checkpoints, energy)
+        lifecycle = self._lifecycle = RunLifecycle(step, store, outbox, checkpoints, meter)
         orphans = self.orphans = OrphanRuns(step, slots, outbox)
         processes = self._processes = ProcessReconciler(
             step,

@@ -13,6 +13,7 @@ from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionT
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
+from intertie.model.run_record import InstalledSoftware
 from intertie.model.task import OutputTree, StoredFile
 from intertie.model.telemetry import DiskProblem, NodeTelemetry
 from intertie.model.token import Token
@@ -147,12 +148,13 @@ class StopTargetMissing(Value, frozen=True):
 
 
 class UsageMeasured(Value, frozen=True, kw_only=True):
-    """The total usage of a run up to `at_ns`. `memory_peak` is in bytes."""
+    """The total usage of a run up to `at_ns`. `memory` is the current use, in bytes."""
 
     key: RunKey
     at_ns: int
     cpu_ms: int
     memory_peak: int
+    memory: int = 0
     disk_bytes: int = 0
     egress_bytes: int = 0
 
@@ -166,6 +168,7 @@ class Staged(Value, frozen=True, kw_only=True):
     key: RunKey
     resumed_step: int
     restore_bytes_per_s: int = 0
+    software: InstalledSoftware | None = None
 
 
 class StagingAdvanced(Value, frozen=True, kw_only=True):
@@ -316,6 +319,7 @@ class Collected(Value, frozen=True, kw_only=True):
     logs: tuple[StoredFile, ...] = ()
     saved: SavedCheckpoint | None = None
     conditions: tuple[RunCondition, ...] = ()
+    software: InstalledSoftware | None = None
     output_error: str = ""
     """Why an output is missing. Empty if all outputs were stored."""
     warning: str = ""

@@ -28,6 +28,7 @@ from edge_agent.domain.run import (
     Phase,
     Stop,
     after_boot,
+    needs_pip,
     transition,
     with_condition,
     with_end,
@@ -51,9 +52,9 @@ class RunLifecycle:
         store: NodeRunStore,
         outbox: AgentOutbox,
         checkpoints: CheckpointScheduler,
-        energy: usage.EnergyReader,
+        meter: usage.DeviceMeter,
     ) -> None:
-        self._energy = energy
+        self._meter = meter
         self._step = step
         self._store = store
         self._outbox = outbox
@@ -129,15 +130,12 @@ class RunLifecycle:
         updated, samples = usage.cut(
             run, run_ms, measured.cpu_ms, measured.memory_peak, final=final
         )
-        devices = self._store.commands[run.key].devices
+        command = self._store.commands[run.key]
         counters = {"disk_bytes": measured.disk_bytes, "egress_total_bytes": measured.egress_bytes}
+        if isinstance(measured, UsageMeasured):
+            counters["memory"] = measured.memory
         self._outbox.add_samples(
-            tuple(
-                changed(
-                    each, energy_mj=self._energy(devices, each.start_ms, each.end_ms), **counters
-                )
-                for each in samples
-            )
+            tuple(self._meter(command, changed(each, **counters)) for each in samples)
         )
         return updated
 
@@ -195,6 +193,8 @@ class RunLifecycle:
         command = self._store.commands[run.key]
         if command.links:  # Collecting also delivers the last bytes of its connections.
             return True
+        if needs_pip(command):  # Collecting lists the packages that it has installed.
+            return True
         # These are collected even if the directory is empty: a gang needs a snapshot from every
         # rank, and a failed restore must be reported.
         needs_snapshot = command.nodes > 1 or command.checkpoint is not None
@@ -239,6 +239,7 @@ class RunLifecycle:
         assert end is not None, f"{run.key} has not ended"
         if event.saved is not None and event.saved.step > run.saved_step:
             run = self._checkpoints.with_offer(run, event.saved)
+        run = changed(run, software=event.software or run.software)
         for condition in event.conditions:
             run = with_condition(run, condition.kind, True, condition.detail)
         evidence = dict(end.evidence)

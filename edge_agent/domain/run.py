@@ -15,6 +15,7 @@ from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartR
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import NODE_KINDS, ConditionKind, RunCondition, with_conditions
+from intertie.model.run_record import InstalledSoftware
 from intertie.model.secrets import secret_names
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import OutputTree, StoredFile
@@ -133,6 +134,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     resumed_step: int = 0
     restore_bytes_per_s: int = 0
     image_digest: str = ""
+    software: InstalledSoftware | None = None
     stop: Stop | None = None
     end: End | None = None
     intervals: int = 0
@@ -254,6 +256,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
             resumed_step=run.resumed_step,
             restore_bytes_per_s=run.restore_bytes_per_s,
             image_digest=run.image_digest,
+            software=run.software,
             diagnosis=run.stall,
             conditions=run.conditions,
             evidence=_live_evidence(run),
@@ -274,6 +277,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
         message=end.message,
         resumed_step=run.resumed_step,
         image_digest=run.image_digest,
+        software=run.software,
         outputs=end.outputs,
         unmatched_outputs=end.unmatched_outputs,
         logs=end.logs,

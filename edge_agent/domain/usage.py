@@ -4,16 +4,16 @@ The durations of a run's samples always add up to its run time, even after an ag
 of the wall clock or an outage of the region.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from edge_agent.domain.run import NodeRun
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import INTERVAL_MS, split_intervals, split_quantity
-from intertie.model.agent_session import UsageSample
+from intertie.model.agent_session import StartRun, UsageSample
 
-EnergyReader = Callable[[Sequence[int], int, int], int]
-"""Returns the millijoules that devices, given by index, used between two UTC times."""
+DeviceMeter = Callable[[StartRun, UsageSample], UsageSample]
+"""Adds the energy, utilization and memory of a run's devices to one of its samples."""
 
 
 def next_cut_ns(run: NodeRun) -> int:

@@ -114,6 +114,7 @@ def to_usage_measured(key: RunKey, body: Body) -> UsageMeasured:
         at_ns=body["boot_ns"],
         cpu_ms=(usage["cpu_ns"] or 0) // NS_PER_MS,
         memory_peak=usage["memory_peak_bytes"] or usage["memory_bytes"] or 0,
+        memory=usage["memory_bytes"] or 0,
         disk_bytes=usage.get("disk_bytes") or 0,
         egress_bytes=usage.get("egress_bytes") or 0,
     )

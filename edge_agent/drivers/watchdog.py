@@ -70,7 +70,10 @@ class MemoryWatchdog:
         await self._find_owners([command for command, _ in shares], memory)
         for command, (device, limit) in shares:
             key, by_pid = RunKey(command.task, command.token), Counter(memory.get(device.uuid, {}))
-            if (used := sum(by_pid[pid] for pid in self._pids[key])) > limit:
+            used = sum(by_pid[pid] for pid in self._pids[key])
+            if device.uuid in memory:
+                self._monitor.recent_use.add_share(device.index, command.task, used)
+            if used > limit:
                 message = (
                     f"it used {format_bytes(-(-used // MIB) * MIB)} of device memory, but its "
                     f"share is {format_bytes(limit // MIB * MIB)}; raise resources.accelerators."

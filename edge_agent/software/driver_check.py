@@ -7,16 +7,13 @@ import asyncio
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import islice
 from pathlib import Path
 
 from edge_agent.domain.runtimes import MARKERS, compat_supports, find_runtimes
 from edge_agent.run_files.steps import DriverMismatchError, Image, Mount, Prepared, StagingContext
-from edge_agent.sandbox.image import list_directory
 from edge_agent.software.builder import TOOLS
-from intertie.base.programs import SYSTEM_PATH
+from edge_agent.software.installed import image_prefixes, list_names, site_directories
 from intertie.base.values import changed
-from intertie.errors import IntertieError
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.runtimes import CUDA
 from intertie.rules.capability.runtimes import runtime_tags
@@ -24,9 +21,6 @@ from intertie.rules.capability.runtimes import runtime_tags
 SETUP_CHECK_SCRIPT = f"{TOOLS}/check_setup.py"
 SETUP_CHECK_VARIABLE = "INTERTIE_SETUP_CHECK"
 _COMPAT_DIRECTORIES = ("/usr/local/cuda/compat", "/usr/local/cuda/compat/lib.real")
-_MAX_PATH_ENTRIES = 32
-_MAX_PYTHON_VERSIONS = 4
-_MAX_NAMES = 5_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,26 +120,17 @@ def _describe(device: Device, node: NodeCapability) -> str:
 
 
 def _compat_directory(image: Image) -> str:
-    return next((path for path in _COMPAT_DIRECTORIES if "libcuda.so.1" in _list(image, path)), "")
+    return next(
+        (path for path in _COMPAT_DIRECTORIES if "libcuda.so.1" in list_names(image.rootfs, path)),
+        "",
+    )
 
 
 def _packages_in(image: Image) -> Iterator[str]:
     """Yield the wheels and conda packages of the first Python in the image's PATH."""
-    path = image.env.get("PATH", SYSTEM_PATH).split(":")[:_MAX_PATH_ENTRIES]
-    programs = next((each for each in path if "python3" in _list(image, each)), "/usr/bin")
-    prefixes = ("/usr/local", "/usr") if programs in SYSTEM_PATH.split(":") else (f"{programs}/..",)
-    for prefix in prefixes:
-        yield from (name.removesuffix(".json") for name in _list(image, f"{prefix}/conda-meta"))
-        versions = [name for name in _list(image, f"{prefix}/lib") if name.startswith("python3")]
-        for version in versions[:_MAX_PYTHON_VERSIONS]:
-            for site in ("site-packages", "dist-packages"):
-                names = _list(image, f"{prefix}/lib/{version}/{site}")
-                yield from (n.removesuffix(".dist-info") for n in names if n.endswith(".dist-info"))
-
-
-def _list(image: Image, path: str) -> list[str]:
-    """An unreadable directory counts as empty: a tenant's image must not count against the node."""
-    try:
-        return list(islice(list_directory(image.rootfs, path), _MAX_NAMES))
-    except (OSError, IntertieError):
-        return []
+    root = image.rootfs
+    for prefix in image_prefixes(image):
+        yield from (name.removesuffix(".json") for name in list_names(root, f"{prefix}/conda-meta"))
+        for site in site_directories(root, prefix):
+            names = list_names(root, site)
+            yield from (n.removesuffix(".dist-info") for n in names if n.endswith(".dist-info"))

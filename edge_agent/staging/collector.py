@@ -13,6 +13,7 @@ from contextlib import nullcontext, suppress
 from edge_agent.data.exports import export_outputs
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import Collect, Collected, EventSink, SavedCheckpoint, SnapshotTaken
+from edge_agent.domain.run import needs_pip
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs, fail_if_full
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories, has_entries
@@ -29,6 +30,7 @@ from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.shared import sharing_status
 from edge_agent.run_files.sources import log_pieces
+from edge_agent.software.installed import installed_software
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.supervisor.logs import LogReader
@@ -36,8 +38,10 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition
+from intertie.model.run_record import InstalledSoftware
 from intertie.model.spec import FileRef
 from intertie.model.task import StoredFile
 from intertie.model.texts import abbreviated
@@ -137,12 +141,31 @@ class Collector:
         return changed(
             result,
             outputs=outputs.trees,
+            software=await self._software(request, warnings),
             unmatched_outputs=outputs.unmatched,
             output_error="; ".join(outputs.errors),
             # Also a warning, because the result of a run that the region stopped does not change.
             warning="; ".join([*internal_errors, *warnings, *outputs.warnings]),
             internal_error="; ".join(internal_errors),
         )
+
+    async def _software(self, request: Collect, warnings: list[str]) -> InstalledSoftware | None:
+        """List the packages again if the run could install some. Otherwise the first list stays."""
+        start = request.command
+        if not (needs_pip(start) or start.execution.image):
+            return None
+        if Evidence.UNKILLABLE in request.evidence:
+            return None
+        directories = self._directories.for_run(request.key)
+        with self._bulkhead.catch(request.key, "outputs", warnings.append):
+            # After a restart, the agent may lack the secrets that URLs must be masked with.
+            with suppress(IntertieError, OSError):
+                if (secrets := self._secrets.get_nowait(start)) is not None:
+                    values = secrets.values()
+                    return await asyncio.to_thread(installed_software, start, directories, values)
+            if needs_pip(start):
+                warnings.append("the packages that it installed itself are not recorded")
+        return None
 
     async def _final_snapshot(
         self, request: Collect, directories: RunDirectories, out: TreeReader

@@ -53,6 +53,7 @@ from edge_agent.snapshots.snapshot_restore import (
     store,
     upload_of,
 )
+from edge_agent.software.installed import installed_software
 from edge_agent.staging.overlap import Overlap, StagingSteps
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
@@ -211,8 +212,10 @@ class Stager:
             await asyncio.to_thread(prepared.write, directories)
         upload = await asyncio.to_thread(self._record_upload, context, files)
         await asyncio.to_thread(mark_staged, directories)
+        software = await asyncio.to_thread(installed_software, start, directories, secrets.values())
+        staged = Staged(key=request.key, resumed_step=0, software=software)
         if start.checkpoint is None:
-            return Staged(key=request.key, resumed_step=0)
+            return staged
         try:
             restored = await self._restore(context, start.checkpoint, upload)
         except OSError as exc:
@@ -229,9 +232,7 @@ class Stager:
             message = f"the checkpoint could not be restored; {why}"
             return StagingFailed(key=request.key, message=message, evidence=Evidence.CHECKPOINT)
         await in_thread_to_end(self._finish_restore, context, restored)
-        return Staged(
-            key=request.key, resumed_step=restored.step, restore_bytes_per_s=restored.bytes_per_s
-        )
+        return changed(staged, resumed_step=restored.step, restore_bytes_per_s=restored.bytes_per_s)
 
     def _record_upload(self, run: StagingContext, files: Sequence[FileRef]) -> list[FileRef]:
         """Return what the user has put on the disk, and remember it for snapshots. Blocks."""

@@ -37,6 +37,7 @@ from intertie.wire.status import STORAGE
 from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
 from regional.domain.runs.gangs import build_update
+from regional.domain.runs.record import record_of
 from regional.domain.runs.redaction import proof_salt
 from regional.domain.runs.run import RegionRank
 from regional.storage.task_data import (
@@ -185,7 +186,7 @@ class RunReader:
         run = await self._find_run(request)
         self._egress.check(run, request)
         if request.stream == REPORT:
-            build = _report_for_copy if request.for_copy else build_update
+            build = _report_for_copy if request.for_copy else _report
             report = msgspec.json.encode(build(await self._ranks(request)))
             start = request.offset if request.offset >= 0 else max(0, len(report) + request.offset)
             data = report[start : start + min(request.limit, MAX_CHUNK)]
@@ -351,9 +352,13 @@ class RunReader:
         return _chunk_of_file(request, data, offset, end)
 
 
+def _report(ranks: Sequence[RegionRank]) -> RunUpdate:
+    return changed(build_update(ranks), record=record_of(ranks))
+
+
 def _report_for_copy(ranks: Sequence[RegionRank]) -> RunUpdate:
     logs = (changed(file, rank=run.rank) for run in ranks for file in run.result.logs)
-    return changed(build_update(ranks), logs=tuple(logs), proof_salt=proof_salt(ranks[0]))
+    return changed(_report(ranks), logs=tuple(logs), proof_salt=proof_salt(ranks[0]))
 
 
 def _local_request(task: str, n: int) -> ReadBytes:

@@ -1,6 +1,7 @@
 """Images and Python environments on real processes, with a real registry."""
 
 import json
+import re
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -9,8 +10,10 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.formats.specfile import parse_spec
+from intertie.identity.files import write_private
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
+from intertie.rules.capability.simulated import FAULTS_DIRECTORY, FAULTS_FILE
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
 from tests.support.canaries import files_with
@@ -28,6 +31,7 @@ from tests.support.registry import (
     write_wheel,
 )
 from tests.support.software_cluster import Settings, SoftwareCluster, software_cluster
+from tests.support.sweeps import commit_all
 from tests.support.waiting import eventually
 
 HOOK = """
@@ -347,6 +351,8 @@ async def test_conda_in_a_task_a_workspace_and_a_service(
     expected = "tool 2 own it's /own/tool\n"  # Version 2 needs CUDA.
     task = await submit(user, f"run: {{{run}, command: [sh, -c, '{script}']}}", tmp_path)
     assert await output(user, task) == f"activated\n{expected}"
+    listed = site.cluster.cli("task", "show", task.id, "--packages").stdout
+    assert re.search(r"tool +2\S* +conda", listed), listed
 
     client = user.client
     text = "name: lab\nkind: workspace\nresources: {cpu: 0.5, memory: 256MiB, disk: 64MiB}"
@@ -378,3 +384,53 @@ async def test_the_command_works_in_an_image_without_python_or_a_network(
     spec = submitter(user, PIPELINE)
     run = changed(spec.run, image=f"{site.registry.address}/busybox", network="none")
     assert "sum: code-0 code-1" in await output(user, await user.create(changed(spec, run=run)))
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("python", ["", "python: [listed_env],"], ids=["image", "environment"])
+async def test_the_record_of_a_restricted_task_stays_in_its_region(
+    site: SoftwareCluster, user: User, tmp_path: Path, python: str
+) -> None:
+    cluster = site.cluster
+    write_wheel(site.wheels, "listed_env", "1.5")
+    packages = f"usr/local/lib/{SYSTEM_PYTHON.resolve().name}/dist-packages"
+    own = layer(entry(f"{packages}/listed_image-2.0.dist-info/INSTALLER", b"pip"))
+    digest = site.registry.push("listed", busybox_layer(), python_layer(), own)
+    # The image has no pip, so the setup writes what pip would.
+    where = "$VIRTUAL_ENV/lib/python3*/site-packages" if python else f"/{packages}"
+    (tmp_path / "install.sh").write_text(f"cd {where} && mkdir listed_setup-3.0.dist-info")
+    (tmp_path / "train.sh").write_text("""sleep 8; echo '{"listed-loss": 2}' > metrics.json""")
+    commit = commit_all(tmp_path)
+    run = f"image: {site.registry.address}/listed, {python} setup: sh install.sh, workdir: ."
+    text = f"run: {{{run}, command: [sh, train.sh]}}\nresidency: {{within: [DE]}}\n"
+    text += "matrix: {LR: [listed-rate]}\nplacement: {only: [east]}\n"
+    text += "resources: {accelerators: 2, cpu: 0.5, memory: 512MiB, disk: 1GiB}"
+    faults = cluster.layout.process(site.agents("east")[0]) / FAULTS_DIRECTORY / FAULTS_FILE
+    faults.parent.mkdir(exist_ok=True)
+    array = await submit(user, text, tmp_path)
+    (task,) = [each async for each in user.client.list_members(array)]
+    await user.wait_running(task)
+    busy = {"utilization_percent": "80", "memory_used_bytes": "4096"}
+    write_private(faults, json.dumps({"readings": {1: busy}}).encode())
+    try:
+        await output(user, task)
+    finally:
+        write_private(faults, b"{}")
+
+    shown = json.loads(cluster.cli("task", "show", task.id, "-o", "json").stdout)
+    record = shown["record"]
+    assert (record["git_commit"], shown["runs"][0]["image_digest"]) == (commit, digest)
+    assert record["peak_device_memory_bytes"] == 4096
+    assert 0 < record["mean_device_utilization"] <= 0.401
+    expected = {("listed-image", "2.0", "image"), ("listed-setup", "3.0", "setup")}
+    if python:
+        expected.add(("listed-env", "1.5", "environment"))
+    assert {tuple(each.values()) for each in record["software"]["packages"]} == expected
+    (member,) = await user.client.sweep_members(array)
+    assert (member.parameters, member.metrics) == ({"LR": "listed-rate"}, {"listed-loss": 2})
+    again = await submit(user, cluster.cli("task", "show", task.id, "--spec").stdout)
+    assert (await user.wait(again)).state is TaskState.SUCCEEDED
+    federation = cluster.layout.process("federation")
+    assert files_with(federation, task.id)
+    for canary in (commit, "listed-", "busy_ms"):
+        assert not files_with(federation, canary)

@@ -7,9 +7,11 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import yaml
 
-from intertie.base.values import fallback, fields, is_value
+from intertie.base.values import changed, fallback, fields, is_value
 from intertie.model.money import Money
+from intertie.model.names import PIPELINE_LABEL
 from intertie.model.spec import TaskSpec, Unit
+from intertie.model.task import Task
 from intertie.model.units import format_bytes, format_milli, format_millis
 
 _UNITS: Mapping[Unit, Callable[[int], str]] = {
@@ -32,6 +34,14 @@ class _Dumper(yaml.SafeDumper):
 
 
 _Dumper.add_representer(str, _Dumper.represent_str)
+
+
+def for_new_task(task: Task, spec: TaskSpec) -> TaskSpec:
+    """Return a task's complete spec without what its submission added. A member selects itself."""
+    labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
+    indexes = str(task.index) if task.group and not task.is_service else spec.indexes
+    array = 0 if indexes or spec.matrix else spec.array
+    return changed(spec, project="", labels=labels, array=array, indexes=indexes, payload=None)
 
 
 def format_spec(spec: TaskSpec) -> str:

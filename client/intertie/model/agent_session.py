@@ -13,6 +13,7 @@ from intertie.model.health import CheckDevices, DeviceReport
 from intertie.model.pilots import PilotStatus
 from intertie.model.pool import NodeCapability
 from intertie.model.run_conditions import RunCondition, StagingProgress
+from intertie.model.run_record import InstalledSoftware
 from intertie.model.sharing import GangSharing
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
@@ -110,6 +111,7 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     conditions: tuple[RunCondition, ...] = ()
     progress: StagingProgress | None = None
     restore_bytes_per_s: int = 0
+    software: InstalledSoftware | None = None
 
 
 class UsageSample(Value, frozen=True, kw_only=True):
@@ -132,6 +134,9 @@ class UsageSample(Value, frozen=True, kw_only=True):
     disk_bytes: int = 0
     egress_total_bytes: int = 0
     energy_mj: int = 0
+    memory: int = 0
+    device_utilization: float | None = None
+    device_memory: int | None = None
 
 
 class CheckpointOffer(Value, frozen=True, kw_only=True):

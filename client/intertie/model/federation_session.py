@@ -14,6 +14,7 @@ from intertie.model.gateway import Gateway
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.run_conditions import RunCondition, StagingProgress
+from intertie.model.run_record import RecordedRun
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState
 from intertie.model.task import (
@@ -155,6 +156,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     placement_reasons: tuple[str, ...] = ()
     run_ms: int = 0
     proof_salt: str = ""
+    record: RecordedRun | None = None
     conditions: tuple[RunCondition, ...] = ()
     progress: StagingProgress | None = None
     is_redacted: bool = False

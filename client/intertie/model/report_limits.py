@@ -66,6 +66,7 @@ def within_limits(update: RunUpdate) -> RunUpdate:
     return changed(
         update,
         node=_name(update.node),
+        record=None,
         message=shortened(update.message, MAX_MESSAGE_BYTES),
         conditions=bounded_conditions(update.conditions),
         progress=bounded_progress(update.progress),

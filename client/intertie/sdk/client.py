@@ -38,6 +38,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import IdSource
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.formats.sweep import SweepMember
 from intertie.model.arrays import member_id
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
@@ -50,6 +51,7 @@ from intertie.model.pool_overview import (
     PoolOverview,
 )
 from intertie.model.retry import RetryLimits
+from intertie.model.run_record import RecordedRun
 from intertie.model.secrets import Secret
 from intertie.model.snapshot_choice import as_of_run, has_only_last_disk
 from intertie.model.spec import TaskSpec
@@ -81,11 +83,13 @@ from intertie.sdk.calls.packing import Packed, pack
 from intertie.sdk.calls.payloads import PayloadSender, with_details
 from intertie.sdk.calls.pipelines import link, standalone, steps_from, with_ids
 from intertie.sdk.calls.project_residency import ProjectResidency
+from intertie.sdk.calls.records import RecordedTask, read_run_record, read_task_record
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.services import ServiceCalls
 from intertie.sdk.calls.status import get_pool_overview, get_status, get_storage
 from intertie.sdk.calls.submit import submit
+from intertie.sdk.calls.sweeps import read_sweep
 from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
 from intertie.sdk.calls.workspaces import WorkspaceCalls
@@ -456,6 +460,35 @@ class Client(WorkspaceCalls, ServiceCalls):
             payload: False reads only the messages.
         """
         return await with_details(self.connection, task, payload=payload)
+
+    async def run_record(self, task: Task, run: Run) -> RecordedRun:
+        """Return the installed packages and the usage of one of `task.runs`, from its region.
+
+        Raises:
+            IntertieError: REGION_UNREACHABLE, or NOT_FOUND if the run's results have expired.
+        """
+        return await read_run_record(self.connection, task, run)
+
+    async def task_record(self, task: Task) -> RecordedTask:
+        """Return a task's installed packages, and the usage of all its runs.
+
+        A run whose region does not answer within a few seconds is named in `gaps`.
+        """
+        return await read_task_record(self.connection, task)
+
+    async def sweep_members(
+        self, array: Task, members: Sequence[Task] | None = None
+    ) -> list[SweepMember]:
+        """Return the parameters, run time and `metrics.json` of all or some members of an array.
+
+        A member whose metrics cannot be read has a `problem` (docs/tasks/sweeps.md).
+        """
+        if members is None:
+            members = [member async for member in self.list_members(array)]
+        if array.payload is not None:
+            spec = (await self.with_details(array)).spec  # Regions store the matrix.
+            members = [changed(member, spec=spec) for member in members]
+        return await read_sweep(self.connection, members)
 
     async def list_tasks(
         self,

@@ -13,6 +13,7 @@ from collections.abc import (
 )
 from pathlib import Path
 
+from intertie.formats.sweep import SweepMember
 from intertie.identity.spiffe import Role
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
@@ -20,6 +21,7 @@ from intertie.model.lending import WhatIfReclaim
 from intertie.model.outputs import TaskOutput
 from intertie.model.pool_overview import PoolOverview
 from intertie.model.retry import RetryLimits
+from intertie.model.run_record import RecordedRun
 from intertie.model.secrets import Secret
 from intertie.model.services import Service
 from intertie.model.spec import DataItem, Replicas, TaskSpec
@@ -34,6 +36,7 @@ from intertie.sdk.calls.debug import (
 )
 from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.calls.packing import Packed
+from intertie.sdk.calls.records import RecordedTask
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S
 from intertie.sdk.calls.services import DEFAULT_KEY
 from intertie.sdk.calls.upload import OnProgress
@@ -148,6 +151,20 @@ class SyncMethods:
     def with_details(self, task: Task, *, payload: bool = True) -> Task:
         """Complete a task whose payload regions store. Other tasks are returned unchanged."""
         return self._loop.run(self._client.with_details(task, payload=payload))
+
+    def run_record(self, task: Task, run: Run) -> RecordedRun:
+        """Return the installed packages and the usage of one of `task.runs`, from its region."""
+        return self._loop.run(self._client.run_record(task, run))
+
+    def task_record(self, task: Task) -> RecordedTask:
+        """Return a task's installed packages, and the usage of all its runs."""
+        return self._loop.run(self._client.task_record(task))
+
+    def sweep_members(
+        self, array: Task, members: Sequence[Task] | None = None
+    ) -> list[SweepMember]:
+        """Return the parameters, run time and `metrics.json` of all or some members of an array."""
+        return self._loop.run(self._client.sweep_members(array, members))
 
     def list_tasks(self, filter: str = "", *, limit: int | None = None) -> Iterator[Task]:
         """Yield the project's tasks, newest first. An array counts as one task."""

@@ -26,10 +26,9 @@ from intertie.base.clock import SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.specfile import parse_pipeline
-from intertie.formats.specwriter import format_spec
+from intertie.formats.specwriter import for_new_task, format_spec
 from intertie.model.arrays import indexes_of
 from intertie.model.inputs import BLOB, LOCAL, items_of
-from intertie.model.names import PIPELINE_LABEL
 from intertie.model.spec import Budget, DataItem, FileRef, TaskSpec
 from intertie.model.task import Lineage
 from intertie.sdk.calls.latency import needs_measuring
@@ -89,9 +88,7 @@ async def show_form(visit: Visit) -> Response:
         if spec is None or spec.payload is not None:
             message = "Only regions have the command and files of this task."
             raise error(Reason.RESIDENCY_VIOLATION, message, remedy=_USE_CLI)
-        labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
-        array = 0 if spec.indexes or spec.matrix else spec.array
-        spec = changed(spec, project="", labels=labels, array=array)
+        spec = for_new_task(task, spec)
         if lineage := task.lineage:
             spec = await _with_limit_of_root(client, spec, lineage)
         if len(encode_spec(spec)) > MAX_TEXT_BYTES:

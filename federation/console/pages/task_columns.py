@@ -7,6 +7,7 @@ from typing import Any
 
 from federation.console.pages.task_usage import read_statement
 from intertie.errors import IntertieError, invalid
+from intertie.formats.task_record import run_time_ms
 from intertie.model.task import Task
 from intertie.model.validate import resource_request
 from serverlib.console.visit import Visit
@@ -42,9 +43,7 @@ class ListedUsage:
         for task in tasks:
             if task.members is not None:
                 total += (task.ended_ms or self.now_ms) - task.created_ms
-            for run in task.runs:
-                is_running = run.started_ms and not run.ended_ms
-                total += max(0, self.now_ms - run.started_ms) if is_running else run.ran_ms
+            total += run_time_ms(task, self.now_ms)
         return total
 
     def sort(self, tasks: Sequence[Task], order: str) -> list[Task]:

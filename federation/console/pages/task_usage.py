@@ -37,7 +37,7 @@ def _history(task: str, run: int) -> deque[tuple[int, _Sample]]:  # noqa: ARG001
 
 
 async def show_usage(visit: Visit) -> Response:
-    """Plot the samples of the current run. Once the task has stopped, also show its totals.
+    """Plot the samples of the current run. Once the task has stopped, show its totals instead.
 
     While the task runs, each request takes a sample as `intertie task top` does. The nodes
     supply the samples for the time in which no page was open.
@@ -71,7 +71,7 @@ async def show_usage(visit: Visit) -> Response:
         "tasks/usage.html",
         is_running=is_running,
         totals=totals,
-        points=points,
+        points=points if is_running else {},
         problems=sorted(problems),
     )
 

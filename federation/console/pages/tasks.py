@@ -1,18 +1,25 @@
 """The page of one task, and the routes of the Tasks section."""
 
-import shlex
 from contextlib import suppress
 from dataclasses import dataclass
 
 from starlette.responses import RedirectResponse, Response
 
-from federation.console.pages import submit, task_files, task_list, task_usage
+from federation.console.pages import (
+    submit,
+    task_files,
+    task_list,
+    task_record,
+    task_sweep,
+    task_usage,
+)
 from federation.console.pages.task_files import client_and_name
 from intertie.errors import IntertieError
+from intertie.formats.task_record import current_spec, format_command, git_commit
 from intertie.identity.spiffe import Role
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
-from intertie.model.variants import variant_name, with_variant
+from intertie.model.variants import variant_name
 from serverlib.console.rendering import translatable
 from serverlib.console.visit import NavigationSection, Visit
 
@@ -22,15 +29,17 @@ async def show_task(visit: Visit) -> Response:
     client, name = client_and_name(visit)
     task = await client.get_task(name)
     assert task.spec is not None, "GetTask returns the spec"
-    spec = with_variant(task.spec, task.run.variant) if task.run else task.spec
-    run = spec.run
+    spec = current_spec(task)
+    commit, is_dirty = git_commit(spec)
     can_retry = task.state in (TaskState.FAILED, TaskState.HELD)
     return visit.render(
         "tasks/task.html",
         task=task,
         spec=spec,
         variant=task.run and variant_name(task.spec, task.run.variant),
-        command=" ".join(run.command) if run.shell else shlex.join(run.command),
+        command=format_command(spec),
+        commit=commit,
+        is_dirty=is_dirty,
         bars=timeline(task, visit.connection.clock.now().utc_ms),
         failures=[failure for each in task.runs for failure in each.failures],
         can_retry=can_retry or (task.members and task.members.failed + task.members.held),
@@ -104,6 +113,8 @@ SECTION = NavigationSection(
         "POST /tasks/submit": submit.submit,
         f"GET {_TASK}": show_task,
         f"GET {_TASK}/placement": show_placement,
+        f"GET {_TASK}/members": task_sweep.show_members,
+        f"GET {_TASK}/record": task_record.show_record,
         f"GET {_TASK}/usage": task_usage.show_usage,
         f"GET {_TASK}/cost": task_usage.show_cost,
         f"GET {_TASK}/log": task_files.read_log,

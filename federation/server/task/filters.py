@@ -3,13 +3,15 @@
     state = "RUNNING" AND labels.team = "vision" AND display_name != nightly
 
 A filter consists of `=` and `!=` comparisons joined by AND. A value is a quoted string or a bare
-word. A `display_name` that ends with `*` is a prefix. Other syntax is rejected.
+word. A `display_name` that ends with `*` is a prefix. `create_time` is compared with `>=` or `<`
+to a quoted RFC 3339 time. Other syntax is rejected.
 """
 
 import difflib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from datetime import datetime
 
 from intertie.errors import IntertieError, invalid
 from intertie.model.names import LABEL_KEY
@@ -25,6 +27,7 @@ _TOKEN = re.compile(
     r"|(?P<operator>!=|<=|>=|=|<|>|:)|(?P<word>[^\s=!<>:()\"',]+)|(?P<other>\S))"
 )
 _LABELS = "labels."
+_CREATE_TIME = "create_time"
 
 _FIELDS: Mapping[str, Callable[[Task], str]] = {
     "state": lambda task: task.state.value,
@@ -50,11 +53,12 @@ _VALUES: Mapping[str, Iterable[str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """One comparison. `negated` is true for `!=`."""
+    """One comparison. `negated` is true for `!=` and `<`. `at_ms` is the value of a time."""
 
     field: str
     value: str
     negated: bool
+    at_ms: int | None = None
 
     @property
     def is_prefix(self) -> bool:
@@ -63,6 +67,8 @@ class Comparison:
 
     def matches(self, task: Task) -> bool:
         """Return whether a task satisfies the comparison."""
+        if self.at_ms is not None:
+            return (task.created_ms >= self.at_ms) is not self.negated
         if self.is_prefix:
             return value_of(task, self.field).startswith(self.value[:-1]) is not self.negated
         return (value_of(task, self.field) == self.value) is not self.negated
@@ -82,7 +88,12 @@ class TaskFilter:
     def required(self) -> dict[str, str]:
         """The value, by field, that every matching task has. Empty values are left out."""
         exact = (c for c in self.comparisons if not (c.negated or c.is_prefix))
-        return {c.field: c.value for c in exact if c.value}
+        return {c.field: c.value for c in exact if c.value and c.at_ms is None}
+
+    @property
+    def since_ms(self) -> int:
+        """The UTC time before which no matching task was created."""
+        return max((c.at_ms or 0 for c in self.comparisons if not c.negated), default=0)
 
 
 def parse_filter(text: str) -> TaskFilter:
@@ -138,6 +149,8 @@ def _comparison(tokens: list[_Token], end: int) -> Comparison:
     (field_kind, field, where), (_, operator, op_at), (value_kind, raw, value_at) = tokens
     if field_kind != "word":
         raise _syntax_error(where, f"expected a field, got {field!r}", 'Write field = "value".')
+    if field == _CREATE_TIME:
+        return _time_comparison(operator, raw.strip("\"'"), op_at)
     if operator not in ("=", "!="):
         raise _syntax_error(op_at, f"{operator!r} is not supported", "Compare with = or !=.")
     if value_kind == "operator":
@@ -151,6 +164,17 @@ def _comparison(tokens: list[_Token], end: int) -> Comparison:
         hint = f"Did you mean {near[0]}?" if near else f"Use one of {', '.join(known)}."
         raise _syntax_error(value_at, f"{value[:60]!r} is not a valid {field}", hint)
     return Comparison(field, value, operator == "!=")
+
+
+def _time_comparison(operator: str, value: str, where: int) -> Comparison:
+    try:
+        at = datetime.fromisoformat(value)
+    except ValueError:
+        at = None
+    if at is None or at.tzinfo is None or operator not in (">=", "<"):
+        problem = f"{_CREATE_TIME} needs >= or <, and a quoted time with a zone"
+        raise _syntax_error(where, problem, f'Write {_CREATE_TIME} >= "2026-11-01T00:00:00Z".')
+    return Comparison(_CREATE_TIME, value, operator == "<", round(at.timestamp() * 1000))
 
 
 def field_hint(field: str) -> str:

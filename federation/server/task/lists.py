@@ -17,7 +17,7 @@ from intertie.base.codec import decoder
 from intertie.base.interfaces import Store
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.arrays import index_of, indexes_of, new_member
-from intertie.model.names import RunName, TaskName, order_of_id
+from intertie.model.names import RunName, TaskName, order_at_ms, order_of_id
 from intertie.model.tags import suggestion
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.wire.tasks import event_to_pb, run_to_pb
@@ -29,6 +29,8 @@ MAX_PAGE = 1_000
 MAX_SCANNED = 5_000
 """Maximum number of tasks that one call scans."""
 _SCAN_PAGE = 500
+_ID_SKEW_MS = 3_600_000
+"""A task's ID, which orders the list, is made shortly before its creation time is set."""
 
 decode_event = decoder(TaskEvent)
 
@@ -129,6 +131,7 @@ class TaskLister:
         """
         events: list[Task] = []
         scanned, scope = 0, scope_of(project, array.id if array else "")
+        oldest = "" if array else order_at_ms(max(0, filter_.since_ms - _ID_SKEW_MS))
         while scanned < MAX_SCANNED:
             limit = _SCAN_PAGE if scanned else size + 1
             page: Sequence[tuple[str, Task | None]]
@@ -148,7 +151,7 @@ class TaskLister:
                 before = order
                 if task is not None and filter_.matches(task) and is_visible(task, calling_run()):
                     events.append(task)
-            if not has_more:
+            if not has_more or (page and before < oldest):
                 return events, ""
             scanned += len(page)
         return events, before

@@ -127,6 +127,9 @@ class RunReconciler:
         if update.image_digest and not run.image_digest:
             self.controller.pin_image(run, update.image_digest)
             run = self.runs.by_key[run.key]
+        if update.software and (software := update.software.bounded()) != run.record.software:
+            self.runs.save(run, run.revised(record=changed(run.record, software=software)))
+            run = self.runs.by_key[run.key]
         if update.state is RunState.ENDED:
             if self.restore.in_progress and not run.native and run.placement.usage.is_open:
                 return  # The log may have more of that interval. The node repeats its report.

@@ -34,6 +34,7 @@ from regional.domain.runs.checkpoints import (
     with_choice,
 )
 from regional.domain.runs.lifecycle import placement_age_ms
+from regional.domain.runs.record import record_with_sample
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
@@ -136,6 +137,7 @@ class RunProgress:
                 staging_ms=max(0, min(placement.staging_ms, unmetered_ms)),
             ),
             billing=changed(billing, metered_until_ms=sample.end_ms, billed=billed, link_bytes=0),
+            record=record_with_sample(run, sample),
         )
         if run.restore.may_skip_samples:
             after = after.with_restore(may_skip_samples=False)

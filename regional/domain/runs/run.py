@@ -32,6 +32,7 @@ from intertie.model.run_conditions import (
     StagingProgress,
     with_conditions,
 )
+from intertie.model.run_record import RecordedRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState
 from intertie.model.task import (
@@ -365,6 +366,7 @@ class RegionRank(Value, frozen=True, kw_only=True):
     attempts: PlacementHistory = PlacementHistory()
     billing: RunBilling = RunBilling()
     result: RunResult = RunResult()
+    record: RecordedRun = RecordedRun()
     restore: RestoreFlags = RestoreFlags()
 
     @property

@@ -253,6 +253,10 @@ def sample_error(sample: UsageSample) -> str:
         return "cpu_used_ms, memory_peak: are out of range"
     if min(sample.disk_bytes, sample.egress_total_bytes, sample.energy_mj) < 0:
         return "disk_bytes, egress_total_bytes, energy_mj: must not be negative"
+    if min(sample.memory, sample.device_memory or 0) < 0:
+        return "memory, device_memory: must not be negative"
+    if not 0 <= (sample.device_utilization or 0) <= 1:
+        return "device_utilization: is not between 0 and 1"
     if sample.egress_total_bytes >= 1 << 53:
         return "egress_total_bytes: is too large for a usage record"
     return ""

@@ -117,7 +117,17 @@ async def test_other_sites_and_other_projects_are_refused(
 ) -> None:
     name = (await tasks.CreateTask(make_create(name="ours"))).name
     await web.post("/login", data=await new_link(harness, web, "project/other/eve"))
-    parts = ("", "/placement", "/usage", "/cost", "/log", "/outputs", "/outputs/download")
+    parts = (
+        "",
+        "/placement",
+        "/usage",
+        "/record",
+        "/members",
+        "/cost",
+        "/log",
+        "/outputs",
+        "/outputs/download",
+    )
     for url in ("/tasks?project=demo", *(f"/{name}{part}" for part in parts)):
         assert (await web.get(url)).status_code == 403, url
     assert (await web.post(f"/{name}/cancel")).status_code == 403

@@ -51,6 +51,11 @@ def spreadsheet_row(columns: Columns, row: Row) -> list[str]:
     Text that starts with an apostrophe gets one too, so that a program can undo the change.
     """
     return [
-        f"'{cell}" if type_ is CellType.TEXT and cell.lstrip().startswith(_FORMULA_STARTS) else cell
+        spreadsheet_text(cell) if type_ is CellType.TEXT else cell
         for type_, cell in zip(columns.values(), row, strict=True)
     ]
+
+
+def spreadsheet_text(cell: str) -> str:
+    """Apply the rule of `spreadsheet_row` to one text."""
+    return f"'{cell}" if cell.lstrip().startswith(_FORMULA_STARTS) else cell

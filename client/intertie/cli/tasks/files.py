@@ -20,7 +20,7 @@ from intertie.cli.tasks.resolve import resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import OUTPUTS
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.outputs import OutputPatterns, TaskOutput
+from intertie.model.outputs import OutputPatterns, TaskOutput, normalized_pattern
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -173,7 +173,7 @@ def outputs(
             task = await client.with_details(await resolve_newest(client, task_id), payload=False)
             name = str(task.name)
             listed = [item async for item in client.list_outputs(name, run=number)]
-            selected = select_paths(listed, only or [], "output")
+            selected = select_paths(listed, only or [], "output", is_array=task.members is not None)
             if not task.is_final:
                 print_notice(
                     f"notice: the task is {task.state}; a run's outputs appear when it ends"
@@ -199,13 +199,21 @@ def outputs(
         OUTPUTS.print_list(items, output)
 
 
-def select_paths(items: list[FileT], only: list[str], noun: str) -> list[FileT]:
-    """Apply the `--path` options. Raises NOT_FOUND if one selects nothing."""
+def select_paths(
+    items: list[FileT], only: list[str], noun: str, *, is_array: bool = False
+) -> list[FileT]:
+    """Apply the `--path` options. Raises NOT_FOUND if one selects nothing.
+
+    For an array, a pattern applies within each member, unless it matches with the index.
+    """
     known = [item.path for item in items]
-    patterns = [pattern.rstrip("/") for pattern in only]
+    patterns = [normalized_pattern(pattern) for pattern in only]
+    for index, pattern in enumerate(patterns if is_array else ()):
+        if not any(map(OutputPatterns([pattern]).selects, known)):
+            patterns[index] = f"*/{pattern}"
     matcher = OutputPatterns(patterns)
     matched = {index for path in known for index in matcher.matching(path)}
-    for index, pattern in enumerate(patterns):
+    for index, pattern in enumerate(only):
         if index not in matched:
             raise error(
                 Reason.NOT_FOUND,

@@ -1,15 +1,11 @@
 """`intertie task ...`: list, inspect, watch and cancel tasks."""
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import aclosing
-from dataclasses import replace
 from typing import Annotated
 
 import typer
-from msgspec.structs import asdict
 
-from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.cli.clients import call_api, open_client, run
 from intertie.cli.lazy import CommandEntry, LazyGroup
@@ -24,31 +20,25 @@ from intertie.cli.options import (
     reject_options,
 )
 from intertie.cli.printing import (
-    Column,
     print_json_line,
     print_lines,
     print_notice,
     print_result,
     print_structured,
 )
-from intertie.cli.storage import Storage, print_storage
-from intertie.cli.tasks import checkpoint, notifications, recovery
-from intertie.cli.tasks.cost import TaskCost, read_cost
+from intertie.cli.tasks import checkpoint, listing, notifications, recovery, show
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.resolve import (
     AllUsers,
     Selector,
     TaskIds,
-    label_filter,
     resolve_newest,
     select,
 )
-from intertie.cli.tasks.views import EVENTS, MEMBERS, RUNS, TASK, TASKS, event_line
+from intertie.cli.tasks.views import EVENTS, RUNS, TASKS, event_line
 from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
-from intertie.errors import IntertieError, Reason, invalid
+from intertie.errors import IntertieError, Reason
 from intertie.formats.run_status import format_status
-from intertie.model.states import TaskState
-from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.calls.watch import is_settled
 from intertie.sdk.client import Client
@@ -101,105 +91,8 @@ app.command("checkpoint")(checkpoint.checkpoint)
 app.command("retry")(recovery.retry)
 app.command("fence")(recovery.fence)
 app.add_typer(notifications.app, name="notify")
-
-
-@app.command("list")
-def list_(
-    ctx: typer.Context,
-    array: Annotated[
-        str, typer.Argument(metavar="[ARRAY]", help="List the members of this array.")
-    ] = "",
-    states: Annotated[
-        list[TaskState] | None,
-        typer.Option(
-            "--state", metavar="STATE", help=f"One of: {', '.join(TaskState)}. Repeatable."
-        ),
-    ] = None,
-    selector: Selector = None,
-    expression: Annotated[
-        str,
-        typer.Option(
-            "--filter", help='AIP-160 filter, such as: region = "eu" AND kind != "generic".'
-        ),
-    ] = "",
-    limit: Annotated[int, typer.Option("--limit", min=1, help="Maximum number of tasks.")] = 100,
-    list_all: Annotated[bool, typer.Option("--all", help="List all, without a limit.")] = False,
-    project: Project = "",
-    output: Output = Format.TABLE,
-) -> None:
-    """List tasks, newest first, or the members of one array, by index.
-
-    If there are more than --limit, a notice on stderr gives their number.
-
-    Example: intertie task list --state RUNNING --label team=vision
-
-    Example: intertie task list sweep --state FAILED
-    """
-    if list_all:
-        reject_options(ctx, "--limit", why="with --all")
-    # The filter syntax has no OR, so exclude the other states.
-    parts = [f'state != "{other}"' for other in TaskState if states and other not in states]
-    parts += [*label_filter(selector), *([expression] if expression else [])]
-
-    async def call() -> tuple[list[Task], int]:
-        async with open_client(ctx, project) as client:
-            parent = await resolve_newest(client, array) if array else None
-            if parent is not None:
-                if parent.members is None:
-                    raise invalid("ARRAY", f"{array} is not an array", remedy="Use task show.")
-                parts.append(f'group = "{parent.id}"')
-            full_filter = " AND ".join(parts)
-            items, total = await _list_and_count(client, full_filter, None if list_all else limit)
-            if parent is not None and parent.spec is not None and parent.spec.payload:
-                spec = (await client.with_details(parent)).spec  # Regions store the matrix.
-                items = [changed(member, spec=spec) for member in items]
-            return items, total
-
-    tasks, total = run(call())
-    has_matrix = any(task.group and task.spec and task.spec.matrix for task in tasks)
-    (MEMBERS if has_matrix else TASKS).print_list(tasks, output)
-    if total > len(tasks):
-        print_notice(f"Showing {len(tasks)} of {total} tasks. Use --all or --limit N to see more.")
-
-
-async def _list_and_count(
-    client: Client, filter_: str, limit: int | None
-) -> tuple[list[Task], int]:
-    """Return up to `limit` tasks and the number of all. Both requests share one round trip."""
-    counting = asyncio.create_task(client.count_tasks(filter_)) if limit else None
-    try:
-        items = [task async for task in client.list_tasks(filter_, limit=limit)]
-        return items, await counting if counting and len(items) == limit else len(items)
-    finally:
-        await cancel_and_wait(counting)
-
-
-@app.command()
-def show(
-    ctx: typer.Context,
-    task_id: TaskId,
-    storage: Storage = False,
-    project: Project = "",
-    output: Output = Format.TABLE,
-) -> None:
-    """Show one task, with its cost so far.
-
-    Example: intertie task show finetune
-    """
-
-    async def call(client: Client) -> tuple[Task, TaskCost]:
-        task = await client.with_details(await resolve_newest(client, task_id))
-        return task, await read_cost(client, [task])
-
-    async def stored(client: Client) -> StorageReport:
-        return await client.get_storage(str((await resolve_newest(client, task_id)).name))
-
-    if storage:
-        print_storage(call_api(open_client(ctx, project), stored), output)
-        return
-    task, cost = call_api(open_client(ctx, project), call)
-    columns: list[Column[Task]] = [*TASK.columns, Column("cost", lambda _: str(cost))]
-    replace(TASK, columns=columns, extra={"cost": asdict(cost)}).print_one(task, output)
+app.command("list")(listing.list_)
+app.command("show")(show.show)
 
 
 @app.command()

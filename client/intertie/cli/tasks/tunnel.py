@@ -2,6 +2,7 @@
 
 import re
 from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -16,6 +17,7 @@ from intertie.cli.tasks.debug import Rank
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.errors import IntertieError, invalid
 from intertie.model.units import format_size
+from intertie.sdk.array_copy import copy_from_array
 from intertie.sdk.client import Client
 from intertie.sdk.tunnel.archive import CopyResult
 from intertie.sdk.tunnel.forward import OnConnectionError
@@ -104,6 +106,7 @@ def cp(
     """Copy a file or directory to or from a running task, like `cp -r`.
 
     PATH is relative to the task's working directory. The command fails if it left anything out.
+    From an array, it copies PATH of each running or ended member into TARGET/INDEX/.
 
     Example: intertie task cp finetune:runs/latest .
     """
@@ -114,8 +117,19 @@ def cp(
         ctx.fail("Give one ID:PATH and one local path. Start a local name that has a colon with ./")
 
     async def copy(client: Client) -> CopyResult:
-        name = str((await client.find_task(remote[1])).name)
+        task = await client.find_task(remote[1])
+        name = str(task.name)
         with transfer_progress("Copying") as on_progress:
+            if remote_source and task.members is not None and not task.is_service:
+                return await copy_from_array(
+                    client,
+                    task,
+                    remote[2],
+                    Path(target),
+                    rank=rank,
+                    force=force,
+                    on_progress=on_progress,
+                )
             if remote_source:
                 return await client.copy_from_task(
                     name, remote[2], target, rank=rank, force=force, on_progress=on_progress

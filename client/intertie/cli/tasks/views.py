@@ -1,12 +1,13 @@
 """Table columns for tasks, runs, events and outputs."""
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 from intertie.base.values import changed
 from intertie.cli.printing import Column, View
 from intertie.formats.run_status import format_condition, format_role, format_status
+from intertie.formats.task_record import current_spec
 from intertie.formats.text import (
+    format_accelerators,
     format_age,
     format_duration,
     format_number,
@@ -164,6 +165,7 @@ TASKS: View[Task] = View(
         Column(
             "REGION", lambda task: ",".join(task.members.regions) if task.members else task.region
         ),
+        Column("DEVICES", lambda task: format_accelerators(current_spec(task))),
         Column("AGE", lambda task: format_age(task.created_ms)),
         Column("EXIT", lambda task: format_number(task.exit_code), wide=True),
         Column("REASON", _status, brief=True),
@@ -178,11 +180,6 @@ TASKS: View[Task] = View(
     lambda task: str(task.name),
     json_of,
 )
-
-MEMBERS = replace(
-    TASKS, columns=(TASKS.columns[0], Column("PARAMETERS", _parameters), *TASKS.columns[1:])
-)
-"""The view of the members of an array that has a matrix."""
 
 TASK: View[Task] = View(
     "tasks",
@@ -209,7 +206,6 @@ TASK: View[Task] = View(
         Column("excluded", lambda task: ", ".join(task.excluded)),
         Column("failed", _failed),
         Column("remedy", lambda task: task.held.remedy if task.held else ""),
-        Column("image", lambda task: task.run.image_digest if task.run else ""),
         Column("checkpoint", _checkpoint),
         Column("snapshots", lambda task: "\n".join(text for _, text in snapshot_notices(task))),
         Column("checkpoint copies", _copies),

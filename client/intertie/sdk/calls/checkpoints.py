@@ -28,9 +28,11 @@ from intertie.sdk.connection import Connection
 from intertie.tree.contents import TreeContents, read_verified
 from intertie.tree.s3 import blob_uris, manifest_uri, open_bucket
 
+OUTPUT_DIRECTORY = "$INTERTIE_OUTPUT_DIR"
+WORK_DIRECTORY = "the work directory"
 _SAVED_DIRECTORIES = (
-    (OUTPUTS_PREFIX, "outputs/", "$INTERTIE_OUTPUT_DIR"),
-    (WORK_PREFIX, "work/", "the work directory"),
+    (OUTPUTS_PREFIX, "outputs/", OUTPUT_DIRECTORY),
+    (WORK_PREFIX, "work/", WORK_DIRECTORY),
 )
 
 

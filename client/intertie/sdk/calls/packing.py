@@ -21,6 +21,7 @@ from intertie.model.validate import validate
 from intertie.model.validate.variants import smallest_disk
 from intertie.sdk.calls.upload import Source
 from intertie.sdk.digest_cache import DigestCache
+from intertie.sdk.git_commit import with_git_commit
 from intertie.sdk.workdir import file_ref, list_directory, pack_entries
 from intertie.tree.packer import PackedTree
 from intertie.tree.paths import portable_name
@@ -53,6 +54,7 @@ def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) ->
         blobs |= {file_ref(path, file): file for path, file in files.items()}
         spec = changed(spec, run=changed(spec.run, files=(*spec.run.files, *blobs)))
     refs = _pack_files(spec, base, blobs)
+    spec = with_git_commit(spec, base)
     packed = changed(
         spec,
         run=changed(spec.run, workdir="", files=refs),

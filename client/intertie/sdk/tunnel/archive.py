@@ -226,7 +226,7 @@ def _extract(
         result.files += 1
     elif not member.issym():
         result.skipped.append(f"{member.name[:500]}: {_SPECIAL}")
-    elif _stays_inside(member.linkname, depth=len(path.parent.parts) - len(target.parts)):
+    elif stays_inside(member.linkname, depth=len(path.parent.parts) - len(target.parts)):
         with _replacing(path) as temporary:
             temporary.symlink_to(member.linkname)
     else:
@@ -241,7 +241,7 @@ def _local_path(name: str, root: str, target: Path) -> Path:
     return path
 
 
-def _stays_inside(link: str, depth: int) -> bool:
+def stays_inside(link: str, depth: int) -> bool:
     """Allow `..` only at the start. After a name, it would depend on where that name leads."""
     parts = PurePosixPath(link).parts
     ups = parts.count("..")

@@ -32,7 +32,7 @@ async def copy_in(
 
     with _local_errors("source"):
         path, result.total = await asyncio.to_thread(_measure, source)
-        upload = UploadStart(target=target, name=_name_of(source), size_bytes=result.total)
+        upload = UploadStart(target=target, name=name_of_copy(source), size_bytes=result.total)
         with closing(await dialer.open(DebugStart(upload=upload))) as stream:
             await wait_all(send(stream, pack(path, result)), stream.wait())
     return result
@@ -53,7 +53,7 @@ async def copy_out(
         return asyncio.run_coroutine_threadsafe(read(), loop).result()
 
     with _local_errors("target"):
-        path = _local_target(target, _name_of(source))
+        path = _local_target(target, name_of_copy(source))
         with closing(await dialer.open(DebugStart(download=source))) as stream:
             try:
                 await asyncio.to_thread(unpack, receive, path, result, force)
@@ -67,7 +67,7 @@ async def copy_out(
     return result
 
 
-def _name_of(source: str) -> str:
+def name_of_copy(source: str) -> str:
     """Return the name of a copy inside a directory. With `.`, only the content is copied."""
     name = source.rstrip("/").rpartition("/")[2]
     return "." if name in ("", "..") or source.rstrip("/") == "~" else name

@@ -3,6 +3,7 @@ from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import pool_pb2 as _pool_pb2
 from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
+from intertie.api.federation.v1 import run_record_pb2 as _run_record_pb2
 from intertie.api.federation.v1 import states_pb2 as _states_pb2
 from intertie.api.federation.v1 import task_pb2 as _task_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
@@ -160,7 +161,7 @@ class Heartbeat(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: bool = ...) -> None: ...
 
 class AgentRunUpdate(_message.Message):
-    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "diagnosis", "unmatched_outputs", "conditions", "progress", "restore_bytes_per_s")
+    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "diagnosis", "unmatched_outputs", "conditions", "progress", "restore_bytes_per_s", "software")
     class EvidenceEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -190,6 +191,7 @@ class AgentRunUpdate(_message.Message):
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     RESTORE_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
+    SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     state: _states_pb2.RunState
@@ -212,10 +214,11 @@ class AgentRunUpdate(_message.Message):
     conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
     progress: _run_conditions_pb2.StagingProgress
     restore_bytes_per_s: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., image_digest: _Optional[str] = ..., diagnosis: _Optional[_Union[_failure_pb2.Diagnosis, _Mapping]] = ..., unmatched_outputs: _Optional[_Iterable[int]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., restore_bytes_per_s: _Optional[int] = ...) -> None: ...
+    software: _run_record_pb2.InstalledSoftware
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., image_digest: _Optional[str] = ..., diagnosis: _Optional[_Union[_failure_pb2.Diagnosis, _Mapping]] = ..., unmatched_outputs: _Optional[_Iterable[int]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., restore_bytes_per_s: _Optional[int] = ..., software: _Optional[_Union[_run_record_pb2.InstalledSoftware, _Mapping]] = ...) -> None: ...
 
 class UsageSample(_message.Message):
-    __slots__ = ("task", "token", "interval", "start_ms", "end_ms", "boot_ms", "cpu_used_ms", "memory_peak_bytes", "final", "disk_bytes", "egress_total_bytes", "energy_mj")
+    __slots__ = ("task", "token", "interval", "start_ms", "end_ms", "boot_ms", "cpu_used_ms", "memory_peak_bytes", "final", "disk_bytes", "egress_total_bytes", "energy_mj", "memory_bytes", "device_utilization", "device_memory_bytes")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_FIELD_NUMBER: _ClassVar[int]
@@ -228,6 +231,9 @@ class UsageSample(_message.Message):
     DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
     EGRESS_TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     ENERGY_MJ_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DEVICE_UTILIZATION_FIELD_NUMBER: _ClassVar[int]
+    DEVICE_MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     interval: int
@@ -240,7 +246,10 @@ class UsageSample(_message.Message):
     disk_bytes: int
     egress_total_bytes: int
     energy_mj: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ...) -> None: ...
+    memory_bytes: int
+    device_utilization: float
+    device_memory_bytes: int
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_utilization: _Optional[float] = ..., device_memory_bytes: _Optional[int] = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
     __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "has_cut_save", "is_on_trial", "going_back_ms", "has_failed_early", "is_partial", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum")

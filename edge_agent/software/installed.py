@@ -1,0 +1,192 @@
+"""List the packages of a run from their metadata directories, without running any of its code.
+
+The task controls these files. They are read only while it has no process, and links are resolved
+inside the directory that contains them. See "Recording installed projects" in the Python Packaging
+User Guide, and PEP 610.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+from itertools import islice
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+import msgspec
+
+from edge_agent.domain.run import needs_pip
+from edge_agent.run_files.directories import INSIDE, RunDirectories
+from edge_agent.run_files.steps import Image, Prepared
+from edge_agent.sandbox.image import list_directory, locate, resolve
+from edge_agent.software.builder import LAYER, LOCAL, ROOT, VENV
+from edge_agent.software.python import setup_venv_of
+from edge_agent.supervisor.container.layers import Layers
+from edge_agent.supervisor.container.spec import WRITABLE_LAYER
+from edge_agent.supervisor.masking import mask_text
+from intertie.base.programs import SYSTEM_PATH
+from intertie.base.values import Value
+from intertie.errors import IntertieError
+from intertie.model.agent_session import StartRun
+from intertie.model.run_record import InstalledPackage, InstalledSoftware, PackageOrigin
+
+_MAX_PATH_ENTRIES = 32
+_MAX_PYTHON_VERSIONS = 4
+_MAX_NAMES = 5_000
+_MAX_FILE_BYTES = 8 << 10
+_WHEEL = re.compile(r"(\w[\w.-]*?)-(\d[\w.!+]*)(?:-py[\d.]+)?\.(?:dist|egg)-info", re.ASCII)
+_CONDA = re.compile(r"(\w[\w.-]*)-([\w.!+]+)-[\w.+]+\.json", re.ASCII)
+_URL = re.compile(r"[a-z+]+://[!-~]{1,1000}")
+
+
+class _VcsInfo(Value, frozen=True):
+    vcs: str
+    commit_id: str
+
+
+class _DirectUrl(Value, frozen=True):
+    url: str
+    vcs_info: _VcsInfo | None = None
+    subdirectory: str = ""
+
+
+def installed_software(
+    command: StartRun, directories: RunDirectories, secrets: Collection[str]
+) -> InstalledSoftware | None:
+    """Return the packages of a staged run. None for ranks after 0, or if it has none. Blocks."""
+    if command.rank:
+        return None
+    python = ""
+    found: dict[str, InstalledPackage] = {}
+    for root, prefix, origin in _prefixes(command, directories):
+        packages: list[InstalledPackage] = []
+        for site in site_directories(root, prefix):
+            version = re.search(r"/python(3\.[0-9]{1,2})t?/", site)
+            if version and list_names(root, site):
+                python = python or version[1]
+                if version[1] != python:
+                    continue  # An environment does not see the packages of another Python.
+            packages += _python_packages(root, site, origin, secrets)
+        for package in (*packages, *_conda_packages(root, prefix, origin)):
+            found.setdefault(package.name, package)
+    if not found:
+        return None
+    return InstalledSoftware(python=python, packages=tuple(found.values())).bounded()
+
+
+def _prefixes(
+    command: StartRun, directories: RunDirectories
+) -> Iterator[tuple[Layers, str, PackageOrigin]]:
+    """Yield each installation prefix with its root on the host, in the order of `sys.path`."""
+    prepared = Prepared.read(directories)
+    if needs_pip(command):
+        top, _, venv = setup_venv_of(command).removeprefix(f"{INSIDE.root}/").partition("/")
+        yield (f"{directories.root}/{top}",), venv, PackageOrigin.SETUP
+        yield (directories.work,), ".local", PackageOrigin.SETUP
+    sources = {mount.target: mount.source for mount in prepared.mounts if not mount.is_external}
+    if LOCAL in sources:
+        yield (sources[LOCAL],), LAYER.removeprefix(LOCAL), PackageOrigin.PROJECT
+    if ROOT in sources:
+        yield (sources[ROOT],), VENV.removeprefix(ROOT), PackageOrigin.ENVIRONMENT
+    python = command.execution.python
+    if prepared.image is not None and not (python and python.is_conda):
+        writable = str(Path(directories.sandbox, WRITABLE_LAYER))
+        for prefix in image_prefixes(prepared.image):
+            real_prefix = _real_path(prepared.image.rootfs, prefix)
+            yield (writable,), real_prefix, PackageOrigin.SETUP
+            yield (writable, *prepared.image.rootfs), prefix, PackageOrigin.IMAGE
+
+
+def image_prefixes(image: Image) -> tuple[str, ...]:
+    """Return the installation prefixes of the first Python in an image's PATH."""
+    path = image.env.get("PATH", SYSTEM_PATH).split(":")[:_MAX_PATH_ENTRIES]
+    with_python = (each for each in path if "python3" in list_names(image.rootfs, each))
+    programs = next(with_python, "/usr/bin")
+    return ("/usr/local", "/usr") if programs in SYSTEM_PATH.split(":") else (f"{programs}/..",)
+
+
+def site_directories(root: Layers, prefix: str) -> Iterator[str]:
+    """Yield the directories below a prefix that can have Python packages."""
+    versions = [name for name in list_names(root, f"{prefix}/lib") if name.startswith("python3")]
+    # An image can have several versions. The one that `python3` starts goes first.
+    programs = (f"{prefix}/bin/python3", "/usr/bin/python3")
+    linked = (_real_path(root, program).rpartition("/")[2] for program in programs)
+    default = next((name for name in linked if name in versions and name != "python3"), "")
+    versions.sort(key=lambda name: (name == default, len(name), name), reverse=True)
+    for version in versions[:_MAX_PYTHON_VERSIONS]:
+        for site in ("site-packages", "dist-packages"):
+            yield f"{prefix}/lib/{version}/{site}"
+
+
+def list_names(root: Layers, path: str) -> list[str]:
+    """An unreadable directory counts as empty: a tenant's files must not count against the node."""
+    try:
+        return sorted(islice(list_directory(root, path), _MAX_NAMES))
+    except (OSError, IntertieError):
+        return []
+
+
+def _real_path(root: Layers, path: str) -> str:
+    try:
+        return "/".join(locate(root, path)[0])
+    except IntertieError:
+        return path
+
+
+def _python_packages(
+    root: Layers, site: str, origin: PackageOrigin, secrets: Collection[str]
+) -> Iterator[InstalledPackage]:
+    for name in list_names(root, site):
+        match = _WHEEL.fullmatch(name)
+        if match is None:
+            continue
+        url = b""
+        if origin is not PackageOrigin.IMAGE:  # Its digest identifies them, and it has many layers.
+            if _read(root, f"{site}/{name}/INSTALLER").strip() == b"conda":
+                continue  # conda-meta has it under the name that conda uses.
+            url = _read(root, f"{site}/{name}/direct_url.json")
+        is_local = origin is PackageOrigin.ENVIRONMENT and b'"file://' in url
+        yield InstalledPackage(
+            name=re.sub(r"[-_.]+", "-", match[1]).lower(),
+            version=match[2],
+            origin=PackageOrigin.PROJECT if is_local else origin,
+            url=_public_url(url, secrets),
+        )
+
+
+def _conda_packages(root: Layers, prefix: str, origin: PackageOrigin) -> Iterator[InstalledPackage]:
+    if origin is PackageOrigin.ENVIRONMENT:
+        origin = PackageOrigin.CONDA
+    for name in list_names(root, f"{prefix}/conda-meta"):
+        if match := _CONDA.fullmatch(name):
+            yield InstalledPackage(name=match[1], version=match[2], origin=origin)
+
+
+def _read(root: Layers, path: str) -> bytes:
+    try:
+        file = resolve(root, path)
+        if not file.is_file():
+            return b""
+        with file.open("rb") as stream:
+            return stream.read(_MAX_FILE_BYTES)
+    except (OSError, IntertieError):
+        return b""
+
+
+def _public_url(direct_url: bytes, secrets: Collection[str]) -> str:
+    """Return pip's form of a remote source, without its user, password, query and secrets."""
+    try:
+        source = msgspec.json.decode(direct_url, type=_DirectUrl)
+        parts = urlsplit(source.url)
+    except (ValueError, RecursionError, msgspec.DecodeError):
+        return ""
+    if not parts.netloc:
+        return ""
+    user = "git@" if (parts.scheme, parts.username) == ("ssh", "git") else ""
+    url = f"{parts.scheme}://{user}{parts.netloc.rpartition('@')[2]}{parts.path}"
+    if source.vcs_info is not None:
+        url = f"{source.vcs_info.vcs}+{url}@{source.vcs_info.commit_id}"
+    if source.subdirectory:
+        url += f"#subdirectory={source.subdirectory}"
+    url = mask_text(url, secrets)
+    if (decoded := mask_text(unquote(url), secrets)) != unquote(url):
+        url = decoded
+    return url if _URL.fullmatch(url) else ""
