@@ -11,8 +11,8 @@ from pathlib import Path
 
 from edge_agent.domain.runtimes import MARKERS, compat_supports, find_runtimes
 from edge_agent.run_files.steps import DriverMismatchError, Image, Mount, Prepared, StagingContext
+from edge_agent.sandbox.python_paths import image_prefixes, list_names, site_directories
 from edge_agent.software.builder import TOOLS
-from edge_agent.software.installed import image_prefixes, list_names, site_directories
 from intertie.base.values import changed
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.runtimes import CUDA
@@ -129,7 +129,7 @@ def _compat_directory(image: Image) -> str:
 def _packages_in(image: Image) -> Iterator[str]:
     """Yield the wheels and conda packages of the first Python in the image's PATH."""
     root = image.rootfs
-    for prefix in image_prefixes(image):
+    for prefix in image_prefixes(root, image.env):
         yield from (name.removesuffix(".json") for name in list_names(root, f"{prefix}/conda-meta"))
         for site in site_directories(root, prefix):
             names = list_names(root, site)

@@ -30,9 +30,9 @@ from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.shared import sharing_status
 from edge_agent.run_files.sources import log_pieces
-from edge_agent.software.installed import installed_software
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
+from edge_agent.staging.installed import installed_software
 from edge_agent.supervisor.logs import LogReader
 from intertie.base.logs import logger
 from intertie.base.values import changed

@@ -53,7 +53,7 @@ from edge_agent.snapshots.snapshot_restore import (
     store,
     upload_of,
 )
-from edge_agent.software.installed import installed_software
+from edge_agent.staging.installed import installed_software
 from edge_agent.staging.overlap import Overlap, StagingSteps
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES

@@ -7,7 +7,6 @@ User Guide, and PEP 610.
 
 import re
 from collections.abc import Collection, Iterator
-from itertools import islice
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -15,22 +14,19 @@ import msgspec
 
 from edge_agent.domain.run import needs_pip
 from edge_agent.run_files.directories import INSIDE, RunDirectories
-from edge_agent.run_files.steps import Image, Prepared
-from edge_agent.sandbox.image import list_directory, locate, resolve
+from edge_agent.run_files.steps import Prepared
+from edge_agent.sandbox.image import resolve
+from edge_agent.sandbox.python_paths import image_prefixes, list_names, real_path, site_directories
 from edge_agent.software.builder import LAYER, LOCAL, ROOT, VENV
 from edge_agent.software.python import setup_venv_of
 from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import mask_text
-from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import Value
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.run_record import InstalledPackage, InstalledSoftware, PackageOrigin
 
-_MAX_PATH_ENTRIES = 32
-_MAX_PYTHON_VERSIONS = 4
-_MAX_NAMES = 5_000
 _MAX_FILE_BYTES = 8 << 10
 _WHEEL = re.compile(r"(\w[\w.-]*?)-(\d[\w.!+]*)(?:-py[\d.]+)?\.(?:dist|egg)-info", re.ASCII)
 _CONDA = re.compile(r"(\w[\w.-]*)-([\w.!+]+)-[\w.+]+\.json", re.ASCII)
@@ -89,46 +85,10 @@ def _prefixes(
     python = command.execution.python
     if prepared.image is not None and not (python and python.is_conda):
         writable = str(Path(directories.sandbox, WRITABLE_LAYER))
-        for prefix in image_prefixes(prepared.image):
-            real_prefix = _real_path(prepared.image.rootfs, prefix)
+        for prefix in image_prefixes(prepared.image.rootfs, prepared.image.env):
+            real_prefix = real_path(prepared.image.rootfs, prefix)
             yield (writable,), real_prefix, PackageOrigin.SETUP
             yield (writable, *prepared.image.rootfs), prefix, PackageOrigin.IMAGE
-
-
-def image_prefixes(image: Image) -> tuple[str, ...]:
-    """Return the installation prefixes of the first Python in an image's PATH."""
-    path = image.env.get("PATH", SYSTEM_PATH).split(":")[:_MAX_PATH_ENTRIES]
-    with_python = (each for each in path if "python3" in list_names(image.rootfs, each))
-    programs = next(with_python, "/usr/bin")
-    return ("/usr/local", "/usr") if programs in SYSTEM_PATH.split(":") else (f"{programs}/..",)
-
-
-def site_directories(root: Layers, prefix: str) -> Iterator[str]:
-    """Yield the directories below a prefix that can have Python packages."""
-    versions = [name for name in list_names(root, f"{prefix}/lib") if name.startswith("python3")]
-    # An image can have several versions. The one that `python3` starts goes first.
-    programs = (f"{prefix}/bin/python3", "/usr/bin/python3")
-    linked = (_real_path(root, program).rpartition("/")[2] for program in programs)
-    default = next((name for name in linked if name in versions and name != "python3"), "")
-    versions.sort(key=lambda name: (name == default, len(name), name), reverse=True)
-    for version in versions[:_MAX_PYTHON_VERSIONS]:
-        for site in ("site-packages", "dist-packages"):
-            yield f"{prefix}/lib/{version}/{site}"
-
-
-def list_names(root: Layers, path: str) -> list[str]:
-    """An unreadable directory counts as empty: a tenant's files must not count against the node."""
-    try:
-        return sorted(islice(list_directory(root, path), _MAX_NAMES))
-    except (OSError, IntertieError):
-        return []
-
-
-def _real_path(root: Layers, path: str) -> str:
-    try:
-        return "/".join(locate(root, path)[0])
-    except IntertieError:
-        return path
 
 
 def _python_packages(
